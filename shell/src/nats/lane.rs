@@ -106,6 +106,8 @@ impl InOrder {
 enum Sent {
     /// Applied; the marker has this sequence.
     Done(u64),
+    /// The server stored the marker at this sequence, but in a batch of a different length than the one sent.
+    Miscounted(u64),
     /// A condition failed.
     Conflict,
     /// Nobody answered: it may have been applied.
@@ -299,6 +301,15 @@ impl Lane {
                     self.shared.trouble(&part, None);
                     return self.done(group, last, count - first);
                 }
+                Sent::Miscounted(last) => {
+                    tracing::error!(
+                        part,
+                        count,
+                        "store: batch stored with the wrong length; not acknowledging it"
+                    );
+                    self.marker.last = last;
+                    return self.report(group.commits.drain(..).map(|c| unknown_of(c.asker)).collect());
+                }
                 Sent::Conflict => {
                     if let Some(last) = self.resolve(group).await {
                         self.shared.trouble(&part, None);
@@ -445,7 +456,7 @@ impl Lane {
         loop {
             let seal = Marker { id: format!("{id}.sealed"), ..self.marker.clone() };
             match self.send(vec![seal.publish()]).await {
-                Sent::Done(last) => {
+                Sent::Done(last) | Sent::Miscounted(last) => {
                     self.marker.last = last;
                     return None;
                 }
@@ -471,7 +482,8 @@ impl Lane {
         self.tries += 1;
         let (count, tries) = (batch.len(), self.tries);
         self.sent.push((tries, Instant::now()));
-        let id = format!("{}.{tries}", self.life);
+        // The server stages batches by id alone, so the id must be unique across lanes and processes.
+        let id = format!("{}.{}.{tries}", self.life, self.ix);
         let client = &self.shared.api.client;
         for (i, mut message) in batch.into_iter().enumerate() {
             let last = i + 1 == count;
@@ -496,10 +508,10 @@ impl Lane {
                 Err((_, error)) => return Sent::Refused(Refusal::TooLarge, error.to_string()),
             }
         }
-        self.outcome(tries).await
+        self.outcome(tries, count).await
     }
 
-    async fn outcome(&mut self, tries: u64) -> Sent {
+    async fn outcome(&mut self, tries: u64, count: usize) -> Sent {
         let sent = Instant::now();
         loop {
             // What comes late meanwhile makes it longer.
@@ -526,7 +538,7 @@ impl Lane {
                 continue;
             }
             return match answer {
-                Ok(answer) => answer["seq"].as_u64().map_or(Sent::Silence, Sent::Done),
+                Ok(answer) => acknowledged(&answer, count),
                 Err(ApiError::Refused { code: WRONG_SEQUENCE | KEY_BUSY, .. }) => Sent::Conflict,
                 Err(ApiError::Refused { code, text }) if FULL.contains(&code) => {
                     Sent::Refused(Refusal::Full, text)
@@ -541,6 +553,15 @@ impl Lane {
                 Err(error) => Sent::Again(error.to_string()),
             };
         }
+    }
+}
+
+/// Checks the server's acknowledgement of a batch of `count` messages. A single message has no count.
+fn acknowledged(ack: &serde_json::Value, count: usize) -> Sent {
+    match ack["seq"].as_u64() {
+        None => Sent::Silence,
+        Some(last) if ack["count"].as_u64().unwrap_or(1) == count as u64 => Sent::Done(last),
+        Some(last) => Sent::Miscounted(last),
     }
 }
 
@@ -564,4 +585,17 @@ fn failed(commit: &Commit, found: &HashMap<String, Stored>) -> Option<Refusal> {
         };
         (!holds).then_some(Refusal::Conflict { part: condition.part, current })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_acknowledgement_must_count_the_whole_batch() {
+        assert!(matches!(acknowledged(&json!({ "seq": 9, "count": 3 }), 3), Sent::Done(9)));
+        assert!(matches!(acknowledged(&json!({ "seq": 9 }), 1), Sent::Done(9)));
+        assert!(matches!(acknowledged(&json!({ "seq": 9, "count": 2 }), 3), Sent::Miscounted(9)));
+    }
 }
