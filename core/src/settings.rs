@@ -73,6 +73,8 @@ pub struct Settings {
     pub topic_alias_out_max: u16,
     /// Longest keep alive granted, seconds; 0 = no bound, and keep alive 0 stays off.
     pub keep_alive_max: u16,
+    /// Apply `keep_alive_max` to MQTT 3.x clients too, although they cannot be informed of it.
+    pub keep_alive_strict: bool,
     /// Longest Session Expiry Interval granted, seconds.
     pub session_expiry_max: u32,
     /// Session expiry of a 3.x client with clean session 0, seconds.
@@ -151,6 +153,7 @@ impl Default for Settings {
             topic_alias_max: 16,
             topic_alias_out_max: 16,
             keep_alive_max: 0,
+            keep_alive_strict: false,
             session_expiry_max: 7 * 24 * 3600,
             v3_session_expiry: 7 * 24 * 3600,
             message_expiry_max: 0,

@@ -11,6 +11,7 @@ use crate::admin::drops;
 use crate::admin::edge;
 use crate::admin::eviction::evict;
 use crate::admin::follow::Told;
+use crate::admin::handover;
 use crate::admin::write::{AnswerSink, Waiting, Writer};
 use crate::config::Config;
 use crate::driver::clock::Clock;
@@ -34,7 +35,7 @@ use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::HandshakeConfig;
-use mast_core::ids::{NodeId, ShardIx};
+use mast_core::ids::ShardIx;
 use mast_core::recording::Payloads;
 use mast_core::shard::ShardConfig;
 use mast_core::store::port::Restored;
@@ -334,7 +335,7 @@ fn sinks_of(mailboxes: &[Arc<Mailbox>], answers: AnswerSink) -> Vec<Box<dyn Sink
 /// This node among the others.
 fn cluster_of(clustered: &Clustered) -> Result<ClusterConfig, String> {
     let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-    let node = NodeId(entropy().map_err(|e| e.to_string())? | 1);
+    let node = handover::node_id(&clustered.stream.node, entropy().map_err(|e| e.to_string())?);
     Ok(ClusterConfig { node, lease_ms: millis(clustered.lease), grace_ms: millis(clustered.grace) })
 }
 
@@ -401,6 +402,7 @@ fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
     let clock = common.clock;
     let questions = Arc::clone(&common.questions);
     let (authenticator, runtime) = (Arc::clone(&common.authenticator), common.runtime.clone());
+    let refusals = Arc::clone(&authenticator);
     Arc::new(ShardSetup {
         shard: ShardIx(index),
         mailboxes: common.mailboxes.to_vec(),
@@ -408,6 +410,9 @@ fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
         clock,
         bus: common.bus.clone(),
         beat: AtomicU64::new(0),
+        refused: Box::new(move |tenant, attempt| {
+            refusals.record_refusal(Some(tenant.to_owned()), attempt, clock.now())
+        }),
         auth: Box::new(move |op, question| {
             let (authenticator, own) = (Arc::clone(&authenticator), Arc::clone(&own));
             runtime.spawn(async move {
@@ -508,6 +513,7 @@ impl Engine for AllInOne {
             // An error: the shard's thread has ended, so there is nothing to wait for.
             (&mut shard.drained).await.unwrap_or_default();
         }
+        handover::leave(&self.context.admin).await;
         if let Err(problem) = drops::save(&self.context.admin).await {
             tracing::warn!(problem = problem.what, "the ledger of drops was not written");
         }

@@ -2,6 +2,7 @@
 
 use mast_sim::marks::{Marks, SOMETIMES};
 use mast_sim::scenario::generate::generate;
+use mast_sim::scenario::pipelined::pipelined;
 use mast_sim::scenario::quiet::quiet;
 use mast_sim::world::run;
 
@@ -42,4 +43,15 @@ fn the_same_scenario_twice_gives_the_same_hash() {
         let scenario = generate(seed, nodes, SHARDS);
         assert_eq!(run(&scenario).hash, run(&scenario).hash, "seed {seed} of {nodes} nodes");
     }
+}
+
+#[test]
+fn pipelined_packets_take_effect_in_order_and_survive_a_close() {
+    let mut failures = std::collections::BTreeMap::new();
+    for (seed, nodes) in (0..150).map(|seed| (seed, 1)).chain((0..30).map(|seed| (seed, 3))) {
+        if let Some(failure) = run(&pipelined(seed, nodes, 8)).failure {
+            failures.entry(failure.oracle).or_insert((seed, nodes, failure.how));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
 }

@@ -59,6 +59,16 @@ pub enum Ask {
         /// Which.
         filter: SessionFilter,
     },
+    /// Like [`Ask::Session`], but counts the session's messages in the log: `lag` is their number, and `queued` and
+    /// `queued_bytes` include them.
+    SessionWithBacklog {
+        /// The session's tenant.
+        tenant: TenantId,
+        /// The client id.
+        client: Box<str>,
+    },
+    /// Counts the offline sessions that are not yet taken over from departed nodes. Answered with [`Answer::Left`].
+    Orphans,
     /// One session. Answered with [`Answer::Session`].
     Session {
         /// Whose.
@@ -288,6 +298,8 @@ impl Shard {
             Ask::Sessions { tenant, from, max, filter } => {
                 Some(self.list_sessions(tenant, from, max, &filter))
             }
+            Ask::SessionWithBacklog { tenant, client } => self.count_backlog(token, tenant, &client),
+            Ask::Orphans => Some(Answer::Left { count: self.orphans() as u64 }),
             Ask::Session { tenant, client } => Some(self.one_session(tenant, &client)),
             Ask::Subscriptions { tenant, client, after, max } => {
                 Some(self.list_subscriptions(tenant, &client, after.as_deref(), max))

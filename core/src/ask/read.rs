@@ -5,7 +5,11 @@ use crate::ask::{
 };
 use crate::ids::{SessionId, TenantId};
 use crate::session::Session;
+use crate::settings::WhenFull;
+use crate::shard::input::Effect;
+use crate::shard::ops::Op;
 use crate::shard::{EMBEDDED, Shard};
+use crate::store::port::{Read, ReadResult};
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -49,6 +53,34 @@ impl Shard {
     pub(super) fn one_session(&mut self, tenant: TenantId, client: &str) -> Answer {
         let info = self.client(tenant, client).and_then(|id| self.session_info(id));
         info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)))
+    }
+
+    /// Returns `None` if the response has to wait for the store.
+    pub(super) fn count_backlog(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
+        let behind =
+            self.client(tenant, client).filter(|id| self.plane.session(*id).is_some_and(|s| s.feed.behind));
+        let Some((id, read)) = behind.and_then(|id| Some((id, self.log_read(id)?))) else {
+            return Some(self.one_session(tenant, client));
+        };
+        let limits = self.offline_limits(tenant);
+        let limited = limits.when_full == WhenFull::DropOldest && !self.plane.is_attached(id);
+        // Without any limit a cluster would read every message instead of counting.
+        let (max_count, max_bytes) =
+            if limited { (limits.max_messages, limits.max_bytes) } else { (u64::from(u32::MAX), u64::MAX) };
+        self.read(Op::Count { session: id, token }, Read::Bound { read, max_count, max_bytes });
+        None
+    }
+
+    /// If the store failed, `lag` remains the distance in the log, which is an upper bound.
+    pub(crate) fn backlog_counted(&mut self, token: u64, id: SessionId, result: &ReadResult) {
+        let mut info = self.session_info(id);
+        if let (Some(info), ReadResult::Bound { kept, kept_bytes, .. }) = (&mut info, result) {
+            info.lag = Some(*kept);
+            info.queued = info.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
+            info.queued_bytes = info.queued_bytes.saturating_add(*kept_bytes);
+        }
+        let answer = info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)));
+        self.effects.push(Effect::Answer { token, answer });
     }
 
     fn session_info(&mut self, id: SessionId) -> Option<SessionInfo> {

@@ -11,6 +11,7 @@
 
 mod condition;
 mod cover;
+mod credential;
 pub mod denied;
 mod glob;
 pub mod mosquitto;
@@ -20,6 +21,7 @@ mod policy;
 mod principal;
 pub mod template;
 
+pub use credential::CredentialRule;
 pub use denied::{Denials, Denied};
 pub use mosquitto::{Acl, Grant, Rule, Subject};
 pub use network::Network;

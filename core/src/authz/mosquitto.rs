@@ -124,14 +124,9 @@ impl Acl {
                 out.push(resolved(rule, rule.filter.as_str().into(), *index));
             }
         }
-        // A name that would reach further than one level makes every pattern void, denials and grants alike:
-        // what is left is refused.
-        let unsafe_pattern = self.patterns.iter().copied().find(|index| {
-            self.rules.get(*index as usize).is_some_and(|r| {
-                (r.filter.contains("%c") && is_unsafe(client_id))
-                    || (r.filter.contains("%u") && user.is_some_and(is_unsafe))
-            })
-        });
+        // As in Mosquitto, a wildcard in either name disables all patterns, even those without a placeholder.
+        let has_wildcard = is_unsafe(client_id) || user.is_some_and(is_unsafe);
+        let unsafe_pattern = self.patterns.first().copied().filter(|_| has_wildcard);
         let patterns = if unsafe_pattern.is_none() { self.patterns.as_slice() } else { &[] };
         for index in patterns {
             let Some(rule) = self.rules.get(*index as usize) else { continue };
@@ -162,6 +157,7 @@ impl Acl {
 fn resolved(rule: &Rule, filter: Box<str>, index: u32) -> ResolvedRule {
     ResolvedRule {
         filter: Some(filter),
+        exact: false,
         allow: rule.grant != Grant::Deny,
         action: rule.grant.action(),
         qos: QosSet::ANY,
@@ -173,7 +169,7 @@ fn resolved(rule: &Rule, filter: Box<str>, index: u32) -> ResolvedRule {
 
 /// Whether a name contains what must not get into a filter.
 fn is_unsafe(name: &str) -> bool {
-    name.contains(['+', '#', '/', '\0'])
+    name.contains(['+', '#', '\0'])
 }
 
 /// The filter with the names put in as they are; `None` where it asks for a user name that the client lacks.
@@ -282,7 +278,7 @@ mod tests {
         assert!(!check(Some("ann"), "d1", "dev/d2/u-ann/x"));
         assert!(check(None, "d1", "log/d1/100%"), "no user name is needed where none is named");
         assert!(!check(None, "d1", "dev/d1/u-/x"));
-        for id in ["+", "#", "a/b", "d+"] {
+        for id in ["+", "#", "d+"] {
             assert!(!check(Some("ann"), id, &format!("log/{id}/100%")), "{id}");
             assert_eq!(acl.check(Some("ann"), id, Access::Publish, "x").rule, Some(0));
         }

@@ -193,6 +193,7 @@ impl RuleList {
             }
             let resolved = |filter| ResolvedRule {
                 filter,
+                exact: false,
                 allow: !denies,
                 action: rule.action,
                 qos: rule.qos,

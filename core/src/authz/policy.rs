@@ -44,7 +44,7 @@ impl Policy<'_> {
     /// The rules of one client. To be kept with its session until rules change.
     #[must_use]
     pub fn resolve(&self, who: &Who<'_>) -> Principal {
-        if self.is_open() {
+        if self.is_open() && !who.claims.has_rules() {
             return Principal::new(Vec::new(), Verdict::OPEN);
         }
         let mut rules = Vec::new();
@@ -55,6 +55,7 @@ impl Policy<'_> {
             // What a rule of the node denies stays denied.
             return Principal::new(rules, Verdict { allowed: true, layer: Layer::Superuser, rule: None });
         }
+        super::credential::resolve(who, &mut rules);
         if let Some(tenant) = self.tenant {
             tenant.resolve(Layer::Tenant, who, &mut rules);
         }
@@ -90,6 +91,7 @@ impl Policy<'_> {
                     debug_assert!(written.is_ok());
                 }
             }
+            Layer::Credential => out.push_str("the ACL of the credential"),
             Layer::Superuser => out.push_str("superuser"),
             Layer::NoRule => out.push_str("no rule matches"),
         }

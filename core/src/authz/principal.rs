@@ -80,6 +80,8 @@ pub enum Layer {
     Superuser,
     /// There are rules, and none matches.
     NoRule,
+    /// The rules that came with the client's credential.
+    Credential,
 }
 
 /// An answer and its reason.
@@ -125,6 +127,8 @@ crate::recording::field::fields! { Principal { rules, reads_all, by_quality, oth
 pub(super) struct ResolvedRule {
     /// `None` = every topic.
     pub filter: Option<Box<str>>,
+    /// Wildcards in the filter are compared literally.
+    pub exact: bool,
     pub allow: bool,
     pub action: Action,
     pub qos: QosSet,
@@ -133,7 +137,7 @@ pub(super) struct ResolvedRule {
     pub index: u32,
 }
 
-crate::recording::field::fields! { ResolvedRule { filter, allow, action, qos, retain, layer, index } }
+crate::recording::field::fields! { ResolvedRule { filter, exact, allow, action, qos, retain, layer, index } }
 
 impl ResolvedRule {
     fn matches(&self, request: &Request<'_>) -> bool {
@@ -141,6 +145,10 @@ impl ResolvedRule {
             return false;
         }
         let Some(filter) = &self.filter else { return true };
+        // An allowed subscription must also receive its messages.
+        if self.exact && !(self.allow && request.access == Access::Receive) {
+            return **filter == *request.topic;
+        }
         match (request.access, self.allow) {
             (Access::Publish | Access::Receive, _) => matches(filter, request.topic),
             (Access::Subscribe, false) => covers(filter, request.topic),

@@ -114,6 +114,12 @@ impl Shard {
         if let Some(candidacy) = cluster.candidacies.get_mut(&name) {
             candidacy.asked = false;
         }
+        // If another node won, join there now, or its members get the whole backlog.
+        if cluster.leader(&name).is_some_and(|(node, _)| node != own) {
+            for join in cluster.candidacies.remove(&name).map(|c| c.joins).unwrap_or_default() {
+                self.join_led(join);
+            }
+        }
         // By then the record that was in the way has been seen.
         self.arm_look();
     }

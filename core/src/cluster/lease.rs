@@ -1,7 +1,7 @@
 //! Who is there. Each node writes its record again and again; one that is silent for too long is struck off by whoever
-//! notices first, and after a grace its sessions go to the others, each to the one that a hash chooses.
+//! notices first. The other nodes divide its sessions by hash: offline ones at once, the rest after a grace period.
 
-use crate::cluster::ClientKey;
+use crate::cluster::{ClientKey, Elsewhere};
 use crate::ids::{NodeId, ShardIx};
 use crate::shard::Shard;
 use crate::shard::ops::Op;
@@ -21,9 +21,11 @@ const FORMAT: u8 = 1;
 /// Behind it: the node sends its clients to others.
 const LEAVING: u8 = 1;
 /// Sessions that a shard takes over at a time.
-const AT_ONCE: usize = 32;
+const AT_ONCE: usize = 128;
 /// How often it looks for more, ms.
 const TAKE_MS: u64 = 100;
+/// The same interval while there is nothing to take over before a grace period ends.
+const IDLE_MS: u64 = 1000;
 
 /// Another node, or this one.
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +93,7 @@ impl Shard {
             let begins = cluster.departed.is_empty();
             cluster.departed.insert(node, Departure { at, peers: Peers::Unknown });
             if begins {
-                self.at(at, Timer::Inherit);
+                self.at(self.plane.now.mono, Timer::Inherit);
             }
         }
     }
@@ -172,6 +174,7 @@ impl Shard {
             if is_back && self.node() != Some(node) {
                 self.write_again(node);
                 self.members_are_back(node);
+                self.repeat_usage();
             }
         } else if node == cluster.config.node {
             self.was_forgotten();
@@ -188,11 +191,13 @@ impl Shard {
         let now = self.plane.now.mono;
         let Some(cluster) = &self.cluster else { return };
         let room = AT_ONCE.saturating_sub(cluster.bringing.len());
-        let due = |node: &NodeId| cluster.departed.get(node).is_some_and(|d| d.at <= now);
+        let due = |e: &Elsewhere| cluster.departed.get(&e.owner).is_some_and(|d| e.offline || d.at <= now);
+        let soon = now.after_millis(IDLE_MS);
+        let busy = cluster.departed.values().any(|d| d.at <= soon) || cluster.elsewhere.values().any(due);
         let ours: Vec<ClientKey> = cluster
             .elsewhere
             .iter()
-            .filter(|(client, e)| due(&e.owner) && !cluster.bringing.contains_key(client))
+            .filter(|(client, e)| due(e) && !cluster.bringing.contains_key(client))
             .filter(|(client, _)| self.serves(client.0))
             .filter(|(client, _)| self.heir_of(client) == self.node() && self.session_of(client).is_none())
             .take(room)
@@ -222,7 +227,7 @@ impl Shard {
             });
             over |= cluster.departed.is_empty();
             if !cluster.departed.is_empty() {
-                self.at(now.after_millis(TAKE_MS), Timer::Inherit);
+                self.at(if busy { now.after_millis(TAKE_MS) } else { soon }, Timer::Inherit);
             }
         }
         for node in ask {
@@ -236,6 +241,14 @@ impl Shard {
         for client in ours {
             self.bring(client, None);
         }
+    }
+
+    /// Offline sessions of departed nodes, and sessions that are being loaded here.
+    pub(crate) fn orphans(&self) -> usize {
+        let Some(cluster) = &self.cluster else { return 0 };
+        let orphaned =
+            cluster.elsewhere.iter().filter(|(_, e)| e.offline && !cluster.nodes.contains_key(&e.owner));
+        orphaned.filter(|(client, _)| self.serves(client.0)).count() + cluster.bringing.len()
     }
 
     pub(crate) fn remains_asked(&mut self, from: ShardIx, node: NodeId) {
@@ -272,7 +285,8 @@ impl Shard {
     }
 }
 
-/// The key of a node's record.
-fn node_key(node: NodeId) -> Key {
+/// The key of a node's lease. Deleting it makes the other nodes take over that node's groups and sessions.
+#[must_use]
+pub fn node_key(node: NodeId) -> Key {
     Key::new(Space::Node, OWN, &[&node.0.to_be_bytes()])
 }

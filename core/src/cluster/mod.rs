@@ -17,6 +17,8 @@ pub(crate) mod lease;
 pub(crate) mod rejoin;
 pub(crate) mod strays;
 
+pub use lease::node_key;
+
 use crate::cluster::bring::Bringing;
 use crate::cluster::groups::{Candidacy, Led};
 use crate::cluster::lease::{Departure, Neighbour};
@@ -64,6 +66,8 @@ pub(crate) struct Elsewhere {
     pub owner: NodeId,
     pub uid: SessionUid,
     pub revision: Seq,
+    /// Its client is disconnected, so a takeover need not wait for the grace period.
+    pub offline: bool,
 }
 
 /// See the module. Each shard follows the clients that would be its own.
@@ -180,7 +184,12 @@ impl Shard {
                 let owner = match &record.value {
                     None => None,
                     Some(value) => match SessionRecord::decode(value) {
-                        Some(record) => Some((record.node, record.uid)),
+                        Some(session) => Some(Elsewhere {
+                            owner: session.node,
+                            uid: session.uid,
+                            revision: record.seq,
+                            offline: session.away_since.is_some(),
+                        }),
                         None => {
                             self.log(LogEvent::BadRecord { space: "session" });
                             return;
@@ -207,12 +216,12 @@ impl Shard {
     }
 
     /// A session's record says who owns it; `None` = the session ended.
-    fn owner_seen(&mut self, client: ClientKey, owner: Option<(NodeId, SessionUid)>, seq: Seq) {
+    fn owner_seen(&mut self, client: ClientKey, owner: Option<Elsewhere>, seq: Seq) {
         let me = self.node();
-        self.settle_strays(&client, owner.map(|(_, uid)| uid));
+        self.settle_strays(&client, owner.map(|session| session.uid));
         let here = self.session_of(&client);
         let Some(cluster) = &mut self.cluster else { return };
-        let Some((owner, uid)) = owner.filter(|(owner, _)| Some(*owner) != me) else {
+        let Some(elsewhere) = owner.filter(|session| Some(session.owner) != me) else {
             if cluster.elsewhere.get(&client).is_some_and(|e| e.revision < seq) {
                 cluster.elsewhere.remove(&client);
             }
@@ -253,7 +262,7 @@ impl Shard {
             return;
         }
         if let Some(cluster) = &mut self.cluster {
-            cluster.elsewhere.insert(client, Elsewhere { owner, uid, revision: seq });
+            cluster.elsewhere.insert(client, elsewhere);
         }
         if let (Some(id), Some((_, _, false))) = (here, known) {
             self.lose_session(id);
@@ -285,9 +294,8 @@ impl Shard {
         let (persistent, uid, conn) = (session.persistent, session.uid, session.conn);
         let client = (session.mount.tenant(), session.client_id.clone());
         if let Some(conn) = conn {
-            if let Some(state) = self.plane.conn(conn) {
-                state.hold = Vec::new();
-            }
+            let hold = self.plane.conn(conn).map(|state| core::mem::take(&mut state.hold));
+            self.count_unprocessed(conn, id, &hold.unwrap_or_default());
             self.plane.counters.takeovers += 1;
             self.log(LogEvent::TakenOver { conn });
             // [MQTT-3.1.4-3]

@@ -22,6 +22,9 @@ use alloc::vec::Vec;
 /// Answers that may wait for a client beside the messages that do, bytes: 250,000 of four bytes.
 const ANSWERS_MAX: usize = 1 << 20;
 
+/// Clients reject a larger Maximum Packet Size.
+const ANNOUNCED_PACKET_MAX: u32 = 268_435_455;
+
 impl Shard {
     pub(crate) fn admit(&mut self, id: ConnId, admission: Box<Admission>) {
         let mount = Mount::new(admission.identity.tenant);
@@ -41,6 +44,7 @@ impl Shard {
         self.plane.conns[slot] = Some(Box::new(conn));
         if let Some(tenant) = self.tenant(mount.tenant()) {
             tenant.counters.connected += 1;
+            tenant.counters.connects += 1;
         }
         if !self.serves(mount.tenant()) {
             self.refuse_admission(id, Reason::NOT_AUTHORIZED);
@@ -75,9 +79,11 @@ impl Shard {
         conn.aliases_out = AliasesOut::new(out_max, self.hash_seed);
         conn.username.clone_from(&admission.identity.principal);
         conn.expires = admission.identity.expires;
+        conn.applicant = Some((admission.client_id.clone(), admission.identity.claims.source));
         conn.auth_method.clone_from(&admission.auth_method);
         let keep_alive = caps.keep_alive(connect.version, connect.keep_alive);
         conn.keep_alive_micros = u64::from(keep_alive) * 1_500_000;
+        conn.traffic.received(Packet::Connect(*connect).encoded_len(connect.version));
         conn.hold.clone_from(&admission.leftover);
     }
 
@@ -326,8 +332,11 @@ impl Shard {
         let Some(conn) = self.plane.conn(id) else { return };
         conn.phase = Phase::Closing;
         let tenant = conn.mount.tenant();
+        let ((client_id, source), user) = (conn.applicant.take().unwrap_or_default(), conn.username.clone());
         if let Some(tenant) = self.tenant(tenant) {
             tenant.counters.connected -= 1;
+            let tenant = Box::from(&*tenant.name);
+            self.log(LogEvent::Refused { tenant, client_id, user, source, reason });
         }
         self.release_conn(id, tenant);
         self.effects.push(Effect::Close { conn: id, flush: true });
@@ -350,6 +359,7 @@ impl Shard {
         }
         if let Some(conn) = self.plane.conn(id) {
             conn.phase = Phase::Online;
+            conn.applicant = None;
         }
         self.arm_idle(id);
         self.claim_client(session);
@@ -389,7 +399,7 @@ impl Shard {
             if !caps.retain {
                 list.push(Property::RetainAvailable(false));
             }
-            list.push(Property::MaximumPacketSize(max_packet));
+            list.push(Property::MaximumPacketSize(max_packet.min(ANNOUNCED_PACKET_MAX)));
             if admission.assigned {
                 list.push(Property::AssignedClientId(&admission.client_id));
             }

@@ -5,12 +5,13 @@ use crate::codec::{
 };
 use crate::conn::Phase;
 use crate::conn::acks::AckState;
-use crate::conn::receive::may_process;
 use crate::ids::{ConnId, SessionId};
+use crate::message::QoS;
 use crate::session::Subscription;
 use crate::shard::Shard;
 use crate::shard::input::{Effect, LogEvent};
-use crate::sys::Cut;
+use crate::sys::drops::{Lost, Role};
+use crate::sys::{Cut, Drop};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
@@ -73,8 +74,25 @@ impl Shard {
         let was_online = conn.phase == Phase::Online;
         conn.phase = Phase::Closing;
         let hold = core::mem::take(&mut conn.hold);
+        self.count_unprocessed(id, session, &hold);
         let will = publish_will && !self.said_goodbye(id, session, &hold);
         self.detach(id, session, will, was_online);
+    }
+
+    /// Counts the QoS 0 messages that still waited in a closed connection's buffer. The client resends the others.
+    pub(crate) fn count_unprocessed(&mut self, id: ConnId, session: SessionId, mut hold: &[u8]) {
+        let Some((max, version)) = self.plane.conn(id).map(|c| (c.max_packet_in, c.version)) else { return };
+        while let Ok(Some(frame)) = codec::cut(hold, max) {
+            match codec::decode(&frame, version) {
+                Ok(Packet::Publish(publish)) if publish.qos == QoS::AtMostOnce => {
+                    let lost = Lost::packet(publish.topic, publish.qos, publish.payload);
+                    self.plane.dropped_of(session, Role::Publisher, Drop::ConnectionClosed, &lost);
+                }
+                Ok(Packet::Disconnect(_)) | Err(_) => return,
+                Ok(_) => {}
+            }
+            hold = &hold[frame.total..];
+        }
     }
 
     /// Whether a DISCONNECT that takes back the will is among the bytes that arrived and were not handled: the
@@ -104,10 +122,14 @@ impl Shard {
         self.end_if_read(id);
     }
 
-    /// Ends a connection whose client sends nothing more, once all that it sent is handled.
+    /// Ends a connection whose client sends nothing more, once all its complete packets are processed and answered.
     pub(crate) fn end_if_read(&mut self, id: ConnId) {
         let Some(conn) = self.plane.conn(id) else { return };
-        if conn.ended && (conn.hold.is_empty() || may_process(conn)) {
+        if conn.ended
+            && conn.phase == Phase::Online
+            && conn.is_settled()
+            && matches!(codec::cut(&conn.hold, conn.max_packet_in), Ok(None))
+        {
             self.shut(id, true);
         }
     }
@@ -120,7 +142,11 @@ impl Shard {
             self.leave(id, session, true);
         }
         self.plane.counters.disconnects += 1;
-        self.plane.conns[id.idx as usize] = None;
+        if let Some(mut conn) = self.plane.conns[id.idx as usize].take()
+            && let Some(tenant) = self.tenant(conn.mount.tenant())
+        {
+            conn.traffic.move_to(&mut tenant.counters);
+        }
     }
 
     /// Memory is short: an eighth of the QoS 0 consumers with much output waiting are cut, the largest first.

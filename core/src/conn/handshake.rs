@@ -118,6 +118,13 @@ fn decode_connect(body: &[u8]) -> Result<Connect<'_>, Violation> {
     }
 }
 
+/// The version in which to refuse a CONNECT with an unknown protocol name or level.
+fn claimed_version(body: &[u8]) -> Version {
+    let level =
+        body.split_first_chunk().and_then(|(len, rest)| rest.get(usize::from(u16::from_be_bytes(*len))));
+    if level == Some(&5) { Version::V5 } else { Version::V311 }
+}
+
 const fn not_connect() -> Violation {
     Violation {
         reason: Reason::PROTOCOL_ERROR,
@@ -229,9 +236,9 @@ impl Handshake {
             Ok(Packet::Connect(connect)) => connect,
             Ok(_) => return self.fail(not_connect()),
             Err(violation) => {
-                // [MQTT-3.1.2-2] A version that we don't speak is told in the form that all can read.
+                // [MQTT-3.1.2-2] Refuse in a form that the client can read.
                 if violation.reason == Reason::UNSUPPORTED_PROTOCOL_VERSION {
-                    out.extend_from_slice(&[0x20, 0x02, 0x00, 0x01]);
+                    put_refusal(violation.reason, Props::EMPTY, claimed_version(&body), u32::MAX, out);
                 }
                 return self.fail(violation);
             }
@@ -311,6 +318,11 @@ impl Handshake {
         let Some(will) = &connect.will else { return Ok(()) };
         if let Err(error) = crate::topic::check_name(will.topic, &settings.topic_limits) {
             return violation(Reason::TOPIC_NAME_INVALID, error.why(), "MQTT-3.1.3-11");
+        }
+        if let Some(response) = will.props.response_topic()
+            && let Err(error) = crate::topic::check_name(response, &settings.topic_limits)
+        {
+            return violation(Reason::TOPIC_NAME_INVALID, error.why(), "MQTT-3.3.2-14");
         }
         if will.topic.len() + will.props.raw().len() + will.payload.len() > settings.max_will_size as usize {
             return violation(Reason::PACKET_TOO_LARGE, "the will is larger than allowed", "");

@@ -8,6 +8,7 @@ pub(crate) mod acks;
 pub(crate) mod admit;
 pub(crate) mod alias;
 pub(crate) mod close;
+pub(crate) mod pipeline;
 pub(crate) mod receive;
 pub(crate) mod timing;
 
@@ -15,10 +16,12 @@ use crate::codec::Version;
 use crate::conn::acks::AckQueue;
 use crate::conn::alias::{AliasesIn, AliasesOut};
 use crate::conn::outbuf::OutBuf;
+use crate::conn::pipeline::Pipeline;
 use crate::ids::{ConnId, SessionId};
 use crate::publish::cache::RouteCache;
 use crate::quota::ConnQuota;
 use crate::subscribe::fence::Fence;
+use crate::sys::traffic::Traffic;
 use crate::tenant::mount::Mount;
 use crate::time::{Mono, Now, Wall};
 use alloc::boxed::Box;
@@ -58,6 +61,8 @@ pub(crate) struct Conn {
     pub out: OutBuf,
     /// Largest output of its own, bytes; see [`Conn::is_deaf`].
     pub out_max: usize,
+    /// The largest shared payload since the output was last empty. One large message does not make a slow consumer.
+    pub out_largest: usize,
     /// In the dirty list.
     pub dirty: bool,
     /// The driver was told to stop reading.
@@ -98,6 +103,8 @@ pub(crate) struct Conn {
     pub appends: Vec<(u64, u32)>,
     pub appends_total: u32,
     pub username: Option<Box<str>>,
+    /// Client id and address, until CONNACK, to report a refusal.
+    pub applicant: Option<(Box<str>, Option<core::net::IpAddr>)>,
     /// When what the client proved itself with ends.
     pub expires: Option<Wall>,
     /// A stock bridge: its subscriptions act as no-local and retain-as-published.
@@ -107,6 +114,9 @@ pub(crate) struct Conn {
     /// Largest packet from the client, as it was told.
     pub max_packet_in: u32,
     pub quota: ConnQuota,
+    pub pipeline: Pipeline,
+    /// Not yet added to the tenant's counters.
+    pub traffic: Traffic,
 }
 
 impl Conn {
@@ -124,6 +134,7 @@ impl Conn {
             session,
             out: OutBuf::default(),
             out_max: usize::MAX,
+            out_largest: 0,
             dirty: false,
             paused: false,
             unread: false,
@@ -147,12 +158,15 @@ impl Conn {
             appends: Vec::new(),
             appends_total: 0,
             username: None,
+            applicant: None,
             expires: None,
             bridge: false,
             auth_method: None,
             reauth: Reauth::Idle,
             max_packet_in: u32::MAX,
             quota: ConnQuota::default(),
+            pipeline: Pipeline::default(),
+            traffic: Traffic::default(),
         }
     }
 }

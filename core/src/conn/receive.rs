@@ -100,7 +100,8 @@ impl Shard {
             && (conn.hold.len() > HOLD_MAX || conn.phase == Phase::Online);
         if want != conn.paused {
             conn.paused = want;
-            let (limited, tenant) = (want && conn.quota.limited && acks_block(conn), conn.mount.tenant());
+            let limited = want && conn.quota.limited && (acks_block(conn) || conn.awaits_window());
+            let tenant = conn.mount.tenant();
             self.effects.push(if want { Effect::Pause { conn: id } } else { Effect::Resume { conn: id } });
             if limited {
                 self.told_limit_hit(tenant, Row::ReceiveMaximum);
@@ -133,10 +134,16 @@ impl Shard {
                     return buf.len();
                 }
             };
+            if conn.defer(frame.first) {
+                return at;
+            }
             if limited && self.must_wait(id, session, &frame) {
                 return at;
             }
             if frame.first >> 4 == PacketType::Subscribe as u8 && !self.may_subscribe(id) {
+                return at;
+            }
+            if frame.first >> 4 == PacketType::Unsubscribe as u8 && !self.is_fanned_out(id) {
                 return at;
             }
             if frame.first >> 4 == PacketType::Auth as u8 && !self.may_reauthenticate(id) {
@@ -150,6 +157,7 @@ impl Shard {
             let now = self.plane.now.mono;
             if let Some(conn) = self.plane.conn(id) {
                 conn.last_seen = now;
+                conn.traffic.received(frame.total);
             }
             let outcome =
                 codec::decode(&frame, version).and_then(|p| self.dispatch(id, session, version, &p));
@@ -172,22 +180,13 @@ impl Shard {
     ) -> Result<(), Violation> {
         match packet {
             Packet::Publish(publish) => self.publish_in(id, session, publish),
-            Packet::PubAck(ack) => {
-                self.puback(session, ack.packet_id, ack.reason);
-                Ok(())
-            }
-            Packet::PubRec(ack) => {
-                self.pubrec(id, session, ack.packet_id, ack.reason);
-                Ok(())
-            }
+            Packet::PubAck(ack) => self.puback(session, ack.packet_id),
+            Packet::PubRec(ack) => self.pubrec(id, session, ack.packet_id, ack.reason),
             Packet::PubRel(ack) => {
                 self.pubrel(id, session, ack.packet_id);
                 Ok(())
             }
-            Packet::PubComp(ack) => {
-                self.pubcomp(session, ack.packet_id);
-                Ok(())
-            }
+            Packet::PubComp(ack) => self.pubcomp(session, ack.packet_id),
             Packet::Subscribe(subscribe) => self.subscribe(id, session, subscribe),
             Packet::Unsubscribe(unsubscribe) => self.unsubscribe(id, session, unsubscribe),
             Packet::PingReq => {
@@ -304,7 +303,8 @@ impl Shard {
     /// Marks a connection whose held bytes may be processable again.
     pub(crate) fn unhold(&mut self, id: ConnId) {
         let Some(conn) = self.plane.conn(id) else { return };
-        if conn.paused || !conn.hold.is_empty() {
+        conn.pipeline.unblock();
+        if conn.paused || conn.ended || !conn.hold.is_empty() {
             self.unheld.push(id);
         }
     }
@@ -334,6 +334,7 @@ pub(crate) fn may_process(conn: &Conn) -> bool {
         && conn.quota.wait.is_none()
         && conn.appends_total < APPENDS_MAX
         && !conn.fence.is_waiting()
+        && !conn.pipeline.is_blocked()
         && conn.reauth != Reauth::Followed
         && !conn.is_deaf()
         && !acks_block(conn)

@@ -50,6 +50,11 @@ impl Shard {
         let Now { mono: now, wall } = self.plane.now;
         let stall = self.plane.settings.stall_ms * 1000;
         let partial = self.plane.settings.packet_timeout_ms * 1000;
+        let deadline = self.plane.settings.gate_deadline_ms * 1000;
+        let overdue = self.plane.conn(id).filter(|conn| now.micros_since(conn.last_seen) > deadline);
+        if overdue.is_some_and(|conn| conn.pipeline.abandon_subscriptions()) {
+            self.unhold(id);
+        }
         let Some(conn) = self.plane.conn(id) else { return };
         if conn.phase == Phase::Closing {
             return;

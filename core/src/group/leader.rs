@@ -397,6 +397,16 @@ impl Shard {
         self.group_assign(id);
     }
 
+    /// Drops expired messages of groups in which no member is receiving.
+    pub(crate) fn expire_group_backlogs(&mut self) {
+        let now = self.plane.now.wall;
+        let expired = |group: &Group| group.feed.pending.front().is_some_and(|q| q.message.is_expired(now));
+        let groups = self.groups.slab.iter().filter(|(_, _, group)| expired(group));
+        for id in groups.map(|(idx, generation, _)| (idx, generation)).collect::<Vec<_>>() {
+            self.group_assign(id);
+        }
+    }
+
     /// Hands out what waits to members with a free window.
     pub(crate) fn group_assign(&mut self, id: (u32, u32)) {
         let at = self.group_ref(id);
@@ -410,6 +420,10 @@ impl Shard {
             if next.message.is_expired(wall) {
                 let lost = Lost::message(&next.message, next.qos);
                 self.plane.dropped(Drop::Expired, &group.party(), &lost);
+                if group.durable {
+                    group.moved = true;
+                    self.arm_flush();
+                }
                 continue;
             }
             let Some(chosen) = group.choose(strategy, &next, random) else {

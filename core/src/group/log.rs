@@ -49,7 +49,7 @@ impl Shard {
             max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
             now,
         };
-        let op = self.read(Op::GroupPage { idx: id.0, generation: id.1 }, Read::Log(read));
+        let op = self.read(Op::GroupPage { idx: id.0, generation: id.1 }, Read::Log(read.with_expired()));
         if let Some(group) = self.groups.get(id) {
             group.feed.reading = Some(op);
         }

@@ -2,7 +2,7 @@
 //! resumes, and everything behind it waits its turn, so that order holds for every subscriber.
 
 use crate::cluster::cast::Cast;
-use crate::ids::{SessionUid, ShardIx};
+use crate::ids::{ConnId, SessionUid, ShardIx};
 use crate::message::Message;
 use crate::planted::{Planted, is_planted};
 use crate::publish::batch::{BATCHED_MAX, RouteBatch};
@@ -29,6 +29,8 @@ pub(crate) enum Work {
     Committed { batch: Arc<Committed>, next: usize },
     /// An unlogged message that came while a job ran.
     Offer { message: Arc<Message> },
+    /// A connection whose next packet waits for the fan-outs queued before this entry.
+    Resume { conn: ConnId },
     /// A fan-out under way.
     Job {
         message: Arc<Message>,
@@ -43,12 +45,16 @@ impl Shard {
     /// Routes an unlogged message: to subscribers here, and to other shards with interest. Tells whether
     /// anybody may be interested.
     pub(crate) fn route(&mut self, item: &mut Outgoing<'_>) -> bool {
-        let mut remote = self.shards > 1 && self.route_to_peers(item);
-        if self.has_neighbours() {
-            remote = true;
-            let message = item.message();
-            self.effects.push(Effect::Cast(Cast::Route(message)));
+        let clustered = self.has_neighbours();
+        if clustered {
+            self.effects.push(Effect::Cast(Cast::Route(item.message())));
         }
+        self.route_on_node(item) || clustered
+    }
+
+    /// Like [`Shard::route`], but not to other nodes.
+    pub(crate) fn route_on_node(&mut self, item: &mut Outgoing<'_>) -> bool {
+        let remote = self.shards > 1 && self.route_to_peers(item);
         if !self.work.is_empty() {
             let message = item.message();
             self.work.push_back(Work::Offer { message });
@@ -200,6 +206,7 @@ impl Shard {
                 *budget = budget.saturating_sub(1);
                 self.fan_out(&mut Outgoing::shared(&message, None));
             }
+            Work::Resume { conn } => self.fanned_out(conn),
             Work::Committed { batch, next } => self.step_committed(batch, next, budget),
             Work::Job { message, pos, passed, targets, next } => {
                 let mut item = Outgoing::shared(&message, pos);
@@ -239,6 +246,7 @@ impl Shard {
             }
             if append.log && append.spill.is_none() {
                 self.count_backlogs(&append.message, entry.seq);
+                self.expiry.note(&append.message);
             }
             if append.spill.is_none() {
                 let before = self.work.len();

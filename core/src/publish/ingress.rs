@@ -3,6 +3,7 @@
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{AckKind, Publish, Reason, Version, Violation};
+use crate::conn::Conn;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
 use crate::ids::{ConnId, SessionId, TenantId};
@@ -27,6 +28,14 @@ use alloc::vec::Vec;
 
 const fn violation(reason: Reason, why: &'static str, statement: &'static str) -> Violation {
     Violation { reason, why, statement }
+}
+
+/// The limit on a persistent session's unreleased QoS 2 ids: one window from earlier connections and one from this.
+/// MQTT 3.x clients do not know the window, so they get room for a burst.
+fn max_unreleased(conn: &Conn) -> usize {
+    const V3_BURST: usize = 1024;
+    let windows = 2 * usize::from(conn.acks_max);
+    conn.pipeline.releases() + if conn.version.is_v5() { windows } else { windows.max(V3_BURST) }
 }
 
 impl Shard {
@@ -101,6 +110,11 @@ impl Shard {
         let Some(session) = self.plane.session(session_id) else { return Ok(()) };
         let (mount, uid) = (session.mount, session.uid);
         let known = publish.qos == QoS::ExactlyOnce && session.inbound.contains(&publish.packet_id);
+        let unreleased = session.inbound.len() + session.inbound_unsure.len();
+        let stores_id = publish.qos == QoS::ExactlyOnce
+            && session.persistent
+            && !known
+            && !session.inbound_unsure.contains(&publish.packet_id);
         if !known_topic || self.route_now.as_ref().is_some_and(|c| c.by_quality) {
             let request = Request::publish(topic, publish.qos, publish.retain);
             let (denied, by_quality) = match (Verdict::before_rules(&request), &session.rights) {
@@ -124,7 +138,8 @@ impl Shard {
             publish.qos == QoS::ExactlyOnce && conn.acks.contains(AckKind::PubRec, publish.packet_id);
         if publish.qos > QoS::AtMostOnce {
             // QoS 1 counts until PUBACK, QoS 2 until PUBCOMP, on this connection alone (MQTT 5, 4.9).
-            if version == Version::V5 && conn.open_publishes >= u32::from(conn.acks_max) {
+            let over_window = version == Version::V5 && conn.open_publishes >= u32::from(conn.acks_max);
+            if over_window || stores_id && unreleased >= max_unreleased(conn) {
                 self.told_limit_hit(mount.tenant(), Row::ReceiveMaximum);
                 return Err(violation(
                     Reason::RECEIVE_MAXIMUM_EXCEEDED,

@@ -48,7 +48,7 @@ impl Shard {
                 (Some(own), node) => own.min(node),
                 (None, node) => node,
             },
-            strict_keep_alive: own_max.is_some(),
+            strict_keep_alive: own_max.is_some() || s.keep_alive_strict,
         }
     }
 

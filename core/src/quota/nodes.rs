@@ -139,6 +139,13 @@ impl Shard {
         }
     }
 
+    /// A node has joined: the next report includes usage that has not changed.
+    pub(crate) fn repeat_usage(&mut self) {
+        for quota in self.tenants.iter_mut().filter_map(|t| t.quota.as_mut()) {
+            quota.nodes.told.counted = [u64::MAX; 4];
+        }
+    }
+
     /// A node is gone, and its connections with it.
     pub(crate) fn uses_nothing(&mut self, node: NodeId) {
         for quota in self.tenants.iter_mut().filter_map(|t| t.quota.as_mut()) {

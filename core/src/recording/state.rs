@@ -44,7 +44,7 @@ newtypes!(FullSession, Refs);
 fields! {
     Shard {
         me, shards, rng, hash_seed, interest_seed, plane, tenants, tenancy, ops, gates, tokens, next_token, groups, scans,
-        wheel, absences, burial, work, batches, commits, own_mail, unheld, readmit, asking, moved, restoring, unheard, restored, rejoining,
+        wheel, absences, expiry, started, burial, work, batches, commits, own_mail, unheld, readmit, asking, moved, restoring, unheard, restored, rejoining,
         draining, flush_armed, sweep_armed, watermark, flushing, route_now, routes, rules_version, cluster;
         // Handed out, and memory that is used again.
         effects(put_none, take_new), lists(put_none, take_new), fired(put_none, take_new)
@@ -58,7 +58,7 @@ fields! {
         id, phase, version, mount, session, out, out_max, dirty, paused, unread, arrived, ended, fence, keep_alive_micros,
         last_seen, since, partial_since, stalled_since, max_packet_out, problem_info, aliases_in, aliases_out, route,
         acks, reauth, open_publishes, acks_max, appends, appends_total, username, expires, bridge, auth_method, max_packet_in,
-        quota;
+        quota, applicant, out_largest, pipeline, traffic;
         hold(put_hold, take_hold)
     }
     Session {
@@ -67,11 +67,11 @@ fields! {
         log_filters, newest_start,
     }
     TenantState {
-        name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, reports,
+        name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
         spread, usage, quota,
     }
     Now { mono, wall }
-    Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, retry_at, owed }
+    Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, owed }
     Subscription { options, id, start, own_from, group, serial, confirmed, leaving, doubtful }
     SubOptions { qos, no_local, retain_as_published, retain_handling }
     SubKey { idx, generation }
@@ -99,7 +99,7 @@ fields! {
     }
     Groups { slab, by_name, waiting, restored }
     Waiting { left, to, reply }
-    Elsewhere { owner, uid, revision }
+    Elsewhere { owner, uid, revision, offline }
     Led { leader, shard, revision, cursor, writing }
     Connecting { conn, session, present, admission, previous }
     InboundId { session, packet_id, again }
@@ -132,7 +132,7 @@ fields! {
 variants! {
     Phase { 0 Connecting, 1 Online, 2 Closing }
     Reauth { 0 Idle, 1 Asked, 2 Followed }
-    Fence { 0 Open, 1 Waiting, 2 Passed, 3 Alone }
+    Fence { 0 Open, 1 Waiting, 2 Passed, 3 Alone, 4 FannedOut }
     GateKind { 0 Subscribe, 1 Unsubscribe }
     Due { 0 End, 1 Will }
     Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released }
@@ -140,12 +140,13 @@ variants! {
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
     AckState { 0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict) }
     Access { 0 Publish, 1 Receive, 2 Subscribe }
-    Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule }
+    Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential }
     Role { 0 Receiver, 1 Publisher, 2 Group }
     Refused { 0 MatchBudget, 1 OfflineFull, 2 RetainedLimit }
     Drop {
         0 OfflineQos0, 1 SlowConsumerQos0, 2 Expired, 3 TooLargeForClient, 4 OfflineLimit, 5 LogTrimmed, 6 StoreRefused,
-        7 NotAuthorized, 8 GroupUnavailable, 9 MatchBudget, 10 StoreDamaged, 11 RateLimited, 12 RetainedLimit
+        7 NotAuthorized, 8 GroupUnavailable, 9 MatchBudget, 10 StoreDamaged, 11 RateLimited, 12 RetainedLimit,
+        13 ConnectionClosed
     }
     Origin { 0 Log, 1 Live, 2 Retained { replay }, 3 Group { group, delivery } }
     Target { 0 Session(session), 1 Group { idx, generation } }
@@ -153,7 +154,7 @@ variants! {
         0 Read(session), 1 Store(session), 2 Moved(session), 3 Spill { session, message },
         4 Settled { group, delivery, session, done }, 5 Scan(session), 6 Tokens(tenant)
     }
-    Work { 0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next } }
+    Work { 0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next }, 3 Resume { conn } }
     Asked { 0 Once, 1 Tenant(tenant) }
     Asking { 0 Connect { conn, admission }, 1 Filters { conn }, 2 Group { from, join }, 3 Retain { conn, tenant, topic, size } }
     Op {
@@ -183,7 +184,9 @@ variants! {
         23 LedCursor { idx, generation, name },
         24 Lease,
         25 Asked { token, then },
-        26 Auth { conn }
+        26 Auth { conn },
+        27 Expire { session, epoch },
+        28 Count { session, token }
     }
     Timer {
         0 Idle(conn), 3 Sweep, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -82,10 +82,14 @@ named_fields! {
         max_user_properties, max_user_property_bytes, out_high_water, queue_messages, queue_bytes, stall_ms,
         gate_deadline_ms, cursor_flush_ms, durability, offline, keep_qos0, max_will_size, will_delay_max,
         packet_timeout_ms, payload_format_check, share_strategy, share_absence_ms, max_group_members,
-        step_budget, sys_interval_ms, explain_denials, denials_kept,
+        step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict,
     }
     TopicLimits { max_bytes, max_levels, max_plus }
-    TenantCounters { connected, sessions, subscriptions, retained, publish_in, publish_bytes_in, publish_out }
+    TenantCounters {
+        connected, sessions, subscriptions, retained, publish_in, publish_bytes_in, publish_out, connects,
+        sessions_expired, publish_bytes_out, packets_in, responses_out, bytes_in, bytes_out, dropped, inflight,
+        shared_groups, stored, stored_bytes,
+    }
 }
 
 variants! {
@@ -156,7 +160,9 @@ variants! {
         13 Drops { tenant },
         14 DropSums,
         15 EndTenant { tenant },
-        16 ForgetTenant { tenant }
+        16 ForgetTenant { tenant },
+        17 SessionWithBacklog { tenant, client },
+        18 Orphans
     }
     RuleEffect { 0 Allow, 1 Deny }
     Action { 0 Publish, 1 Subscribe, 2 Receive, 3 All }

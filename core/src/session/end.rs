@@ -206,6 +206,10 @@ impl Shard {
             self.absences.set(id, Due::End, now.mono.after_millis(left.max(100)));
             return;
         }
+        let tenant = session.mount.tenant();
+        if let Some(tenant) = self.tenant(tenant) {
+            tenant.counters.sessions_expired += 1;
+        }
         let writes = self.end_session_writes(id);
         self.commit_end(writes);
     }
@@ -368,6 +372,7 @@ impl Shard {
             CommitResult::Refused(_) | CommitResult::Unknown => {}
         }
         self.away_stored(id, result);
+        self.store_swept(id);
     }
 
     /// The record of a session that went away is stored (or not).

@@ -1,13 +1,14 @@
 //! Acknowledgements of a client for what we sent, and the release of what it sent with QoS 2.
 
 use crate::authz::Request;
-use crate::codec::{AckKind, Reason};
+use crate::codec::{AckKind, Reason, Violation};
 use crate::conn::Phase;
+use crate::conn::receive::protocol_error;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
-use crate::session::outflow::Stage;
+use crate::session::outflow::{Inflight, Stage};
 use crate::session::plane::Followup;
 use crate::session::record::inbound_tail;
 use crate::shard::Shard;
@@ -17,37 +18,60 @@ use crate::store::port::{CommitResult, Expect, Write};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 
+/// An acknowledgement does not fit the message with its id. It is ignored if that message was not yet sent on this
+/// connection, because it may belong to an earlier exchange.
+const fn wrong_type(entry: &Inflight) -> Result<(), Violation> {
+    if entry.sent {
+        Err(protocol_error("acknowledgement of the wrong type for its packet id", ""))
+    } else {
+        Ok(())
+    }
+}
+
 impl Shard {
     /// PUBACK. One for an id that is not in flight is ignored: it may be late, after a resume.
-    pub(crate) fn puback(&mut self, id: SessionId, packet_id: u16, _reason: Reason) {
-        let Some(session) = self.plane.session(id) else { return };
-        let Some(index) = session.out.find(packet_id) else { return };
+    pub(crate) fn puback(&mut self, id: SessionId, packet_id: u16) -> Result<(), Violation> {
+        let Some(session) = self.plane.session(id) else { return Ok(()) };
+        let Some(index) = session.out.find(packet_id) else { return Ok(()) };
         let entry = &session.out.inflight[index];
-        if entry.qos == QoS::AtLeastOnce && entry.stage == Stage::Sent {
+        if entry.qos != QoS::AtLeastOnce {
+            return wrong_type(entry);
+        }
+        if entry.stage == Stage::Sent {
             self.finish(id, index);
         }
+        Ok(())
     }
 
     /// PUBREC.
-    pub(crate) fn pubrec(&mut self, conn: ConnId, id: SessionId, packet_id: u16, reason: Reason) {
-        let Some(session) = self.plane.session(id) else { return };
+    pub(crate) fn pubrec(
+        &mut self,
+        conn: ConnId,
+        id: SessionId,
+        packet_id: u16,
+        reason: Reason,
+    ) -> Result<(), Violation> {
+        let Some(session) = self.plane.session(id) else { return Ok(()) };
         let persistent = session.persistent;
         let Some(index) = session.out.find(packet_id) else {
             // Unknown: the exchange is over on our side; PUBREL lets the client finish its own (MQTT 5, 3.6.2.1).
-            self.put_ack(conn, AckKind::PubRel, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
-            return;
+            // A failure code has already ended it.
+            if !reason.is_error() {
+                self.put_ack(conn, AckKind::PubRel, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
+            }
+            return Ok(());
         };
         let needs = session.stored.version + 1;
         let entry = &mut session.out.inflight[index];
         if entry.qos != QoS::ExactlyOnce {
-            return;
+            return wrong_type(entry);
         }
         if reason.is_error() {
             // The client refuses it; it is delivered as far as we go [MQTT-4.4.0-2].
             if entry.stage == Stage::Sent {
                 self.finish(id, index);
             }
-            return;
+            return Ok(());
         }
         match entry.stage {
             Stage::Sent if persistent => {
@@ -66,15 +90,20 @@ impl Shard {
             Stage::Released => self.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS),
             Stage::Releasing | Stage::Reserving => {}
         }
+        Ok(())
     }
 
     /// PUBCOMP.
-    pub(crate) fn pubcomp(&mut self, id: SessionId, packet_id: u16) {
-        let Some(session) = self.plane.session(id) else { return };
-        let Some(index) = session.out.find(packet_id) else { return };
-        if session.out.inflight[index].stage == Stage::Released {
-            self.finish(id, index);
+    pub(crate) fn pubcomp(&mut self, id: SessionId, packet_id: u16) -> Result<(), Violation> {
+        let Some(session) = self.plane.session(id) else { return Ok(()) };
+        let Some(index) = session.out.find(packet_id) else { return Ok(()) };
+        let entry = &session.out.inflight[index];
+        match entry.stage {
+            Stage::Released => self.finish(id, index),
+            Stage::Sent => return wrong_type(entry),
+            Stage::Reserving | Stage::Releasing => {}
         }
+        Ok(())
     }
 
     /// A message in flight is done: its window slot is free.
@@ -215,6 +244,9 @@ impl Shard {
         let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
         let tail = inbound_tail(session.uid, packet_id);
         let key = self.key(tenant, Space::Inbound, &[client_id.as_bytes(), &tail]);
+        if let Some(conn) = self.plane.conn(conn) {
+            conn.pipeline.begin_release();
+        }
         let class = self.class();
         self.commit(
             Op::Release { conn, session: id, packet_id },
@@ -230,6 +262,10 @@ impl Shard {
         packet_id: u16,
         result: &CommitResult,
     ) {
+        if let Some(conn) = self.plane.conn(conn) {
+            conn.pipeline.end_release();
+        }
+        self.unhold(conn);
         match result {
             CommitResult::Done { .. } => {
                 if let Some(session) = self.plane.session(id) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod absences;
 pub(crate) mod end;
+pub(crate) mod expiry;
 pub(crate) mod feed;
 pub(crate) mod flow;
 pub(crate) mod offline;
@@ -87,6 +88,8 @@ pub(crate) struct Stored {
     pub moved: bool,
     /// The session went away, and the store has not said yet that it holds the cursor of that moment.
     pub leaving: bool,
+    /// The expiry sweep advanced the cursor after it was last written.
+    pub swept: bool,
     /// A failed write is tried again then.
     pub retry_at: Option<Mono>,
     /// Filters whose records are in doubt.
@@ -231,6 +234,18 @@ impl Session {
             }
         }
         floor
+    }
+
+    /// Whether a QoS 2 message on `topic` has left the queue but waits for its packet id to be stored.
+    pub fn is_reserving(&self, topic: &str) -> bool {
+        let reserving = self.out.inflight.iter().filter(|entry| entry.stage == outflow::Stage::Reserving);
+        reserving.filter_map(|entry| entry.message.as_ref()).any(|message| message.topic() == topic)
+    }
+
+    /// Whether an older retained value of `topic` has yet to be sent. A newer one must not overtake it.
+    pub fn has_unsent_retained(&self, topic: &str) -> bool {
+        self.feed.pending.iter().any(|q| q.message.retain && q.message.topic() == topic)
+            || self.is_reserving(topic)
     }
 
     /// True if the log must be kept for it.

@@ -196,7 +196,7 @@ impl Shard {
             return;
         }
         let Some(read) = self.log_read(id) else { return };
-        let op = self.read(Op::Page { session: id }, Read::Log(read));
+        let op = self.read(Op::Page { session: id }, Read::Log(read.with_expired()));
         if let Some(session) = self.plane.session(id) {
             session.feed.reading = Some(op);
         }

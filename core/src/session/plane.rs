@@ -103,6 +103,7 @@ impl Plane {
     pub fn write(&mut self, id: ConnId, encode: impl FnOnce(&mut Conn)) {
         let Some(conn) = self.conn(id) else { return };
         encode(conn);
+        conn.traffic.responded();
         let idx = id.idx as usize;
         if let Some(Some(conn)) = self.conns.get_mut(idx) {
             Plane::mark(&mut self.dirty, conn);
@@ -194,7 +195,8 @@ impl Plane {
         }
         // The usual case: the window is open, nothing waits before it, and no id has to be reserved.
         let direct = qos == QoS::AtLeastOnce || qos == QoS::ExactlyOnce && !session.persistent;
-        if queue_empty && direct && session.out.has_room() && session.conn.is_some() {
+        let overtakes = item.parts.retain && session.is_reserving(item.parts.topic);
+        if queue_empty && direct && !overtakes && session.out.has_room() && session.conn.is_some() {
             let conn = session.conn.and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut);
             if let Some(conn) = conn
                 && conn.phase == Phase::Online
@@ -259,12 +261,14 @@ impl Plane {
         let keeps = self.settings.keep_qos0 && session.persistent;
         let overtakes = grant.qos > QoS::AtMostOnce
             && (keeps && session.feed.behind || session.feed.may_overtake(item.parts.topic));
-        if overtakes || conn.phase != Phase::Online || conn.out.len() >= self.settings.out_high_water {
+        let slow = conn.out.len().saturating_sub(conn.out_largest) >= self.settings.out_high_water;
+        if overtakes || conn.phase != Phase::Online || slow {
             self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost);
             return;
         }
         // Retained copies wait in the queue, or what its tenant's rate holds back: a newer live one goes behind them.
-        let queued = session.feed.pending_qos0 > 0;
+        let queued = session.feed.pending_qos0 > 0
+            || item.parts.retain && session.has_unsent_retained(item.parts.topic);
         let held = conn.quota.out_limited
             && !queued
             && !deliver::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups);
@@ -334,6 +338,9 @@ impl Plane {
             }
             let shared = Arc::clone(&next.message);
             let parts = Outgoing::shared(&shared, next.pos).parts;
+            if parts.retain && next.qos < QoS::ExactlyOnce && session.is_reserving(parts.topic) {
+                return;
+            }
             if next.qos > QoS::AtMostOnce && !session.out.has_room() {
                 return;
             }
@@ -548,9 +555,13 @@ fn put_publish(
         return false;
     }
     match shared {
-        Some(message) if parts.payload.len() >= SHARE_FROM => conn.out.put_shared(message.payload_shared()),
+        Some(message) if parts.payload.len() >= SHARE_FROM => {
+            conn.out_largest = conn.out_largest.max(parts.payload.len());
+            conn.out.put_shared(message.payload_shared());
+        }
         Some(_) | None => conn.out.put_payload(parts.payload),
     }
+    conn.traffic.published(parts.payload.len());
     if let AliasOut::New(alias) = alias {
         conn.aliases_out.sent(parts.topic, alias);
     }

@@ -407,6 +407,9 @@ impl Shard {
             self.commit_end(writes);
             return;
         }
+        // The expiry times in its backlog are unknown.
+        let tenant = session.mount.tenant();
+        self.expiry.schedule(tenant, self.plane.now.wall);
         self.arm_away(id);
         self.expiry_due_soon(id);
         self.watch_backlog(id);

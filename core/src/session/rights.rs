@@ -26,7 +26,7 @@ impl Shard {
         client_id: &str,
         claims: &Claims,
     ) -> Option<Box<Principal>> {
-        let policy = self.tenancy.rules.of(tenant)?;
+        let policy = self.tenancy.rules.policy(tenant);
         let name = self.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
         let principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
         (!principal.is_open()).then(|| Box::new(principal))

@@ -153,6 +153,8 @@ impl Shard {
             CommitResult::Done { .. } => {
                 session.stored.reached = session.stored.reached.max(version);
                 self.cursor_reached(id, version);
+                // Retained messages may have waited for a reserved one.
+                self.plane.pump(id);
                 if self.plane.session(id).is_some_and(|s| s.stored.wanted) {
                     self.store_cursor(id);
                 }

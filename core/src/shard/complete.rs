@@ -96,6 +96,8 @@ impl Shard {
             Op::Page { .. }
             | Op::Bound { .. }
             | Op::Backlog { .. }
+            | Op::Expire { .. }
+            | Op::Count { .. }
             | Op::Revive { .. }
             | Op::GroupPage { .. }
             | Op::Arrive { .. }
@@ -110,6 +112,8 @@ impl Shard {
             Op::Page { session } => self.page_read(id, session, result),
             Op::Bound { session } => self.bound_read(id, session, result),
             Op::Backlog { session } => self.backlog_read(id, session, result),
+            Op::Expire { session, epoch } => self.backlog_front_read(session, epoch, result),
+            Op::Count { session, token } => self.backlog_counted(token, session, &result),
             Op::Revive { session } => self.revived(id, session, result),
             Op::GroupPage { idx, generation } => self.group_page_read(id, (idx, generation), result),
             Op::Arrive { conn, admission } => {
@@ -147,6 +151,8 @@ impl Shard {
             Op::Page { .. }
             | Op::Bound { .. }
             | Op::Backlog { .. }
+            | Op::Expire { .. }
+            | Op::Count { .. }
             | Op::Revive { .. }
             | Op::GroupPage { .. }
             | Op::Arrive { .. }
@@ -157,6 +163,8 @@ impl Shard {
                     Op::Page { session } => self.page_read(id, session, failed),
                     Op::Bound { session } => self.bound_read(id, session, failed),
                     Op::Backlog { session } => self.backlog_read(id, session, failed),
+                    Op::Expire { session, epoch } => self.backlog_front_read(session, epoch, failed),
+                    Op::Count { session, token } => self.backlog_counted(token, session, &failed),
                     Op::Revive { session } => self.revived(id, session, failed),
                     Op::GroupPage { idx, generation } => {
                         self.group_page_read(id, (idx, generation), failed);
@@ -250,7 +258,7 @@ fn name(op: &Op) -> &'static str {
         Op::Cursor { .. } => "cursor",
         Op::Spill { .. } | Op::GroupSpill { .. } => "overflow of a slow consumer",
         Op::Page { .. } | Op::GroupPage { .. } => "replay",
-        Op::Bound { .. } | Op::Backlog { .. } => "offline limit",
+        Op::Bound { .. } | Op::Backlog { .. } | Op::Expire { .. } | Op::Count { .. } => "offline limit",
         Op::Revive { .. } => "messages in flight",
         Op::Away { .. } => "session going away",
         Op::End { .. } => "session end",

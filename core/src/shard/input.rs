@@ -205,6 +205,19 @@ pub enum Effect {
 /// Events for the log. The driver renders, rate-limits and escapes them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogEvent {
+    /// An authenticated client was refused, for example by a limit of its tenant.
+    Refused {
+        /// Name of its tenant.
+        tenant: Box<str>,
+        /// Its client id.
+        client_id: Box<str>,
+        /// Its user name.
+        user: Option<Box<str>>,
+        /// Its address; `None` on a Unix socket.
+        source: Option<core::net::IpAddr>,
+        /// The reason code of the CONNACK.
+        reason: crate::codec::Reason,
+    },
     /// A peer broke the protocol and was disconnected.
     Violation {
         /// Whose connection.

@@ -21,6 +21,7 @@ use crate::publish::cache::{RouteCache, RouteTable};
 use crate::publish::fanout::Work;
 use crate::rng::Rng;
 use crate::session::absences::Absences;
+use crate::session::expiry::ExpirySweep;
 use crate::session::plane::Plane;
 use crate::session::restore::Restoring;
 use crate::settings::Settings;
@@ -112,6 +113,8 @@ pub struct Shard {
     pub(crate) scans: Scans,
     pub(crate) wheel: Wheel<Timer>,
     pub(crate) absences: Absences,
+    pub(crate) expiry: ExpirySweep,
+    pub(crate) started: Mono,
     /// Where expired retained messages are looked for next: a tenant, and how far its names were seen.
     pub(crate) burial: (u32, Option<Box<RetainedCursor>>),
     pub(crate) work: VecDeque<Work>,
@@ -188,6 +191,8 @@ impl Shard {
             scans: Scans::default(),
             wheel: Wheel::new(now.mono),
             absences: Absences::default(),
+            expiry: ExpirySweep::default(),
+            started: now.mono,
             burial: (0, None),
             work: VecDeque::new(),
             batches: (0..config.shards).map(|_| RouteBatch::default()).collect(),
@@ -240,6 +245,7 @@ impl Shard {
             Input::Peer { from, msg } => self.peer(from, msg),
             Input::Committed(batch) => {
                 self.commits.announced += 1;
+                self.scans.announced(&batch);
                 self.work.push_back(Work::Committed { batch, next: 0 });
             }
             Input::CommitDone { op, result } => self.commit_done(op, result),
@@ -311,6 +317,10 @@ impl Shard {
         let low = self.plane.settings.out_high_water / 2;
         let Some(conn) = self.plane.conn(id) else { return };
         conn.out.advance(n);
+        if conn.out.is_empty() {
+            conn.out_largest = 0;
+        }
+        conn.traffic.wrote(n);
         conn.stalled_since = if conn.out.is_empty() { None } else { Some(now.mono) };
         if conn.out.len() > low {
             return;

@@ -65,6 +65,10 @@ pub(crate) enum Op {
     Bound { session: SessionId },
     /// What is kept for an absent session.
     Backlog { session: SessionId },
+    /// Reads the oldest messages of a session that went offline in this epoch.
+    Expire { session: SessionId, epoch: u64 },
+    /// Counts a session's backlog for the admin request with this token.
+    Count { session: SessionId, token: u64 },
     /// Bodies of in-flight messages after a restart.
     Revive { session: SessionId },
     /// The record of a session that went away.

@@ -10,12 +10,12 @@ use crate::session::offline::FullSession;
 use crate::shard::Shard;
 use crate::shard::peer::{InterestChange, InterestKind};
 use crate::store::position::{Partition, Seq};
+use crate::sys::tree::SysTree;
 use crate::sys::{TenantCounters, Usage};
 use crate::tenant::Tenancy;
 use crate::tenant::mount::TenantTopic;
 use crate::topic::{Interest, RetainedIndex, Subscriber, TopicIndex};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use hashbrown::HashMap;
@@ -69,7 +69,7 @@ pub(crate) struct TenantState {
     /// What its clients were denied; made with the first.
     pub denials: Option<Box<Denials>>,
     /// On the home shard: what every shard last reported.
-    pub reports: BTreeMap<ShardIx, TenantCounters>,
+    pub sys: SysTree,
     /// It uses all shards; else it sits on one. Fixed for the life of the process.
     pub spread: bool,
     /// What its clients have here of what may be limited.
@@ -94,7 +94,7 @@ impl TenantState {
             retained: RetainedIndex::new(seed),
             counters: TenantCounters::default(),
             denials: None,
-            reports: BTreeMap::new(),
+            sys: SysTree::default(),
             spread: true,
             usage: Usage::default(),
             quota: None,

@@ -129,6 +129,7 @@ impl Shard {
                 self.tell_floors();
                 self.strays_due();
                 self.bury_retained();
+                self.sweep_expired();
                 self.at(now.after_millis(FLOOR_MS), Timer::Floor);
             }
             Timer::Sys => {

@@ -170,6 +170,13 @@ pub struct LogRead {
     pub now: Wall,
 }
 
+impl LogRead {
+    /// Also returns expired messages, so that the reader can count them.
+    pub(crate) fn with_expired(self) -> LogRead {
+        LogRead { now: Wall(0), ..self }
+    }
+}
+
 /// A filter of a log read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogFilter {

@@ -8,6 +8,7 @@
 
 use crate::conn::handshake::Admission;
 use crate::ids::{ConnId, TenantId};
+use crate::publish::fanout::Work;
 use crate::shard::Shard;
 use crate::shard::input::Effect;
 use crate::shard::ops::Op;
@@ -29,6 +30,8 @@ pub(crate) enum Fence {
     Passed,
     /// It waits for the mail of this node alone, which seems to be cut off.
     Alone,
+    /// The fan-outs that were queued before it are complete.
+    FannedOut,
 }
 
 impl Fence {
@@ -75,9 +78,8 @@ impl Shard {
         let cut_off = self.is_cut_off();
         let all_delivered = self.commits.announced == self.commits.delivered;
         let Some(conn) = self.plane.conn(id) else { return false };
-        if conn.fence == Fence::Passed || (alone && all_delivered && !shared) {
-            conn.fence = Fence::Open;
-            return true;
+        if matches!(conn.fence, Fence::Passed | Fence::FannedOut) || (alone && all_delivered && !shared) {
+            return self.is_fanned_out(id);
         }
         conn.fence = if cut_off { Fence::Alone } else { Fence::Waiting };
         if shared && !cut_off {
@@ -90,6 +92,24 @@ impl Shard {
             self.effects.push(Effect::Peer { to: me, msg: PeerMsg::Fence { conn: id } });
         }
         false
+    }
+
+    /// True if no message accepted earlier still waits for its fan-out. Otherwise the connection resumes later.
+    pub(crate) fn is_fanned_out(&mut self, id: ConnId) -> bool {
+        let Some(conn) = self.plane.conn(id) else { return false };
+        let done = conn.fence == Fence::FannedOut || self.work.is_empty();
+        conn.fence = if done { Fence::Open } else { Fence::Waiting };
+        if !done {
+            self.work.push_back(Work::Resume { conn: id });
+        }
+        done
+    }
+
+    pub(crate) fn fanned_out(&mut self, id: ConnId) {
+        if let Some(conn) = self.plane.conn(id) {
+            conn.fence = Fence::FannedOut;
+            self.unheld.push(id);
+        }
     }
 
     /// The store has answered what a CONNECT at one of several nodes waited for. The records that tell where its session is were

@@ -57,6 +57,9 @@ pub(crate) struct Gate {
 impl Shard {
     /// Puts a gate up; with nothing to wait for it opens at once.
     pub(crate) fn set_gate(&mut self, gate: Gate) -> (u32, u32) {
+        if let Some(conn) = self.plane.conn(gate.conn) {
+            conn.pipeline.begin_subscription();
+        }
         self.gates.insert(gate)
     }
 
@@ -237,6 +240,10 @@ impl Shard {
         }
         let Some(gate) = self.gates.remove(gate_id.0, gate_id.1) else { return };
         self.tokens.retain(|_, g| *g != gate_id);
+        if let Some(conn) = self.plane.conn(gate.conn) {
+            conn.pipeline.end_subscription();
+        }
+        self.unhold(gate.conn);
         if !self.plane.conn(gate.conn).is_some_and(|c| c.phase == Phase::Online) {
             // The session is owed its retained messages all the same.
             for request in gate.scans.into_iter().filter(|r| r.replay > 0) {

@@ -5,3 +5,4 @@ pub(crate) mod fence;
 pub(crate) mod gate;
 pub(crate) mod request;
 pub(crate) mod scan;
+pub(crate) mod updates;

@@ -1,7 +1,7 @@
 //! SUBSCRIBE and UNSUBSCRIBE from a client.
 
 use crate::authz::{Access, Request, Verdict};
-use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Violation};
+use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
 use crate::conn::receive::protocol_error;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
@@ -29,6 +29,15 @@ struct Pass {
     changes: Vec<InterestChange>,
 }
 
+/// MQTT 3.x has no reason code for a malformed filter, so it is a protocol violation [MQTT-4.8.0-1].
+fn check_syntax<'a>(version: Version, mut filters: impl Iterator<Item = &'a str>) -> Result<(), Violation> {
+    let unlimited = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
+    if !version.is_v5() && filters.any(|filter| topic::check_filter(filter, &unlimited).is_err()) {
+        return Err(protocol_error("malformed topic filter", "MQTT-4.8.0-1"));
+    }
+    Ok(())
+}
+
 impl Shard {
     pub(crate) fn subscribe(
         &mut self,
@@ -45,6 +54,7 @@ impl Shard {
             });
         }
         let Some(conn) = self.plane.conn(id) else { return Ok(()) };
+        check_syntax(conn.version, packet.filters.iter().map(|(filter, _)| filter))?;
         let (bridge, limited, tenant) = (conn.bridge, conn.quota.limited, conn.mount.tenant());
         let gate = Gate {
             kind: GateKind::Subscribe,
@@ -311,6 +321,8 @@ impl Shard {
         session: SessionId,
         packet: &Unsubscribe<'_>,
     ) -> Result<(), Violation> {
+        let Some(conn) = self.plane.conn(id) else { return Ok(()) };
+        check_syntax(conn.version, packet.filters.iter())?;
         let mut codes = Vec::new();
         let mut writes = Vec::new();
         let mut stored = Vec::new();

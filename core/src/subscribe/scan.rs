@@ -8,7 +8,9 @@ use crate::session::outflow::Stage;
 use crate::session::plane::Followup;
 use crate::shard::peer::PeerMsg;
 use crate::shard::{EMBEDDED, Shard};
+use crate::store::port::Committed;
 use crate::store::position::{Partition, Position, Seq};
+use crate::subscribe::updates::RacingUpdates;
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -79,13 +81,19 @@ pub(crate) struct Scans {
     early: Vec<Early>,
     due: Vec<Early>,
     early_gets: Vec<EarlyGet>,
+    racing: RacingUpdates,
 }
 
-crate::recording::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets } }
+crate::recording::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing } }
 
 impl Scans {
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty() || !self.due.is_empty()
+    }
+
+    /// The store announced commits, which may outdate pages in transit.
+    pub fn announced(&mut self, batch: &Committed) {
+        self.racing.announced(batch);
     }
 
     /// What asked too early may ask again.
@@ -106,6 +114,7 @@ impl Scans {
     fn remove(&mut self, token: u64) {
         let Some(scan) = self.scans.remove(&token) else { return };
         self.ready.remove(&token);
+        self.racing.end(token);
         if let Some(parked) = self.parked.get_mut(&scan.session) {
             parked.remove(&token);
             if parked.is_empty() {
@@ -262,7 +271,9 @@ impl Shard {
             return;
         }
         let Some(cursor) = scan.cursor.take() else { return };
-        let fence = scan.fence;
+        // The home shard must have seen every update that this shard has delivered.
+        let fence = (EMBEDDED, self.plane.head.get(EMBEDDED));
+        self.scans.racing.begin(token, fence.1);
         let home = self.home(tenant);
         let max = PAGE.min(room as u32);
         self.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
@@ -314,12 +325,15 @@ impl Shard {
         &mut self,
         token: u64,
         cursor: Box<RetainedCursor>,
-        entries: Vec<(Seq, Arc<Message>)>,
+        mut entries: Vec<(Seq, Arc<Message>)>,
         done: bool,
     ) {
         let Some(scan) = self.scans.scans.get_mut(&token) else { return };
         let (session, request) = (scan.session, scan.request.clone());
         scan.cursor = Some(cursor);
+        entries.retain(|(seq, _)| *seq <= scan.fence.1);
+        self.scans.racing.remove_stale(&mut entries);
+        self.scans.racing.end(token);
         for (seq, message) in entries {
             self.queue_retained(session, &request, seq, message);
         }

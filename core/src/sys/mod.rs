@@ -3,6 +3,8 @@
 pub mod drops;
 pub(crate) mod kinds;
 pub(crate) mod topics;
+pub(crate) mod traffic;
+pub(crate) mod tree;
 
 use crate::codec::Reason;
 use crate::tenant::limits::{LIMITS, Limit, Row, TenantLimits};
@@ -37,10 +39,12 @@ pub enum Drop {
     RateLimited,
     /// QoS 0 that its tenant may not retain.
     RetainedLimit,
+    /// A QoS 0 PUBLISH still waited for its turn when its connection was taken over or closed.
+    ConnectionClosed,
 }
 
 /// All reasons, in the order of their numbers.
-pub const DROPS: [(Drop, &str); 13] = [
+pub const DROPS: [(Drop, &str); 14] = [
     (Drop::OfflineQos0, "offline_qos0"),
     (Drop::SlowConsumerQos0, "slow_consumer_qos0"),
     (Drop::Expired, "expired"),
@@ -54,6 +58,7 @@ pub const DROPS: [(Drop, &str); 13] = [
     (Drop::StoreDamaged, "store_damaged"),
     (Drop::RateLimited, "rate_limited"),
     (Drop::RetainedLimit, "retained_limit"),
+    (Drop::ConnectionClosed, "connection_closed"),
 ];
 
 impl Drop {
@@ -232,6 +237,30 @@ pub struct TenantCounters {
     pub publish_bytes_in: u64,
     /// PUBLISH packets sent.
     pub publish_out: u64,
+    /// Connections that passed authentication.
+    pub connects: u64,
+    /// Sessions that expired.
+    pub sessions_expired: u64,
+    /// PUBLISH payload bytes sent. This field and the following ones are updated once per `$SYS` interval.
+    pub publish_bytes_out: u64,
+    /// Packets received.
+    pub packets_in: u64,
+    /// Packets sent other than PUBLISH.
+    pub responses_out: u64,
+    /// MQTT bytes received.
+    pub bytes_in: u64,
+    /// MQTT bytes sent.
+    pub bytes_out: u64,
+    /// Messages dropped.
+    pub dropped: u64,
+    /// Unacknowledged messages to connected clients.
+    pub inflight: u64,
+    /// Shared subscription groups.
+    pub shared_groups: u64,
+    /// Retained messages, and messages queued in memory for connected clients.
+    pub stored: u64,
+    /// Size of the `stored` messages.
+    pub stored_bytes: u64,
 }
 
 /// What a tenant's clients have of what may be limited, on one shard or on all.

@@ -11,12 +11,13 @@ use crate::shard::{EMBEDDED, Shard};
 use crate::store::position::Seq;
 use crate::sys::TenantCounters;
 use alloc::boxed::Box;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 impl Shard {
     /// Reports to the home shards; home shards publish what they last heard.
     pub(crate) fn publish_sys(&mut self) {
+        self.gather_counters();
         let tenants: Vec<TenantId> = self.tenancy.registry.ids().collect();
         for id in tenants {
             let Some(counters) = self.tenant(id).map(|t| t.counters.clone()) else { continue };
@@ -27,39 +28,34 @@ impl Shard {
 
     /// A shard's counters of a tenant whose home is here.
     pub(crate) fn sys_report(&mut self, from: ShardIx, id: TenantId, counters: TenantCounters) {
-        let me = self.me;
+        let (me, uptime_ms) = (self.me, self.plane.now.mono.micros_since(self.started) / 1000);
         let Some(tenant) = self.tenant(id) else { return };
-        tenant.reports.insert(from, counters);
-        if from != me {
-            return;
+        tenant.sys.report(from, counters);
+        if from == me {
+            for (name, value) in tenant.sys.sample(uptime_ms) {
+                self.publish_sys_value(id, &name, &value);
+            }
         }
-        let mut sum = TenantCounters::default();
-        for report in tenant.reports.values() {
-            sum.connected += report.connected;
-            sum.sessions += report.sessions;
-            sum.subscriptions += report.subscriptions;
-            sum.retained += report.retained;
-            sum.publish_in += report.publish_in;
-            sum.publish_bytes_in += report.publish_bytes_in;
-            sum.publish_out += report.publish_out;
+    }
+
+    /// Updates the tenants' counters that are not maintained per packet.
+    fn gather_counters(&mut self) {
+        for (id, tenant) in (0..).map(TenantId).zip(&mut self.tenants) {
+            let (counters, usage) = (&mut tenant.counters, &tenant.usage);
+            counters.dropped = self.plane.drops.of(id).map_or(0, |drops| drops.totals().sum());
+            (counters.stored, counters.stored_bytes) = (usage.retained_messages, usage.retained_bytes);
+            (counters.inflight, counters.shared_groups) = (0, usage.shared_groups);
         }
-        let values: [(&str, u64); 11] = [
-            ("clients/connected", sum.connected),
-            ("clients/active", sum.connected),
-            ("clients/disconnected", sum.sessions.saturating_sub(sum.connected)),
-            ("clients/inactive", sum.sessions.saturating_sub(sum.connected)),
-            ("clients/total", sum.sessions),
-            ("subscriptions/count", sum.subscriptions),
-            ("retained messages/count", sum.retained),
-            ("messages/received", sum.publish_in),
-            ("publish/messages/received", sum.publish_in),
-            ("publish/bytes/received", sum.publish_bytes_in),
-            ("publish/messages/sent", sum.publish_out),
-        ];
-        for (name, value) in values {
-            self.publish_sys_value(id, name, &value.to_string());
+        for conn in self.plane.conns.iter_mut().flatten() {
+            let Some(tenant) = self.tenants.get_mut(conn.mount.tenant().0 as usize) else { continue };
+            conn.traffic.move_to(&mut tenant.counters);
+            let session = self.plane.sessions.get(conn.session.idx, conn.session.generation);
+            if let Some(session) = session.filter(|session| session.conn == Some(conn.id)) {
+                tenant.counters.inflight += session.out.inflight.len() as u64;
+                tenant.counters.stored += session.feed.pending.len() as u64;
+                tenant.counters.stored_bytes += session.feed.pending_bytes as u64;
+            }
         }
-        self.publish_sys_value(id, "version", concat!("mast ", env!("CARGO_PKG_VERSION")));
     }
 
     fn publish_sys_value(&mut self, id: TenantId, name: &str, value: &str) {
@@ -83,6 +79,7 @@ impl Shard {
         let retained =
             Retained { partition: EMBEDDED, seq: Seq(0), message: alloc::sync::Arc::clone(&message) };
         tenant.set_retained(&topic, retained);
-        self.route(&mut Outgoing::shared(&message, None));
+        // Each node publishes its own figures to its own clients.
+        self.route_on_node(&mut Outgoing::shared(&message, None));
     }
 }

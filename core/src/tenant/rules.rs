@@ -48,14 +48,18 @@ impl Rules {
     /// What of all this stands for `tenant`; `None` = everything is allowed.
     #[must_use]
     pub fn of(&self, tenant: TenantId) -> Option<Policy<'_>> {
+        Some(self.policy(tenant)).filter(|policy| !policy.is_open())
+    }
+
+    /// A tenant's policy, even if it has no rules.
+    pub(crate) fn policy(&self, tenant: TenantId) -> Policy<'_> {
         let list = self.own.get(&tenant).or(self.shared.as_ref()).map(|acl| &**acl);
-        let policy = Policy {
+        Policy {
             node: self.node.as_deref(),
             tenant: self.ordered.get(&tenant).map(|rules| &**rules),
             list: list.filter(|acl| !acl.is_open()),
             allow_otherwise: self.allow_otherwise,
-        };
-        (!policy.is_open()).then_some(policy)
+        }
     }
 
     /// For whom other rules stand than in `former`.

@@ -124,8 +124,25 @@ impl Authenticator {
             (Some(Owner::Default), None) => self.default_tenant.clone(),
             (None, None) => None,
         };
-        let state = Arc::clone(&self.state);
-        tokio::spawn(async move { state.refused.add(tenant.as_deref(), attempt, now.wall) });
+        self.record_refusal(tenant, attempt, now);
+    }
+
+    /// Logs a refused login, and lists it for its tenant if that exists.
+    pub(crate) fn record_refusal(&self, tenant: Option<String>, attempt: Attempt, now: Now) {
+        let tenant = tenant.filter(|name| self.registry.load().id(name).is_some());
+        let cause = attempt.said.last().map_or("no authenticator accepted it", |said| said.why);
+        let (state, held_back) = (Arc::clone(&self.state), self.gate.may_log(cause, now));
+        tokio::spawn(async move {
+            if let Some(held_back) = held_back {
+                let checks: Vec<String> =
+                    attempt.said.iter().map(|said| format!("{}: {}", said.by, said.why)).collect();
+                let client = ClientText::new(&attempt.client_id, usize::MAX);
+                let user = ClientText::new(attempt.user.as_deref().unwrap_or_default(), usize::MAX);
+                let address = attempt.address.map(tracing::field::display);
+                tracing::warn!(tenant, %client, %user, address, cause = checks.join("; "), held_back, "login refused");
+            }
+            state.refused.add(tenant.as_deref(), attempt, now.wall);
+        });
     }
 
     /// Who it is by the listener's chain of authenticators, unless it is banned.

@@ -61,7 +61,9 @@ pub async fn join(
         })
     };
     let joined = Members::join(store.connection(), store.root(), me, gone_after, answerer).await;
-    joined.map(|_| ()).map_err(|e| format!("other members cannot be heard: {e}"))
+    let (members, _) = joined.map_err(|e| format!("other members cannot be heard: {e}"))?;
+    super::handover::recover(admin, &members).await;
+    Ok(())
 }
 
 impl Edge {

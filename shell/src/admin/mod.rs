@@ -17,6 +17,7 @@ pub mod edge;
 pub mod ending;
 pub mod eviction;
 pub mod follow;
+pub(crate) mod handover;
 pub mod problem;
 pub mod records;
 pub mod rules;

@@ -342,7 +342,7 @@ impl LoginGate {
         }
     }
 
-    fn may_log(&self, cause: &'static str, now: Now) -> Option<u64> {
+    pub(crate) fn may_log(&self, cause: &'static str, now: Now) -> Option<u64> {
         self.log_limit.permit(cause, Duration::from_micros(now.mono.0))
     }
 }

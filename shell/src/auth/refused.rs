@@ -2,6 +2,7 @@
 //! of the chain said. In memory and bounded; a repeated one is counted, not kept again. Passwords and tokens never come
 //! here.
 
+use mast_core::codec::Reason;
 use std::{
     collections::{HashMap, VecDeque},
     net::IpAddr,
@@ -23,6 +24,26 @@ pub struct Said {
     /// The name of the authenticator, or what was checked.
     pub by: &'static str,
     pub why: &'static str,
+}
+
+impl Said {
+    /// The cause of a refusal after authentication, by its CONNACK reason code.
+    pub(crate) fn by_shard(reason: Reason) -> Said {
+        let (by, why) = match reason {
+            Reason::QUOTA_EXCEEDED => ("limit", "a connection, session or storage limit is reached"),
+            Reason::CONNECTION_RATE_EXCEEDED => ("limit", "the tenant's connection rate is exceeded"),
+            Reason::NOT_AUTHORIZED => {
+                ("session", "the client id belongs to another user, or the will topic is denied")
+            }
+            Reason::SERVER_BUSY => ("session", "a newer connection uses the same client id"),
+            Reason::USE_ANOTHER_SERVER => ("node", "this edge is draining"),
+            Reason::SERVER_UNAVAILABLE | Reason::IMPLEMENTATION_SPECIFIC_ERROR => {
+                ("node", "the session could not be stored or loaded, or the node is stopping")
+            }
+            _ => ("limit", "the CONNECT asks for more than the tenant's limits allow"),
+        };
+        Said { by, why }
+    }
 }
 
 /// What is found out about a login on its way through the checks.

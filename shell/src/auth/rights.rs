@@ -128,6 +128,7 @@ impl Rights {
             Layer::Reserved => "$SYS topics are the broker's own".into(),
             Layer::Node => format!("{} of the node", rule(self.ordered.node.as_ref())),
             Layer::Tenant => rule(self.ordered.tenants.get(tenant)),
+            Layer::Credential => "the ACL of its credential".into(),
             Layer::Superuser => "a superuser, and no rule of the node matches".into(),
             Layer::List => {
                 let file = self.list_of(tenant);

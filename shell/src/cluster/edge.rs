@@ -6,6 +6,8 @@ use crate::config::Config;
 use crate::driver::clock::Clock;
 use crate::engine::{AllInOne, Clustered};
 use crate::nats::NatsOptions;
+use crate::nats::options::Resize;
+use crate::nats::plan;
 use crate::serve::{Context, Engine, Pulse};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -14,6 +16,17 @@ use tokio::runtime::Handle;
 pub struct Edge {
     broker: AllInOne,
     link: Guard,
+    max_packet: u32,
+}
+
+/// Lowers `mqtt.max_packet_size` to a size that NATS can carry.
+fn fit_packets(config: &Arc<Config>, max_packet: u32) -> Arc<Config> {
+    let mut config = Arc::clone(config);
+    if config.mqtt.max_packet_size > max_packet {
+        tracing::warn!(max_packet, "mqtt.max_packet_size lowered to fit the NATS server's max_payload");
+        Arc::make_mut(&mut config).mqtt.max_packet_size = max_packet;
+    }
+    config
 }
 
 impl Edge {
@@ -21,7 +34,7 @@ impl Edge {
     ///
     /// # Errors
     /// What is in the way, and the way out.
-    pub fn start(context: Context) -> Result<Edge, String> {
+    pub fn start(mut context: Context) -> Result<Edge, String> {
         let config = Arc::clone(&context.config);
         let started = start_link(&config, &context.metrics, &context.health);
         let (link, guard) = Handle::current().block_on(started)?;
@@ -34,6 +47,14 @@ impl Edge {
         stream.root.clone_from(&config.cluster.name);
         stream.replicas = link.replicas;
         stream.max_bytes = link.max_bytes;
+        stream.resize = match config.cluster.nats {
+            None => Resize::Set,
+            Some(_) if config.explicit_keys.contains("cluster.max_bytes") => Resize::Raise,
+            Some(_) => Resize::Keep,
+        };
+        let max_packet =
+            u32::try_from(plan::max_packet(link.max_payload, link.max_subject).max(128)).unwrap_or(u32::MAX);
+        context.config = fit_packets(&config, max_packet);
         stream.max_subject = link.max_subject;
         if config.limits.max_offline_bytes_per_tenant > 0 {
             stream.tenant_bytes = config.limits.max_offline_bytes_per_tenant;
@@ -42,7 +63,7 @@ impl Edge {
         stream.ring_bytes = usize::try_from(config.store.tail_ring).unwrap_or(usize::MAX);
         let (lease, grace) = (config.cluster.lease, config.cluster.grace);
         let broker = AllInOne::start_edge(context, Clustered { stream, lease, grace })?;
-        Ok(Edge { broker, link: guard })
+        Ok(Edge { broker, link: guard, max_packet })
     }
 }
 
@@ -56,7 +77,7 @@ impl Engine for Edge {
     }
 
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
-        self.broker.reload(config)
+        self.broker.reload(&fit_packets(config, self.max_packet))
     }
 
     async fn drain(&mut self) {

@@ -38,18 +38,21 @@ pub struct Link {
     pub max_bytes: u64,
     /// Length of a subject that the servers take.
     pub max_subject: usize,
+    /// The NATS server's limit on a message, in bytes.
+    pub max_payload: usize,
 }
 
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Without the password.
-        let Link { servers, login: _, domain, replicas, max_bytes, max_subject } = self;
+        let Link { servers, login: _, domain, replicas, max_bytes, max_subject, max_payload } = self;
         f.debug_struct("Link")
             .field("servers", servers)
             .field("domain", domain)
             .field("replicas", replicas)
             .field("max_bytes", max_bytes)
             .field("max_subject", max_subject)
+            .field("max_payload", max_payload)
             .finish_non_exhaustive()
     }
 }
@@ -113,6 +116,7 @@ pub async fn start_link(
         replicas: if cluster.replicas == 0 { 3 } else { cluster.replicas },
         max_bytes: cluster.max_bytes,
         max_subject: conf::max_subject(config),
+        max_payload: usize::try_from(max_payload(&config.mqtt)).unwrap_or(usize::MAX),
     };
     let (client, guard) = if let Some(url) = &cluster.nats {
         link.servers = vec![url.clone()];
@@ -121,6 +125,7 @@ pub async fn start_link(
         let client = foreign(&link, &component).await?;
         // Nobody told how long its lines may be: the server's default.
         link.max_subject = 3840;
+        link.max_payload = client.server_info().max_payload;
         (client, Guard(Part::Foreign))
     } else {
         let login = Credentials::of(cluster)?.login(User::Client);

@@ -315,6 +315,13 @@ impl Members {
         }
     }
 
+    /// Whether another running edge has this edge's name.
+    pub(crate) async fn has_namesake(&self) -> bool {
+        let Ok(question) = self.letter(&self.me, Question::Status) else { return true };
+        let request = self.client.request(self.subject(Some(Whom::Edge(&self.me.name))), question);
+        matches!(tokio::time::timeout(Duration::from_millis(500), request).await, Ok(Ok(_)))
+    }
+
     /// Why this one has to end: another edge of its name runs, and was there before.
     pub fn elder(&self) -> Option<String> {
         let name = &self.me.name;

@@ -161,7 +161,7 @@ section! {
     /// What the broker offers and accepts in the protocol.
     Mqtt {
         /// Largest packet a client may send, header included.
-        max_packet_size: u32 = "1MiB", Kind::Size { min: 128, max: 268_435_460 };
+        max_packet_size: u32 = "4MiB", Kind::Size { min: 128, max: 268_435_460 };
         /// QoS 1 and 2 messages that a client may have unacknowledged towards the broker.
         receive_maximum: u16 = "64", Kind::Int { min: 1, max: 65_535 };
         /// QoS 1 and 2 messages that the broker keeps unacknowledged towards a client, which may ask for fewer.
@@ -172,7 +172,7 @@ section! {
         topic_alias_max: u16 = "16", Kind::Int { min: 0, max: 65_535 };
         /// Topic aliases that the broker uses towards a client, which may ask for fewer.
         topic_alias_max_out: u16 = "16", Kind::Int { min: 0, max: 65_535 };
-        /// Longest keep alive; a longer one, or none, is replaced by it (MQTT 5).
+        /// Longest keep alive; a longer one, or none, is replaced by it. MQTT 3.x clients cannot be informed, so a longer one is cut short only if this key is set explicitly.
         keep_alive_max: Duration = "1h", Kind::Time { min_ms: SECOND, max_ms: 65_535 * SECOND };
         /// Whether a client may turn keep alive off.
         keep_alive_off: bool = "false", Kind::Bool;

@@ -111,6 +111,10 @@ impl Layers {
         }
     }
 
+    pub(super) fn explicit_keys(&self) -> BTreeSet<String> {
+        self.set.keys().map(|path| path.join(".")).collect()
+    }
+
     fn check_listener_name(&mut self, name: &str, origin: &Origin) {
         let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_' || c == '-';
         if name.is_empty() || name.len() > 32 || !name.chars().all(good) {

@@ -21,7 +21,7 @@ pub mod tenant_limits;
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
 };
@@ -87,6 +87,8 @@ pub struct Config {
     pub file: Option<PathBuf>,
     /// What is right by the letter, but hardly meant.
     pub remarks: Vec<String>,
+    /// Dotted names of the keys set by the file, the environment or a flag.
+    pub explicit_keys: BTreeSet<String>,
 }
 
 /// One value from the command line: the flag as typed, the key's path and the text.
@@ -264,6 +266,7 @@ impl Sources {
             cluster,
             default_tenant: tenants.default,
             file: self.file.clone(),
+            explicit_keys: layers.explicit_keys(),
             remarks,
         })
     }

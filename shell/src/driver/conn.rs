@@ -21,6 +21,9 @@ const UNPARK: usize = 512;
 /// How long a closing connection may take to let its last bytes go, µs.
 const LINGER_MICROS: u64 = 2_000_000;
 
+/// Seconds for which a reset connection may stay unread before the rest of its input is discarded.
+const RESET_GRACE_SECS: u8 = 5;
+
 /// How far a close has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closing {
@@ -47,6 +50,10 @@ pub(super) struct ConnIo {
     pub paused: bool,
     /// The peer sends nothing more.
     pub ended: bool,
+    /// A write failed. Output is discarded, but input that arrived earlier is still processed.
+    pub write_failed: bool,
+    /// Seconds without progress since the peer reset the connection.
+    reset_secs: u8,
     /// In the driver's list of those that wait.
     pub parked: bool,
     /// The shard knows that the connection is not read.
@@ -89,6 +96,8 @@ impl Driver {
             blocked: false,
             paused: false,
             ended: false,
+            write_failed: false,
+            reset_secs: 0,
             parked: false,
             unread: false,
             queued: false,
@@ -163,16 +172,14 @@ impl Driver {
                 Ok(Got::Bytes(n)) => self.bytes(id, &block[..n]),
                 Ok(Got::Last(n)) => self.bytes(id, &block[..n]),
                 Ok(Got::Nothing) => {}
-                Ok(Got::End) => {
+                Ok(Got::End) | Err(_) => {
                     if !self.peer_ended(id) {
                         // The peer may only have shut its own direction: what there is for it, it gets.
                         self.flush_conn(id);
-                        result = self.gone(id);
+                        if !self.slot(id).is_some_and(|io| io.blocked && io.closing == Closing::Flushing) {
+                            result = self.gone(id);
+                        }
                     }
-                    break;
-                }
-                Err(_) => {
-                    result = self.gone(id);
                     break;
                 }
             }
@@ -190,6 +197,7 @@ impl Driver {
         if io.closing != Closing::No {
             return;
         }
+        io.reset_secs = 0;
         if io.transport.is_plain() {
             self.feed(Input::Received { conn: id, bytes: raw });
         } else {
@@ -305,10 +313,13 @@ impl Driver {
             return;
         }
         for idx in 0..self.slots.len() {
-            let slot = &self.slots[idx];
+            let slot = &mut self.slots[idx];
             let id = ConnId { idx: idx as u32, generation: slot.generation };
-            let unread = slot.io.as_ref().is_some_and(|io| (io.paused || io.parked) && io.socket.is_dead());
-            if unread {
+            let Some(io) = slot.io.as_mut().filter(|io| io.paused || io.parked) else { continue };
+            if io.reset_secs > 0 || io.write_failed || io.socket.is_dead() {
+                io.reset_secs = io.reset_secs.saturating_add(1);
+            }
+            if io.reset_secs > RESET_GRACE_SECS {
                 self.close(id, false);
             }
         }

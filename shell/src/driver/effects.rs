@@ -1,5 +1,6 @@
 //! Executing what the shard wants. Nothing here decides anything.
 
+use crate::auth::refused::{Attempt, Said};
 use crate::driver::Driver;
 use crate::driver::mailbox::Mail;
 use mast_core::ask::{Answer, SessionInfo};
@@ -136,6 +137,11 @@ impl Driver {
                 (self.setup.log)("violation", &|| {
                     tracing::warn!(%peer, reason = format_args!("{reason:#04x}"), statement, "disconnected: {why}");
                 });
+            }
+            LogEvent::Refused { tenant, client_id, user, source, reason } => {
+                let attempt =
+                    Attempt::new(client_id, user.as_deref(), *source, vec![Said::by_shard(*reason)]);
+                (self.setup.refused)(tenant, attempt);
             }
             LogEvent::TakenOver { conn } => {
                 let peer = peer_of(*conn);

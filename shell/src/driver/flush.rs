@@ -69,7 +69,7 @@ impl Driver {
                 }
             }
             let result = if io.raw_at < io.raw.len() {
-                let result = io.socket.write(&[IoSlice::new(&io.raw[io.raw_at..])]);
+                let result = write(io, &[IoSlice::new(&io.raw[io.raw_at..])]);
                 if let Ok(n) = result {
                     io.raw_at += n;
                     if io.raw_at == io.raw.len() {
@@ -89,7 +89,7 @@ impl Driver {
                     slices[n] = IoSlice::new(chunk);
                     n += 1;
                 });
-                io.socket.write(&slices[..n])
+                write(io, &slices[..n])
             };
             match result {
                 Ok(0) => {}
@@ -105,9 +105,8 @@ impl Driver {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => {
-                    io.closing = Closing::Now;
+                    io.write_failed = true;
                     wake(io);
-                    return;
                 }
             }
         }
@@ -134,6 +133,10 @@ impl Driver {
         io.closing = if io.socket.finish().is_ok() { Closing::Lingering } else { Closing::Now };
         wake(io);
     }
+}
+
+fn write(io: &super::conn::ConnIo, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    if io.write_failed { Ok(slices.iter().map(|slice| slice.len()).sum()) } else { io.socket.write(slices) }
 }
 
 pub(super) fn wake(io: &super::conn::ConnIo) {

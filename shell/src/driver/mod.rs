@@ -13,6 +13,7 @@ pub mod transport;
 mod conn;
 mod effects;
 mod flush;
+mod tasks;
 mod thread;
 
 pub use thread::{Life, ShardHandle, ShardSetup, on_thread, spawn};

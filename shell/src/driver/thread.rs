@@ -2,6 +2,7 @@
 
 use crate::driver::clock::Clock;
 use crate::driver::mailbox::{Mail, Mailbox};
+use crate::driver::tasks::Tasks;
 use crate::driver::{Driver, Shared};
 use crate::nats::bus::Bus;
 use crate::obs::memory::{self, Pressure};
@@ -36,6 +37,8 @@ const MAIL_PER_TURN: usize = 256;
 
 /// Asks authentication something for a connection that is already running.
 pub type AskAuth = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
+/// Adds a refused login to the list of the named tenant.
+pub type RecordRefusal = Box<dyn Fn(&str, crate::auth::Attempt) + Send + Sync>;
 /// Takes an answer.
 pub type Answered = Box<dyn Fn(u64, Answer, Vec<Box<str>>) + Send + Sync>;
 /// Logs under a cause; the writer decides whether it is too much.
@@ -51,6 +54,8 @@ pub struct ShardSetup {
     pub bus: Option<Arc<Bus>>,
     /// Re-authentication.
     pub auth: AskAuth,
+    /// Records a refused login.
+    pub refused: RecordRefusal,
     /// Memory pressure of the process.
     pub pressure: Arc<Pressure>,
     /// The process's clock.
@@ -124,8 +129,6 @@ pub fn on_thread(name: String, life: Life) -> std::io::Result<JoinHandle<()>> {
             .enable_io()
             .enable_time()
             .event_interval(61)
-            // The state behind a panic is not to be trusted: the thread ends, and with it the process.
-            .unhandled_panic(tokio::runtime::UnhandledPanic::ShutdownRuntime)
             .build_local(Default::default());
         match runtime {
             Ok(runtime) => runtime.block_on(life()),
@@ -181,12 +184,13 @@ async fn live(
     // The acceptor may be gone already, when the start was called off.
     restored_tx.send(()).unwrap_or_default();
     let driver: Shared = Rc::new(RefCell::new(driver));
-    tokio::task::spawn_local(flush_task(Rc::clone(&driver)));
-    tokio::task::spawn_local(work_task(Rc::clone(&driver)));
-    tokio::task::spawn_local(timer_task(Rc::clone(&driver)));
-    tokio::task::spawn_local(publish_task(Rc::clone(&driver), Arc::clone(&setup)));
+    let tasks = Rc::new(Tasks::default());
+    tasks.spawn(Box::pin(flush_task(Rc::clone(&driver))));
+    tasks.spawn(Box::pin(work_task(Rc::clone(&driver))));
+    tasks.spawn(Box::pin(timer_task(Rc::clone(&driver))));
+    tasks.spawn(Box::pin(publish_task(Rc::clone(&driver), Arc::clone(&setup))));
     let mailbox = Arc::clone(&setup.mailboxes[setup.shard.0 as usize]);
-    mail_task(driver, mailbox, drained_tx).await;
+    tasks.supervise(mail_task(driver, &tasks, mailbox, drained_tx)).await;
 }
 
 async fn flush_task(driver: Shared) {
@@ -273,7 +277,12 @@ async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
 }
 
 /// Takes mail in until a drain is complete.
-async fn mail_task(driver: Shared, mailbox: Arc<Mailbox>, drained_tx: oneshot::Sender<()>) {
+async fn mail_task(
+    driver: Shared,
+    tasks: &Rc<Tasks>,
+    mailbox: Arc<Mailbox>,
+    drained_tx: oneshot::Sender<()>,
+) {
     let mut mail = Vec::new();
     let mut drained_tx = Some(drained_tx);
     loop {
@@ -285,7 +294,7 @@ async fn mail_task(driver: Shared, mailbox: Arc<Mailbox>, drained_tx: oneshot::S
         let arrived = take_all(&mut driver.borrow_mut(), &mut mail);
         for id in arrived {
             let driver = Rc::clone(&driver);
-            tokio::task::spawn_local(conn_task(driver, id));
+            tasks.spawn(poll_fn(move |cx| driver.borrow_mut().poll_conn(id, cx)));
         }
         {
             let mut driver = driver.borrow_mut();
@@ -311,10 +320,6 @@ async fn mail_task(driver: Shared, mailbox: Arc<Mailbox>, drained_tx: oneshot::S
             tokio::task::yield_now().await;
         }
     }
-}
-
-async fn conn_task(driver: Shared, id: ConnId) {
-    poll_fn(move |cx| driver.borrow_mut().poll_conn(id, cx)).await;
 }
 
 /// Takes mail in, in turns of bounded length; returns the connections that arrived.

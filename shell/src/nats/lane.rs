@@ -7,6 +7,7 @@
 use super::api::{ApiError, Pause, answer_of};
 use super::plan::{Commit, Context, Group, MAX_MESSAGES, Marker, Publish, SHORT_TOMBSTONE, portions};
 use super::records::last_of;
+use super::refusal::{classify, needs_space};
 use super::shared::{Answer, Asker, Shared, unknown_of};
 use super::wire::Stored;
 use async_nats::Subscriber;
@@ -23,10 +24,6 @@ use tokio::time::Instant;
 const WRONG_SEQUENCE: u64 = 10071;
 /// ... or that another write of the key is on its way.
 const KEY_BUSY: u64 = 10164;
-/// The stream, the account or the disk is full.
-const FULL: [u64; 5] = [10002, 10023, 10028, 10047, 10077];
-/// The server is not ready: to be sent again.
-const AGAIN: [u64; 2] = [10008, 10009];
 /// The server lost the beginning of the batch, as when it has just become the leader: to be sent again.
 const INCOMPLETE: u64 = 10176;
 /// Times that this may happen to one batch before it is said, and before the batch is refused: the last of them are half a
@@ -34,9 +31,6 @@ const INCOMPLETE: u64 = 10176;
 const INCOMPLETE_TIMES: [u32; 2] = [4, 40];
 /// What a message takes in the stream beside its own bytes, about.
 const MESSAGE_OVERHEAD: usize = 256;
-
-/// A message is too large.
-const TOO_LARGE: [u64; 2] = [10054, 10097];
 
 /// Sequences of the tombstones that this lane left, for a while: keys that are soon used again, such as packet ids,
 /// would else cost a failed try each time.
@@ -244,10 +238,11 @@ impl Lane {
             max_payload: shared.api.client.max_payload(),
         };
         let full = shared.is_full();
+        let reserve_used = full && shared.health().free_bytes == 0;
         let mut refused = Vec::new();
         for mut r in requests {
             r.asker.place = self.answers_due.place();
-            let commits = if full && r.writes.iter().any(takes_space) {
+            let commits = if full && r.writes.iter().any(|write| needs_space(write, reserve_used)) {
                 Err(Refusal::Full)
             } else {
                 commits_of(r.asker, r.writes, &context)
@@ -540,16 +535,11 @@ impl Lane {
             return match answer {
                 Ok(answer) => acknowledged(&answer, count),
                 Err(ApiError::Refused { code: WRONG_SEQUENCE | KEY_BUSY, .. }) => Sent::Conflict,
-                Err(ApiError::Refused { code, text }) if FULL.contains(&code) => {
-                    Sent::Refused(Refusal::Full, text)
-                }
-                Err(ApiError::Refused { code, text }) if TOO_LARGE.contains(&code) => {
-                    Sent::Refused(Refusal::TooLarge, text)
-                }
                 Err(ApiError::Refused { code: INCOMPLETE, text }) => Sent::Incomplete(text),
-                Err(ApiError::Refused { code, text }) if !AGAIN.contains(&code) => {
-                    Sent::Refused(Refusal::Unavailable, format!("{text} ({code})"))
-                }
+                Err(ApiError::Refused { code, text }) => match classify(code, &text) {
+                    Some(refusal) => Sent::Refused(refusal, format!("{text} ({code})")),
+                    None => Sent::Again(format!("{text} ({code})")),
+                },
                 Err(error) => Sent::Again(error.to_string()),
             };
         }
@@ -563,11 +553,6 @@ fn acknowledged(ack: &serde_json::Value, count: usize) -> Sent {
         Some(last) if ack["count"].as_u64().unwrap_or(1) == count as u64 => Sent::Done(last),
         Some(last) => Sent::Miscounted(last),
     }
-}
-
-/// True for a message, unless it removes a retained one.
-fn takes_space(write: &Write) -> bool {
-    matches!(write, Write::Append(a) if a.log || a.spill.is_some() || !a.message.payload().is_empty())
 }
 
 fn refusal_of(asker: Asker, refusal: Refusal) -> Answer {

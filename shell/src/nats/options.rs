@@ -4,6 +4,17 @@ use crate::store::Clock;
 use std::fmt;
 use std::time::Duration;
 
+/// How [`NatsOptions::max_bytes`] applies to a stream that already exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resize {
+    /// It is only a default: the cluster's limit stays.
+    Keep,
+    /// It was configured on this edge: it may raise the limit.
+    Raise,
+    /// It comes from the core nodes, which own the disks: it replaces the limit.
+    Set,
+}
+
 /// Settings of a store on JetStream. [`NatsOptions::new`] has the defaults.
 #[derive(Clone)]
 pub struct NatsOptions {
@@ -22,6 +33,8 @@ pub struct NatsOptions {
     pub replicas: u8,
     /// Bytes that the stream may take on each of these servers.
     pub max_bytes: u64,
+    /// Whether `max_bytes` changes the limit of an existing stream.
+    pub resize: Resize,
     /// Part of `max_bytes` in percent that is kept for keys: messages are refused once no more is free.
     pub reserve: u8,
     /// Bytes of messages that the log keeps of a tenant without a limit of its own.
@@ -62,6 +75,7 @@ impl NatsOptions {
             root: "mast".to_owned(),
             replicas: 3,
             max_bytes: 8 << 30,
+            resize: Resize::Raise,
             reserve: 10,
             tenant_bytes: u64::MAX,
             max_age: Duration::from_secs(24 * 3600),

@@ -10,7 +10,7 @@
 
 use super::shared::Asker;
 use super::subjects::{Kind, Subjects};
-use super::wire::{HEAD, OFFSET, REMOVED, head_of};
+use super::wire::{HEAD, HEADER_PROPS_MAX, OFFSET, REMOVED, body_of, head_of};
 use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::store::key::Key;
@@ -28,6 +28,15 @@ const PORTION: usize = MAX_MESSAGES / 2;
 const NEVER: u64 = i64::MAX as u64;
 /// Bytes of headers and subject beside those counted, at most.
 const MARGIN: usize = 1024;
+/// Expired messages stay in the log this long, so that their receivers' edges can count them as dropped.
+const EXPIRED_GRACE: Duration = Duration::from_secs(300);
+
+/// The largest MQTT packet that always fits into a NATS message of `max_payload` bytes.
+pub(crate) fn max_packet(max_payload: usize, max_subject: usize) -> usize {
+    let room = max_payload.saturating_sub(max_subject + 2 * MARGIN);
+    // Properties in the header grow by a third.
+    room - (room / 4).min(HEADER_PROPS_MAX / 3)
+}
 
 /// How long removed things leave a tombstone. Nodes that follow the stream have to see those of shared keys and of
 /// retained messages, also after an outage.
@@ -188,9 +197,9 @@ impl Commit {
         let part = Part {
             subject: subject(kind)?,
             head: Some(head_of(append)),
-            body: message.payload_shared(),
+            body: body_of(message),
             rollup: false,
-            ttl: Some(left.map_or(context.max_age, |left| left.min(context.max_age))),
+            ttl: Some(left.map_or(context.max_age, |left| (left + EXPIRED_GRACE).min(context.max_age))),
         };
         if append.retain {
             let empty = message.payload().is_empty();

@@ -1,6 +1,7 @@
 //! The stream: made if there is none, repaired if its settings are not what the store relies on, and watched for space.
 
 use super::api::{Api, ApiError, Pause};
+use super::cluster_record;
 use super::error::NatsError;
 use super::options::NatsOptions;
 use super::shared::{Shared, lock};
@@ -15,6 +16,10 @@ use std::time::Duration;
 /// The oldest server whose replicated streams sync several messages at once, and whose batches are whole.
 const OLDEST: &str = "2.15.1";
 const NOT_FOUND: u64 = 10059;
+/// Another edge created the stream with other settings.
+const CREATED_MEANWHILE: u64 = 10058;
+/// The NATS account accepts only streams with `max_bytes`.
+const MAX_BYTES_REQUIRED: u64 = 10113;
 /// Percent of the stream that are free of messages, beside what is kept for keys: the oldest go in time.
 const MARGIN: u64 = 10;
 /// How often free space is looked at.
@@ -44,7 +49,7 @@ fn settings(options: &NatsOptions, subjects: &Subjects) -> Map<String, Value> {
         "max_age": 0,
         "max_msgs": -1,
         "max_msgs_per_subject": -1,
-        "max_bytes": options.max_bytes,
+        "max_bytes": -1,
         "num_replicas": options.replicas,
         "duplicate_window": Duration::from_secs(1).as_nanos() as u64,
         "allow_atomic": true,
@@ -73,7 +78,7 @@ pub async fn prepare(api: &Api, options: &NatsOptions, subjects: &Subjects) -> R
             Err(error @ (ApiError::Silence | ApiError::Nobody | ApiError::Busy(_))) => {
                 NatsError::NoJetStream(error.to_string())
             }
-            Err(error @ ApiError::Refused { code: 10005 | 10008 | 10009, .. }) => {
+            Err(error @ ApiError::Refused { code: 10005 | 10008 | 10009 | CREATED_MEANWHILE, .. }) => {
                 NatsError::Stream { name: api.stream().to_owned(), reason: error.to_string() }
             }
             Err(error) => {
@@ -89,13 +94,18 @@ pub async fn prepare(api: &Api, options: &NatsOptions, subjects: &Subjects) -> R
 
 async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(), ApiError> {
     let mut wanted = settings(options, subjects);
+    let metadata = |config: &Value| {
+        cluster_record::metadata(config, options)
+            .map_err(|e| ApiError::Refused { code: 0, text: e.to_string() })
+    };
     let info = match api.ask_stream("STREAM.INFO", &Value::Null).await {
         Ok(info) => info,
         Err(ApiError::Refused { code: NOT_FOUND, .. }) => {
             let mut config = wanted;
             config.insert("name".to_owned(), json!(api.stream()));
             config.insert("storage".to_owned(), json!("file"));
-            api.ask_stream("STREAM.CREATE", &Value::Object(config)).await?;
+            config.insert("metadata".to_owned(), metadata(&Value::Null)?);
+            configure(api, "STREAM.CREATE", Value::Object(config)).await?;
             tracing::info!(stream = api.stream(), replicas = options.replicas, "store: stream made");
             return Ok(());
         }
@@ -104,6 +114,7 @@ async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(
     let Some(found) = info["config"].as_object() else {
         return Err(ApiError::Refused { code: 0, text: "no configuration in its description".to_owned() });
     };
+    wanted.insert("metadata".to_owned(), metadata(&info["config"])?);
     // One edge with another setting does not take copies away from all.
     let copies = found.get("num_replicas").and_then(Value::as_u64).unwrap_or(1);
     if copies > u64::from(options.replicas) {
@@ -128,7 +139,17 @@ async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(
     tracing::warn!(stream = api.stream(), settings = ?wrong, "store: settings of the stream are repaired");
     let mut config = found.clone();
     config.extend(wanted.clone());
-    api.ask_stream("STREAM.UPDATE", &Value::Object(config)).await.map(|_| ())
+    configure(api, "STREAM.UPDATE", Value::Object(config)).await
+}
+
+async fn configure(api: &Api, verb: &str, mut config: Value) -> Result<(), ApiError> {
+    match api.ask_stream(verb, &config).await {
+        Err(ApiError::Refused { code: MAX_BYTES_REQUIRED, .. }) => {
+            config["max_bytes"] = json!(cluster_record::max_bytes(&config));
+            api.ask_stream(verb, &config).await.map(drop)
+        }
+        response => response.map(drop),
+    }
 }
 
 /// Looks at free space and at the age of the log, for ever.
@@ -139,7 +160,8 @@ pub async fn watch(shared: Arc<Shared>) {
         match shared.feed.ask_stream("STREAM.INFO", &Value::Null).await {
             Ok(info) => {
                 let used = info["state"]["bytes"].as_u64().unwrap_or(0);
-                let most = info["config"]["max_bytes"].as_u64().unwrap_or(shared.options.max_bytes);
+                let most = cluster_record::max_bytes(&info["config"]).unwrap_or(shared.options.max_bytes);
+                lock(&shared.usage).set_capacity(most);
                 let free = most.saturating_sub(used);
                 let reserve = most / 100 * u64::from(shared.options.reserve);
                 shared.space(free, reserve);

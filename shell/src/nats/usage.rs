@@ -170,6 +170,11 @@ impl Usage {
         due
     }
 
+    /// Adopts the cluster's size limit.
+    pub(crate) const fn set_capacity(&mut self, bytes: u64) {
+        self.most = bytes;
+    }
+
     /// The log is about to be full, and `bytes` of it have to be free: the oldest messages go of those tenants that have most.
     pub fn make_room(&mut self, bytes: u64) -> Vec<(String, u64)> {
         let (mut freed, mut due) = (0, BTreeMap::new());

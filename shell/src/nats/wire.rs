@@ -7,6 +7,8 @@
 //! Mast-Offset: <n>                     a retained message: its number is that of its own subject plus n
 //! ```
 //! Numbers are hexadecimal, `-` stands for none. The first field is the format.
+//! JetStream limits headers to 64 KiB, so format 2 puts large properties before the payload, and their length in
+//! the header.
 
 use super::subjects::{Kind, Named};
 use base64::Engine as _;
@@ -28,6 +30,9 @@ pub const OFFSET: &str = "Mast-Offset";
 pub const REMOVED: &str = "removed";
 
 const FORMAT: &str = "1";
+const FORMAT_LARGE_PROPS: &str = "2";
+/// The most bytes of properties that go into the header.
+pub(super) const HEADER_PROPS_MAX: usize = 48_000;
 const LOG: u64 = 1;
 const RETAIN: u64 = 1 << 1;
 const RETAIN_FLAG: u64 = 1 << 2;
@@ -65,9 +70,13 @@ pub fn head_of(append: &Append) -> String {
         flags |= if on { bit } else { 0 };
     }
     let expires = message.expires.map_or_else(|| "-".to_owned(), |at| format!("{:x}", at.0));
-    let mut out = format!("{FORMAT} {flags:x} {:x} {:x} {expires} ", message.kind, message.publisher.0);
+    let large = message.props().len() > HEADER_PROPS_MAX;
+    let format = if large { FORMAT_LARGE_PROPS } else { FORMAT };
+    let mut out = format!("{format} {flags:x} {:x} {:x} {expires} ", message.kind, message.publisher.0);
     if message.props().is_empty() {
         out.push('-');
+    } else if large {
+        out.push_str(&format!("{:x}", message.props().len()));
     } else {
         STANDARD_NO_PAD.encode_string(message.props(), &mut out);
     }
@@ -82,15 +91,22 @@ pub fn head_of(append: &Append) -> String {
     out
 }
 
+/// The body that goes with [`head_of`].
+pub(super) fn body_of(message: &Message) -> Bytes {
+    if message.props().len() > HEADER_PROPS_MAX {
+        [message.props(), message.payload()].concat().into()
+    } else {
+        message.payload_shared()
+    }
+}
+
 fn hex(field: &str) -> Option<u64> {
     u64::from_str_radix(field, 16).ok()
 }
 
 fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8]) -> Option<Append> {
     let mut fields = head.split(' ');
-    if fields.next()? != FORMAT {
-        return None;
-    }
+    let format = fields.next().filter(|format| [FORMAT, FORMAT_LARGE_PROPS].contains(format))?;
     let flags = hex(fields.next()?)?;
     let kind = hex(fields.next()?)? as u8;
     let publisher = SessionUid(hex(fields.next()?)?);
@@ -98,9 +114,13 @@ fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8]) -> Optio
         "-" => None,
         at => Some(Wall(hex(at)?)),
     };
-    let props = match fields.next()? {
-        "-" => Vec::new(),
-        text => STANDARD_NO_PAD.decode(text).ok()?,
+    let (props, payload) = match fields.next()? {
+        "-" => (Vec::new(), payload),
+        len if format == FORMAT_LARGE_PROPS => {
+            let (props, payload) = payload.split_at_checked(usize::try_from(hex(len)?).ok()?)?;
+            (props.to_vec(), payload)
+        }
+        text => (STANDARD_NO_PAD.decode(text).ok()?, payload),
     };
     let spill = match fields.next()? {
         "-" => None,

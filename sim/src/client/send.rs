@@ -211,6 +211,12 @@ impl Client {
         }
     }
 
+    /// Sends a QoS 0 message, even before CONNACK.
+    pub(crate) fn publish_now(&mut self, ctx: &mut Ctx<'_>, topic: &str) {
+        let uid = self.publication(ctx.ledger, topic, 0, false, false);
+        self.send_publish(ctx, uid, 0, 0, false, false);
+    }
+
     fn send_publish(
         &mut self,
         ctx: &mut Ctx<'_>,

@@ -8,6 +8,7 @@ pub mod matching;
 pub mod once;
 pub mod order;
 pub mod origin;
+pub(crate) mod pipelining;
 pub mod present;
 pub mod reference;
 pub mod replay;
@@ -82,6 +83,9 @@ impl Default for Judges {
                 Box::new(auth::Authentication::default()),
                 Box::new(expiry::Expiry::default()),
                 Box::new(reference::AsReference::default()),
+                Box::new(pipelining::LastValue::default()),
+                Box::new(pipelining::PacketOrder),
+                Box::new(pipelining::SentBeforeClose::default()),
             ],
             failure: None,
         }

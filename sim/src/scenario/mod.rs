@@ -7,6 +7,7 @@ pub mod generate;
 mod guests;
 mod later;
 mod limits;
+pub mod pipelined;
 pub mod quiet;
 
 pub use limits::TimedLimits;
@@ -259,6 +260,18 @@ pub enum Op {
     },
     /// AUTH 0x19, where the connection began with enhanced authentication.
     Reauthenticate,
+    /// Several operations at one instant, without waiting for responses.
+    Pipeline {
+        /// In the order of their packets.
+        ops: Vec<Op>,
+    },
+    /// CONNECT, a QoS 0 PUBLISH and DISCONNECT, then close without waiting for CONNACK.
+    PublishAndClose {
+        /// Topic of the PUBLISH.
+        topic: String,
+        /// Will of the CONNECT.
+        will: Option<WillSpec>,
+    },
 }
 
 /// A will.

@@ -38,6 +38,8 @@ pub struct Link {
     pub waiting: Vec<u8>,
     /// The end arrived while the server did not read.
     pub fin_waiting: bool,
+    /// The client sent more packets after CONNECT without waiting.
+    pub pipelined: bool,
     /// The server does not read.
     pub paused: bool,
     /// The acceptor's bytes for the client.
@@ -78,6 +80,7 @@ impl Link {
             c2s_last: now,
             waiting: Vec::new(),
             fin_waiting: false,
+            pipelined: false,
             paused: false,
             hello: Vec::new(),
             s2c: VecDeque::new(),

@@ -184,7 +184,10 @@ impl World {
         }
         state.fin_waiting = true;
         if matches!(state.server, Server::Handshake(_)) {
-            state.server = Server::Gone;
+            // A client that gives up during authentication is dropped. One that pipelined packets is not.
+            if !state.pipelined {
+                state.server = Server::Gone;
+            }
         } else if state.closing {
             self.server_closed(link);
         } else if self.scenario.world.resets > 0

@@ -373,6 +373,7 @@ impl World {
         match event {
             LogEvent::Invariant { what } => self.fail("invariant", what),
             LogEvent::BadRecord { space } => self.fail("bad record", space),
+            LogEvent::Refused { .. } => {}
             LogEvent::TakenOver { .. } => self.marks.hit("takeover"),
             LogEvent::Violation { why, .. } => self.remark(format!("violation: {why}")),
             LogEvent::StoreTrouble { what, outcome } => {

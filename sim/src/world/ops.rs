@@ -24,7 +24,20 @@ impl World {
             self.strange_op(client, &timed.op);
             return;
         }
-        match &timed.op {
+        self.perform(client, &timed.op);
+    }
+
+    fn perform(&mut self, client: usize, op: &Op) {
+        match op {
+            Op::Pipeline { ops } => ops.iter().for_each(|op| self.perform(client, op)),
+            Op::PublishAndClose { topic, will } => {
+                self.connect(client, true, will.as_ref());
+                if let Some(link) = self.links.last_mut() {
+                    link.pipelined = true;
+                }
+                self.with_client(client, |client, ctx| client.publish_now(ctx, topic));
+                self.disconnect(client, false, false);
+            }
             Op::Connect { clean, will } => self.connect(client, *clean, will.as_ref()),
             Op::Subscribe { filters, id } if self.clients[client].online() => {
                 self.with_client(client, |client, ctx| client.subscribe(ctx, filters, *id));

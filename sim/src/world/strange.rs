@@ -43,6 +43,8 @@ impl World {
             | Op::Subscribe { .. }
             | Op::Unsubscribe { .. }
             | Op::Publish { .. }
+            | Op::Pipeline { .. }
+            | Op::PublishAndClose { .. }
             | Op::Vanish
             | Op::StopAcking { .. }
             | Op::Garbage { .. }

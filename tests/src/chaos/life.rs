@@ -422,7 +422,7 @@ impl Life<'_> {
             | Op::Garbage { .. }
             | Op::Ping => {}
             // For strangers, and for enhanced authentication, which this broker has not.
-            Op::Raw { .. } | Op::Reauthenticate => {}
+            Op::Raw { .. } | Op::Pipeline { .. } | Op::PublishAndClose { .. } | Op::Reauthenticate => {}
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Messages and settings in the cluster's stream.
 
 use crate::support::{edge, publish, rounds};
-use mast_tests::Client;
+use mast_tests::client::Out;
 use mast_tests::nats::Servers;
+use mast_tests::{Api, Client, Property};
 use std::collections::BTreeSet;
 
 /// The lanes of a fresh edge number their batches alike, so this is when batch ids could collide.
@@ -42,4 +43,49 @@ fn bursts_on_a_fresh_edge_with_8_shards_arrive_once() {
 #[test]
 fn bursts_on_a_fresh_edge_with_32_shards_arrive_once() {
     bursts_arrive_once(32);
+}
+
+#[test]
+fn large_properties_and_packets_of_the_announced_size_are_delivered() {
+    let servers = Servers::start(1);
+    let edges = ["a", "b"].map(|name| edge(&servers, name, 8, "max_bytes = '64MiB'"));
+    let (mut writer, mut reader) = (edges[0].client("writer"), edges[1].client("reader"));
+    reader.subscribe("t", 1);
+    let max = writer.connack().props().maximum_packet_size().expect("announced") as usize;
+    for (correlation, size) in [(50_000, 51_000), (1, max), (47_000, max), (65_535, max)] {
+        let (data, payload) = (vec![7; correlation], vec![1; size - correlation - 15]);
+        for (qos, retain) in [(1, true), (0, false)] {
+            let props = [Property::CorrelationData(&data)];
+            let out = Out { topic: "t", payload: &payload, qos, retain, props: &props, ..Out::default() };
+            assert_eq!(writer.publish_out(&out), 0, "{correlation} of {size} bytes");
+            let message = reader.message();
+            assert!(message.payload == payload && message.props.correlation.as_ref() == Some(&data));
+        }
+    }
+}
+
+#[test]
+fn the_size_limit_is_the_clusters_and_is_not_set_on_the_stream() {
+    let servers = Servers::start(1);
+    let first = edge(&servers, "a", 1, "max_bytes = '128MiB'");
+    let limit = || Api::first(&first).get("/api/v1/cluster").ok()["stream"]["max_bytes"].clone();
+    for (name, config, mib) in
+        [("lower", "max_bytes = '64MiB'", 128), ("default", "", 128), ("higher", "max_bytes = '1GiB'", 1024)]
+    {
+        edge(&servers, name, 1, config).terminate();
+        assert_eq!(limit(), mib << 20, "{name}");
+    }
+    assert_eq!(servers.ask(0, "STREAM.INFO.MAST_0").expect("info")["config"]["max_bytes"], -1);
+}
+
+#[test]
+fn an_edge_refuses_a_stream_of_a_newer_format() {
+    let servers = Servers::start(1);
+    let mut edge = edge(&servers, "a", 1, "max_bytes = '64MiB'");
+    edge.terminate();
+    let mut config = servers.ask(0, "STREAM.INFO.MAST_0").expect("info")["config"].clone();
+    config["metadata"]["mast.format"] = "99".into();
+    servers.tell(0, "STREAM.UPDATE.MAST_0", &config.to_string()).expect("updated");
+    edge.spawn();
+    assert!(!edge.wait_exit().success() && edge.log().contains("format level 99"));
 }

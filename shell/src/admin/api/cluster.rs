@@ -131,7 +131,7 @@ impl StreamView {
             leader: cluster["leader"].as_str().filter(|name| !name.is_empty()).map(str::to_owned),
             messages: number(&info["state"]["messages"]),
             bytes: number(&info["state"]["bytes"]),
-            max_bytes: number(&info["config"]["max_bytes"]),
+            max_bytes: crate::nats::cluster_record::max_bytes(&info["config"]).unwrap_or(0),
             wanted: number(&info["config"]["num_replicas"]),
             replicas: cluster["replicas"].as_array().into_iter().flatten().map(replica).collect(),
         }

@@ -4,10 +4,12 @@ use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_si
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use axum::response::Response;
+use futures_util::StreamExt as _;
 use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo, SubscriptionInfo};
 use mast_core::codec::{Reason, Version};
 use mast_core::ids::{ShardIx, TenantId};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Questions that one request asks at most: a filter that hardly anything passes is looked through in several requests.
 const QUESTIONS: usize = 64;
@@ -34,10 +36,10 @@ pub struct SessionView {
     pub inflight_max: u16,
     /// QoS 2 messages received and not released.
     pub inbound: u32,
-    /// Messages that wait in memory, and their bytes.
+    /// Messages waiting for delivery, in memory and in the log, and their bytes.
     pub queued: u32,
     pub queued_bytes: u64,
-    /// Of a session that reads from the log: entries of the log, of all topics, between it and the newest one.
+    /// How many of the queued messages are in the log. Null if the session receives messages live.
     pub lag: Option<u64>,
     pub will: bool,
     /// How often it was connected.
@@ -222,11 +224,29 @@ pub async fn list(
         connected: query.connected,
     };
     let (items, next) = page(&caller.admin, id, place, size, &filter).await?;
+    let items = with_backlogs(&caller.admin, id, items).await;
     Ok(answer(200, &Page { items, next: next.map(Place::write) }))
 }
 
+/// Counts the messages that listed sessions have in the log. A session that cannot be counted in time keeps its
+/// distance in the log as `lag`, which is an upper bound.
+async fn with_backlogs(admin: &Admin, tenant: TenantId, mut sessions: Vec<SessionView>) -> Vec<SessionView> {
+    const PARALLEL: usize = 16;
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    let count =
+        futures_util::stream::iter(&mut sessions).for_each_concurrent(PARALLEL, |session| async move {
+            if session.lag > Some(0)
+                && let Ok(counted) = one(admin, tenant, &session.client).await
+            {
+                *session = counted;
+            }
+        });
+    tokio::time::timeout(TIMEOUT, count).await.unwrap_or_default();
+    sessions
+}
+
 async fn one(admin: &Admin, tenant: TenantId, client: &str) -> Result<SessionView, Problem> {
-    let ask = Ask::Session { tenant, client: client.into() };
+    let ask = Ask::SessionWithBacklog { tenant, client: client.into() };
     match admin.ask_of(tenant, client, ask).await.map_err(|_| Problem::slow())? {
         (Answer::Session(info), peers) => Ok(view(admin, &info, peers.first().map_or("", |peer| peer))),
         _ => Err(Problem::missing("session")),

@@ -1,0 +1,57 @@
+//! Retained updates that race with a page of retained messages. A page comes from the tenant's home shard, while
+//! updates come from the store, so a page can contain a value older than one already delivered live.
+
+use crate::ids::TenantId;
+use crate::message::Message;
+use crate::store::port::Committed;
+use crate::store::position::Seq;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// The retained updates announced since the oldest outstanding page request.
+#[derive(Debug, Default)]
+pub(crate) struct RacingUpdates {
+    /// The log position that each requested page will reflect, by token.
+    requests: BTreeMap<u64, Seq>,
+    /// The same requests, oldest first.
+    by_position: BTreeSet<(Seq, u64)>,
+    updates: VecDeque<(Seq, Arc<Message>)>,
+}
+
+crate::recording::field::fields! { RacingUpdates { requests, by_position, updates } }
+
+impl RacingUpdates {
+    /// Registers a request for a page that reflects the log at least up to `head`.
+    pub fn begin(&mut self, token: u64, head: Seq) {
+        self.requests.insert(token, head);
+        self.by_position.insert((head, token));
+    }
+
+    pub fn announced(&mut self, batch: &Committed) {
+        if !self.requests.is_empty() {
+            let retained = batch.entries.iter().filter(|entry| entry.append.retain);
+            self.updates.extend(retained.map(|entry| (entry.seq, Arc::clone(&entry.append.message))));
+        }
+    }
+
+    /// Removes the entries of a page that have been replaced or deleted.
+    pub fn remove_stale(&self, page: &mut Vec<(Seq, Arc<Message>)>) {
+        if page.is_empty() {
+            return;
+        }
+        let latest: BTreeMap<(TenantId, &str), Seq> =
+            self.updates.iter().map(|(seq, update)| ((update.tenant, update.topic()), *seq)).collect();
+        page.retain(|(seq, message)| {
+            latest.get(&(message.tenant, message.topic())).is_none_or(|new| new <= seq)
+        });
+    }
+
+    /// Ends a request that was answered or cancelled.
+    pub fn end(&mut self, token: u64) {
+        let Some(head) = self.requests.remove(&token) else { return };
+        self.by_position.remove(&(head, token));
+        let oldest = self.by_position.first().map_or(Seq(u64::MAX), |(head, _)| *head);
+        self.updates.drain(..self.updates.partition_point(|(seq, _)| *seq <= oldest));
+    }
+}

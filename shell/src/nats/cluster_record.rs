@@ -1,0 +1,51 @@
+//! The settings that all edges share, stored in the stream's metadata: the format level and the size limit.
+//!
+//! mast enforces the limit itself. With `max_bytes` on the stream, the leader's work per message grows with the number
+//! of messages in flight.
+
+use super::options::{NatsOptions, Resize};
+use serde_json::{Value, json};
+
+const FORMAT_KEY: &str = "mast.format";
+const MAX_BYTES_KEY: &str = "mast.max_bytes";
+/// The newest format level that this version can use.
+const FORMAT: u64 = 1;
+
+/// The stream was written by a newer version.
+#[derive(Debug, thiserror::Error)]
+#[error("it has format level {0}, but this version supports up to {FORMAT}; upgrade mast on this node")]
+pub(crate) struct NewerFormat(u64);
+
+fn number(config: &Value, key: &str) -> Option<u64> {
+    config["metadata"][key].as_str()?.parse().ok()
+}
+
+/// The size limit in a stream configuration. Streams without a record have it in `max_bytes`.
+pub(crate) fn max_bytes(config: &Value) -> Option<u64> {
+    number(config, MAX_BYTES_KEY).or_else(|| config["max_bytes"].as_u64())
+}
+
+/// The metadata that a stream with `config` should have once this edge has joined.
+pub(crate) fn metadata(config: &Value, options: &NatsOptions) -> Result<Value, NewerFormat> {
+    if let Some(level) = number(config, FORMAT_KEY).filter(|level| *level > FORMAT) {
+        return Err(NewerFormat(level));
+    }
+    let limit = match (max_bytes(config), options.resize) {
+        (None, _) | (_, Resize::Set) => options.max_bytes,
+        (Some(limit), Resize::Keep) => limit,
+        (Some(limit), Resize::Raise) => {
+            if limit > options.max_bytes {
+                tracing::warn!(
+                    limit,
+                    configured = options.max_bytes,
+                    "cluster.max_bytes ignored: an edge cannot lower the cluster's limit"
+                );
+            }
+            limit.max(options.max_bytes)
+        }
+    };
+    let mut metadata = config["metadata"].clone();
+    metadata[FORMAT_KEY] = json!(FORMAT.to_string());
+    metadata[MAX_BYTES_KEY] = json!(limit.to_string());
+    Ok(metadata)
+}

@@ -1,0 +1,57 @@
+//! The messages that offline sessions are owed.
+
+use crate::support::node_and_cluster;
+use mast_tests::client::Out;
+use mast_tests::{Api, Broker, Connect, Property};
+
+fn subscribe_and_leave(broker: &Broker, client: &str, filter: &str) {
+    let mut client = Connect::v5(client).lasting().open(broker);
+    client.subscribe(filter, 1);
+    client.disconnect();
+}
+
+fn expire_backlogs(broker: &Broker) {
+    for (client, filter) in [("device", "t"), ("worker", "$share/g/t"), ("unrelated", "u")] {
+        subscribe_and_leave(broker, client, filter);
+    }
+    let mut writer = broker.client("writer");
+    let props = [Property::MessageExpiry(1)];
+    for _ in 0..300 {
+        writer.publish_out(&Out { topic: "t", qos: 1, props: &props, ..Out::default() });
+    }
+    broker.until("both backlogs to be counted", || broker.dropped("expired") == 600.0);
+}
+
+#[test]
+fn expired_backlogs_are_counted_and_leave_the_log() {
+    let mut broker = Broker::with("[store]\nmin_age = '0s'\ncheckpoint_interval = '100ms'");
+    expire_backlogs(&broker);
+    let api = Api::first(&broker);
+    broker.until("an empty log", || api.get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0);
+    broker.client("writer").publish("t", "later", 1);
+    broker.crash();
+    assert_eq!(Connect::v5("device").lasting().open(&broker).message().text(), "later");
+}
+
+#[test]
+fn expired_backlogs_are_counted_in_a_cluster() {
+    expire_backlogs(&Broker::of_cluster(""));
+}
+
+#[test]
+fn the_session_list_shows_what_each_session_is_owed() {
+    for broker in node_and_cluster("") {
+        subscribe_and_leave(&broker, "busy", "t");
+        subscribe_and_leave(&broker, "idle", "u");
+        let mut writer = broker.client("writer");
+        (0..30).for_each(|_| assert_eq!(writer.publish("t", "x", 1), 0));
+        for (client, owed) in [("busy", 30), ("idle", 0)] {
+            broker.until("the backlog", || {
+                let list = Api::first(&broker)
+                    .get(&format!("/api/v1/tenants/default/sessions?client_prefix={client}"))
+                    .ok();
+                list["items"][0]["queued"] == owed && list["items"][0]["lag"] == owed
+            });
+        }
+    }
+}
