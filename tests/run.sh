@@ -10,6 +10,8 @@ target="${CARGO_TARGET_DIR:-$PWD/target}"
 bash tests/setup.sh
 # Built with its tests.
 export MAST_BIN="$target/debug/mast"
+# Brokers get more shards than this machine may have CPUs, unless a test sets node.shards.
+export MAST_SHARDS="${MAST_SHARDS:-8}"
 # Most tests wait for a broker rather than for a processor.
 export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}"
 # Some tests hold over a thousand sockets on either side.
@@ -49,7 +51,8 @@ fi
 unset MAST_TWO_TENANTS
 
 # And once more, each at two edges of a cluster (tests/src/edges.rs), but for those that tests/one-box.tsv explains.
-export MAST_TWO_EDGES=1
+# Their clients pipeline a packet after CONNECT and close right after DISCONNECT.
+export MAST_TWO_EDGES=1 MAST_HASTY_CLIENTS=1
 suites=("${suites[@]/real_clients/}")
 suites=(${suites[@]})
 listed="$(tail -n +2 tests/one-box.tsv | cut -f 1)"
@@ -68,5 +71,5 @@ else
     grep -qx "$name" <<<"$listed" || one "$name" "$suite"
   done <<<"$all"
 fi
-unset MAST_TWO_EDGES
+unset MAST_TWO_EDGES MAST_HASTY_CLIENTS
 cargo test --workspace --locked --doc

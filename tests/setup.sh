@@ -11,7 +11,13 @@ place="$target/real-clients"
 mkdir -p "$place"
 
 missing=()
+# Debian installs the broker outside an ordinary user's PATH.
+PATH="$PATH:/usr/sbin"
 command -v mosquitto >/dev/null || missing+=(mosquitto)
+command -v jq >/dev/null || missing+=(jq)
+command -v shellcheck >/dev/null || missing+=(shellcheck)
+command -v curl >/dev/null || missing+=(curl)
+command -v openssl >/dev/null || missing+=(openssl)
 command -v mosquitto_sub >/dev/null || missing+=(mosquitto-clients)
 command -v node >/dev/null || missing+=(nodejs)
 command -v npm >/dev/null || missing+=(npm)
@@ -21,11 +27,14 @@ command -v nft >/dev/null || missing+=(nftables)
 python3 -m venv --help >/dev/null 2>&1 || missing+=(python3 python3-venv)
 if ((${#missing[@]})); then
   echo "setup: apt-get install ${missing[*]}"
+  had_service="$(systemctl cat mosquitto 2>/dev/null || true)"
   export DEBIAN_FRONTEND=noninteractive
   apt-get -qq update
   apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
-  # The distribution starts a broker on 1883 of all addresses; the tests start their own.
-  if command -v systemctl >/dev/null; then systemctl disable --now mosquitto >/dev/null 2>&1 || true; fi
+  # Installing the package starts a broker that the tests do not use. A service that was already there stays.
+  if [[ " ${missing[*]} " == *" mosquitto "* && -z "$had_service" ]]; then
+    systemctl disable --now mosquitto >/dev/null 2>&1 || true
+  fi
 fi
 
 if ! "$place/venv/bin/python" -c 'import paho.mqtt.client' 2>/dev/null; then

@@ -19,7 +19,12 @@ pub fn starts(config: &Config) {
     for address in &config.admin_addresses {
         tracing::info!(%address, "metrics and health");
     }
-    for advice in advice(config) {
+}
+
+/// Logs the advice once it is known whether the store has users or authenticators.
+pub(crate) fn log_advice(config: &Config, auth: &crate::auth::AuthState) {
+    let authenticates = auth.passwords().is_some() || auth.tokens().is_some() || auth.http().is_some();
+    for advice in advice_for(config, authenticates) {
         tracing::warn!("{advice}");
     }
 }
@@ -54,6 +59,10 @@ impl Door {
 
 /// Remarks on settings that are easy to get wrong.
 pub fn advice(config: &Config) -> Vec<String> {
+    advice_for(config, false)
+}
+
+fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
     let mut advice = config.remarks.clone();
     let open: Vec<&str> = config
         .listeners
@@ -69,11 +78,14 @@ pub fn advice(config: &Config) -> Vec<String> {
     } else if config.cluster.role.has_clients()
         && config.listeners.iter().all(|l| l.local_only() && l.allow_anonymous)
     {
-        advice.push(
-            "no authentication is configured, so only this machine can connect; `mast passwd` and \
-             auth.password_file open the broker to others"
-                .to_owned(),
-        );
+        let text = if authenticates {
+            "the configured listeners are on loopback only and also accept anonymous clients; set \
+             auth.allow_anonymous = false to require a login and listen on all interfaces"
+        } else {
+            "no authentication is configured, so only this machine can connect; set auth.password_file \
+             (`mast passwd`), or use `mast user create` and set auth.allow_anonymous = false"
+        };
+        advice.push(text.to_owned());
     }
     match config.store.durability {
         Durability::Synced => {}

@@ -2,13 +2,13 @@
 
 pub(crate) mod holder;
 
+use crate::user_file::pki::Pem;
 use std::{
     fmt::Display, io, net::SocketAddr, os::unix::net::UnixStream, path::Path, sync::Arc, time::Duration,
 };
 
 use mast_core::tenant::registry::Registry;
 use rustix::process::{Resource, getrlimit};
-use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 use crate::{
     auth::Checked,
@@ -130,8 +130,8 @@ fn certificates(config: &Config, found: &mut Findings) {
 fn dates(path: &Path, found: &mut Findings) {
     let place = path.display();
     let now = i64::try_from(Clock::wall().0 / 1000).unwrap_or(i64::MAX);
-    let certificates: Vec<_> = match CertificateDer::pem_file_iter(path) {
-        Ok(all) => all.flatten().collect(),
+    let certificates: Vec<_> = match Pem::read(path).and_then(Pem::certificates) {
+        Ok(all) => all,
         Err(error) => return found.add(Grade::Bad, "certificates", format!("{place}: {error}")),
     };
     for der in &certificates {

@@ -14,6 +14,7 @@ use crate::admin::follow::Told;
 use crate::admin::handover;
 use crate::admin::write::{AnswerSink, Waiting, Writer};
 use crate::config::Config;
+use crate::driver::TenantLogins;
 use crate::driver::clock::Clock;
 use crate::driver::mailbox::{Mail, Mailbox, StoreSink};
 use crate::driver::{ShardHandle, ShardSetup, spawn};
@@ -47,6 +48,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
+mod logins;
 mod opening;
 mod settings;
 
@@ -397,12 +399,10 @@ fn start_shards(
 }
 
 fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
-    let own = Arc::clone(&common.mailboxes[index as usize]);
     let limit = Arc::clone(&common.log_limit);
     let clock = common.clock;
     let questions = Arc::clone(&common.questions);
-    let (authenticator, runtime) = (Arc::clone(&common.authenticator), common.runtime.clone());
-    let refusals = Arc::clone(&authenticator);
+    let logins = logins::ShardLogins::new(common, index);
     Arc::new(ShardSetup {
         shard: ShardIx(index),
         mailboxes: common.mailboxes.to_vec(),
@@ -410,16 +410,8 @@ fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
         clock,
         bus: common.bus.clone(),
         beat: AtomicU64::new(0),
-        refused: Box::new(move |tenant, attempt| {
-            refusals.record_refusal(Some(tenant.to_owned()), attempt, clock.now())
-        }),
-        auth: Box::new(move |op, question| {
-            let (authenticator, own) = (Arc::clone(&authenticator), Arc::clone(&own));
-            runtime.spawn(async move {
-                let answer = authenticator.answer_again(question, clock.now()).await;
-                own.push(Mail::Auth(op, answer));
-            });
-        }),
+        logins: Some(Box::new(logins.clone())),
+        auth: Box::new(move |op, question| logins.reauthenticate(op, None, question)),
         answer: Box::new(move |token, answer, peers| questions.answered(token, answer, peers)),
         log: Box::new(move |cause, write| {
             let now = Duration::from_micros(clock.mono().0);

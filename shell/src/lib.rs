@@ -20,3 +20,4 @@ pub mod platform;
 pub mod recording;
 pub mod serve;
 pub mod store;
+pub(crate) mod user_file;

@@ -175,6 +175,7 @@ pub fn run<E: Engine + Send + 'static>(
             // Nobody was let in yet, so there is nothing to drain.
             () = until_stopped(&mut signals, &mut reload) => return Ok(()),
         };
+        banner::log_advice(&config, &auth);
         doors.iter().for_each(banner::Door::log);
         listening.ready();
         notify::tell(notify::Phase::Ready);

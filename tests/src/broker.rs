@@ -299,6 +299,10 @@ impl Broker {
                 command
             }
         };
+        let config = std::fs::read_to_string(self.dir.join("mast.toml")).unwrap_or_default();
+        if let Some(shards) = std::env::var_os("MAST_SHARDS").filter(|_| !config.contains("shards")) {
+            command.env("MAST__NODE__SHARDS", shards);
+        }
         command
             .arg("-c")
             .arg(self.dir.join("mast.toml"))

@@ -29,9 +29,16 @@ pub trait Wire: Read + Write + Send {
     fn set_timeout(&self, timeout: Duration) -> io::Result<()>;
     /// Makes the close that follows a reset, where the stream can do so.
     fn reset_on_close(&self) {}
+    /// Closes the sending direction, where the stream can do so.
+    fn half_close(&self) {}
 }
 
 impl Wire for TcpStream {
+    fn half_close(&self) {
+        // The broker may have closed first.
+        self.shutdown(std::net::Shutdown::Write).unwrap_or_default();
+    }
+
     fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.set_read_timeout(Some(timeout))
     }
@@ -53,6 +60,11 @@ impl Wire for rustls::StreamOwned<rustls::ClientConnection, TcpStream> {
     fn reset_on_close(&self) {
         self.sock.reset_on_close();
     }
+}
+
+/// Whether clients pipeline a packet after CONNECT, and close without waiting after DISCONNECT.
+pub(crate) fn is_hasty() -> bool {
+    std::env::var_os("MAST_HASTY_CLIENTS").is_some()
 }
 
 /// What reading gave.
@@ -344,6 +356,17 @@ impl Client {
         self.subscribe_all(&[(filter, SubOptions::new(qos(max_qos)))], &[]).codes()[0]
     }
 
+    /// Subscribes to a malformed filter. MQTT 5 refuses it and stays connected; MQTT 3.x closes.
+    pub fn expect_malformed_filter(&mut self, filter: &str) {
+        if self.version.is_v5() {
+            assert_eq!(self.subscribe(filter, 1), 0x8F, "{filter:?}");
+            self.ping();
+        } else {
+            self.send_subscribe(&[(filter, SubOptions::new(qos(1)))], &[]);
+            assert_eq!(self.expect_closed(), [], "{filter:?}");
+        }
+    }
+
     /// Subscribes to one filter with options.
     pub fn subscribe_opt(&mut self, filter: &str, options: SubOptions) -> u8 {
         self.subscribe_all(&[(filter, options)], &[]).codes()[0]
@@ -404,6 +427,9 @@ impl Client {
         let props = props_buf(props);
         let reason = Reason(reason);
         self.send(&Packet::Disconnect(Disconnect { reason, props: props.as_props() }));
+        if is_hasty() {
+            self.wire.half_close();
+        }
         self.expect_closed();
     }
 

@@ -168,7 +168,16 @@ impl Connect {
 
     /// Connects over TCP; the broker must accept.
     pub fn open(&self, broker: &Broker) -> Client {
-        self.open_on(broker.tcp())
+        if !crate::client::is_hasty() {
+            return self.open_on(broker.tcp());
+        }
+        let mut client = Client::on(broker.tcp(), self.version);
+        client.send_bytes(&[self.bytes(), crate::raw::packet(0xC0, &[])].concat());
+        let connack = client.recv();
+        assert_eq!((connack.ty(), connack.reason()), (PacketType::ConnAck, 0), "{connack:?}");
+        client.connack = Some(connack);
+        client.expect(PacketType::PingResp);
+        client
     }
 
     /// Connects over TCP and gives whatever CONNACK comes.

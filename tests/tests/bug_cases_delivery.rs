@@ -136,13 +136,11 @@ fn bo_07_a_delayed_will_is_cancelled_by_resuming_and_sent_by_a_clean_start() {
     watcher.assert_quiet();
     resumed.disconnect();
 
-    will.open(&broker).reset();
-    let start = Instant::now();
+    // The delay outlasts the test's deadline, so only the clean start can send this will.
+    will.will_with("w", "gone", 1, false, &[Property::WillDelay(300)]).open(&broker).reset();
     let clean = Connect::v5("x").open(&broker);
     assert!(!clean.connack().session_present());
     assert_eq!(watcher.message().text(), "gone");
-    assert!(start.elapsed() < Duration::from_secs(4) + mast_tests::broker::DEADLINE);
-    std::thread::sleep(Duration::from_secs(5));
     watcher.assert_quiet();
 }
 

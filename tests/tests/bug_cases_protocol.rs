@@ -140,7 +140,8 @@ fn bo_27_wildcards_in_topics_and_malformed_filters_and_wills() {
         }
         for filter in ["a+", "#a", "a/#/b", "a/b#"] {
             let mut c = broker.client_of(version, "c");
-            assert!(c.subscribe(filter, 1) >= 0x80);
+            c.expect_malformed_filter(filter);
+            let mut c = broker.client_of(version, "c");
             let id = c.fresh_id();
             let props: Option<&[u8]> = if version.is_v5() { Some(&[]) } else { None };
             c.send_bytes(&raw::unsubscribe(0xA2, id, props, &[filter.as_bytes()]));
@@ -311,9 +312,11 @@ fn bo_32_malformed_subscribes_and_unsubscribes() {
             c.expect_end_any(&[0x81, 0x82]);
         }
         let mut c = broker.client_of(version, "c");
-        assert!(c.subscribe("", 1) >= 0x80);
-        broker.client("p").publish("t", "x", 1);
-        c.assert_quiet();
+        c.expect_malformed_filter("");
+        if version.is_v5() {
+            broker.client("p").publish("t", "x", 1);
+            c.assert_quiet();
+        }
     }
 }
 

@@ -81,8 +81,9 @@ fn a_wrong_protocol_name_is_not_processed_as_mqtt() {
     for name in ["MQTX", "mqtt", "MQIsdX", ""] {
         for level in [3, 4, 5] {
             let body = raw::cat(&[&raw::field(name), &[level, 2, 0, 60], &raw::field("c")]);
-            // Nothing, or "unacceptable protocol version" in the form of 3.1.1.
-            refused_bytes(&broker, Version::V311, &raw::packet(0x10, &body), &[1]);
+            // Nothing, or "unacceptable protocol version" in the form of that level.
+            let (version, code) = if level == 5 { (Version::V5, 0x84) } else { (Version::V311, 1) };
+            refused_bytes(&broker, version, &raw::packet(0x10, &body), &[code]);
         }
     }
     broker.client("still alive").ping();
@@ -397,7 +398,7 @@ fn the_clients_keep_alive_counts_unless_the_broker_names_its_own() {
     let connect = Connect::v5("own").keep_alive(1).will("w/own", "gone", 0, false);
     let mut own = connect.open(&broker);
     assert_eq!(own.connack().props().server_keep_alive(), None);
-    // 3.1.1 has no way to tell, so the client's own value holds, however long.
+    // 3.1.1 cannot be informed, but the configured maximum applies to it too.
     let mut long = Connect::v311("long").keep_alive(300).open(&broker);
     let mut server = Connect::v5("server").keep_alive(0).will("w/server", "gone", 0, false).open(&broker);
     assert_eq!(server.connack().props().server_keep_alive(), Some(5));
@@ -406,9 +407,12 @@ fn the_clients_keep_alive_counts_unless_the_broker_names_its_own() {
     old.expect_end(0);
     let wills = [watcher.message().topic, watcher.message().topic];
     assert!(wills.contains(&"w/own".to_owned()) && wills.contains(&"w/old".to_owned()), "{wills:?}");
+    broker.until("the will", || {
+        watcher.ping();
+        watcher.waiting().iter().any(|will| will.topic == "w/server")
+    });
     server.expect_end(0x8D);
-    assert_eq!(watcher.message().topic, "w/server");
-    long.ping();
+    long.expect_end(0);
 }
 
 #[test]

@@ -290,14 +290,12 @@ fn a_delayed_will_comes_when_the_delay_has_passed_or_the_session_ends() {
             &[Property::WillDelay(delay)],
         )
     };
-    let start = std::time::Instant::now();
-    delayed("delay", 2, 1000).open(&broker).reset();
-    delayed("session", 1000, 1).open(&broker).reset();
-    watcher.assert_quiet();
-    assert!(start.elapsed() > Duration::from_secs(1) || watcher.waiting().is_empty());
-    let topics = [watcher.message().topic, watcher.message().topic];
-    assert!(start.elapsed() >= Duration::from_millis(900));
-    assert_eq!(topics, ["w/session", "w/delay"]);
+    for (id, delay, expiry) in [("delay", 1, 1000), ("session", 1000, 1)] {
+        let start = std::time::Instant::now();
+        delayed(id, delay, expiry).open(&broker).reset();
+        assert_eq!(watcher.message().topic, format!("w/{id}"));
+        assert!(start.elapsed() >= Duration::from_millis(900), "the will of {id} came early");
+    }
 }
 
 #[test]

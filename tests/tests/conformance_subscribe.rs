@@ -39,7 +39,8 @@ fn a_suback_answers_each_filter_in_order_under_the_same_id() {
         let mut client = broker.client_of(version, "c");
         for id in [1u16, 300, 65_535] {
             let props: Option<&[u8]> = if version.is_v5() { Some(&[]) } else { None };
-            let filters: &[(&[u8], u8)] = &[(b"a", 2), (b"b/#", 0), (b"c/+", 1), (b"bad/#/x", 1), (b"d", 2)];
+            let filters: &[(&[u8], u8)] =
+                &[(b"a", 2), (b"b/#", 0), (b"c/+", 1), (b"$share//x", 1), (b"d", 2)];
             client.send_bytes(&raw::subscribe(0x82, id, props, filters));
             let ack = client.expect(PacketType::SubAck);
             assert_eq!(ack.id(), id);
@@ -303,12 +304,9 @@ fn malformed_filters_are_refused_one_by_one() {
     covers!["v311:MQTT-4.7.3-1", "v311:MQTT-3.9.3-2"];
     let broker = Broker::start();
     for version in BOTH {
-        let mut client = broker.client_of(version, "c");
         for filter in ["", "a+", "+a", "a/b+", "#/a", "a#", "a/#/b", "a/b#", "##", "++"] {
-            let code = client.subscribe(filter, 1);
-            assert_eq!(code, if version.is_v5() { 0x8F } else { 0x80 }, "{filter:?}");
+            broker.client_of(version, "c").expect_malformed_filter(filter);
         }
-        client.ping();
     }
 }
 

@@ -48,7 +48,7 @@ fn h02_the_first_packet_and_every_other_have_a_greatest_size() {
     c.send_bytes(&raw::cat(&[&[0x10], &raw::varint(129 * 1024), &raw::field("MQTT"), &[5, 2]]));
     assert!(c.expect_closed().iter().all(|g| g.reason() == 0x95));
     let mut c = broker.client("c");
-    c.send_bytes(&raw::cat(&[&[0x30], &raw::varint(1 << 20)]));
+    c.send_bytes(&raw::cat(&[&[0x30], &raw::varint(4 << 20)]));
     c.expect_end(0x95);
     let count = |metric: &str| broker.metric(metric);
     broker.until("both counted", || {
@@ -185,7 +185,7 @@ fn h18_client_certificates_are_checked_the_same_way_on_tls_and_wss() {
 fn h19_websocket_upgrades_and_frames_are_bounded() {
     let broker = Broker::with(
         "[mqtt]\nmax_packet_size = \"4KiB\"\n[listener.ws]\nkind = \"ws\"\nbind = [\"{ip}\"]\nport = 8083\n\
-         origins = [\"https://good.example\"]\n",
+         origins = [\"https://good.example\"]\npath = \"/mqtt\"\n",
     );
     let ask = |headers: &str| {
         let mut tcp = ws::tcp(broker.at(8083));

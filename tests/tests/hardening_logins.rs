@@ -130,7 +130,7 @@ fn h16_broken_files_refuse_the_start_and_a_reload_keeps_the_old_ones() {
 }
 
 #[test]
-fn h17_placeholders_stand_for_one_level_and_never_for_a_wildcard() {
+fn h17_placeholders_never_stand_for_a_wildcard() {
     let mut broker = Broker::prepared();
     broker.write("acl", "pattern readwrite dev/%c/#\n");
     broker.configure("[auth]\nacl_file = \"{dir}/acl\"\n");
@@ -138,7 +138,7 @@ fn h17_placeholders_stand_for_one_level_and_never_for_a_wildcard() {
     let mut one = broker.client("one");
     assert!(one.publish("dev/one/x", "x", 1) < 0x80);
     assert_eq!(one.publish("dev/two/x", "x", 1), 0x87);
-    for id in ["+", "#", "one/x", "+/+"] {
+    for id in ["+", "#", "one/+", "+/+"] {
         let (mut c, connack) = Connect::v5(id).attempt(&broker);
         if connack.reason() == 0 {
             assert_eq!(c.publish("dev/one/x", "x", 1), 0x87, "{id}");

@@ -256,7 +256,10 @@ fn incident_each_tenant_cost_memory_for_counters_before_anything_was_counted() {
     runs_once("it measures the whole broker");
     let start = |tenants: usize| {
         let names: Vec<String> = (0..tenants).map(|n| format!("\"t{n}\"")).collect();
-        let broker = Broker::with(&format!("[tenants]\ndefault = \"t0\"\nnames = [{}]\n", names.join(", ")));
+        let broker = Broker::with(&format!(
+            "[node]\nshards = 2\n[tenants]\ndefault = \"t0\"\nnames = [{}]\n",
+            names.join(", ")
+        ));
         broker.client("c").ping();
         broker.rss()
     };

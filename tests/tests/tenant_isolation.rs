@@ -216,7 +216,7 @@ fn nothing_that_a_client_says_chooses_its_tenant() {
     }
     g.assert_quiet();
     // A tenant in front of the name is no tenant, and no user.
-    for user in ["globex/gus", "globex:gus", "gus@globex", "acme/gus"] {
+    for user in ["globex/gus", "acme:gus", "gus@globex", "acme/gus"] {
         Connect::v5("c").login(user, "pw").expect_refusal(&broker, 0x86);
     }
 }

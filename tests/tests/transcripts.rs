@@ -144,7 +144,12 @@ fn subscribing_and_unsubscribing() {
         let mut c = plain(broker, t, version, "c");
         let options = |q| SubOptions::new(qos(q));
         c.subscribe_all(
-            &[("a", options(0)), ("b/+", options(1)), ("c/#", options(2)), ("bad/#/x", options(1))],
+            &[
+                ("a", options(0)),
+                ("b/+", options(1)),
+                ("c/#", options(2)),
+                (if version.is_v5() { "bad/#/x" } else { "$share/g" }, options(1)),
+            ],
             &[],
         );
         c.subscribe("$share/group/t", 1);

@@ -126,7 +126,12 @@ impl Acl {
         }
         // As in Mosquitto, a wildcard in either name disables all patterns, even those without a placeholder.
         let has_wildcard = is_unsafe(client_id) || user.is_some_and(is_unsafe);
-        let unsafe_pattern = self.patterns.first().copied().filter(|_| has_wildcard);
+        // A user `a/b` would reach into the topics of the user `a`. Clients choose their own id in any case.
+        let nested_user = user.is_some_and(|name| name.contains('/'));
+        let names_user =
+            |index: &u32| self.rules.get(*index as usize).is_some_and(|rule| rule.filter.contains("%u"));
+        let unsafe_pattern =
+            self.patterns.iter().copied().find(|index| has_wildcard || nested_user && names_user(index));
         let patterns = if unsafe_pattern.is_none() { self.patterns.as_slice() } else { &[] };
         for index in patterns {
             let Some(rule) = self.rules.get(*index as usize) else { continue };
@@ -283,6 +288,7 @@ mod tests {
             assert_eq!(acl.check(Some("ann"), id, Access::Publish, "x").rule, Some(0));
         }
         assert!(!check(Some("+"), "d1", "dev/d1/u-ann/x"));
+        assert!(!check(Some("ann/x"), "d1", "dev/d1/u-ann/x/x"));
         assert!(check(Some("ann"), "%u", "dev/%u/u-ann/x"), "a name is not expanded again");
     }
 

@@ -79,7 +79,7 @@ impl Shard {
         conn.aliases_out = AliasesOut::new(out_max, self.hash_seed);
         conn.username.clone_from(&admission.identity.principal);
         conn.expires = admission.identity.expires;
-        conn.applicant = Some((admission.client_id.clone(), admission.identity.claims.source));
+        conn.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));
         conn.auth_method.clone_from(&admission.auth_method);
         let keep_alive = caps.keep_alive(connect.version, connect.keep_alive);
         conn.keep_alive_micros = u64::from(keep_alive) * 1_500_000;
@@ -332,7 +332,7 @@ impl Shard {
         let Some(conn) = self.plane.conn(id) else { return };
         conn.phase = Phase::Closing;
         let tenant = conn.mount.tenant();
-        let ((client_id, source), user) = (conn.applicant.take().unwrap_or_default(), conn.username.clone());
+        let ((client_id, source), user) = (*conn.applicant.take().unwrap_or_default(), conn.username.clone());
         if let Some(tenant) = self.tenant(tenant) {
             tenant.counters.connected -= 1;
             let tenant = Box::from(&*tenant.name);

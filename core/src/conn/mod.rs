@@ -62,7 +62,7 @@ pub(crate) struct Conn {
     /// Largest output of its own, bytes; see [`Conn::is_deaf`].
     pub out_max: usize,
     /// The largest shared payload since the output was last empty. One large message does not make a slow consumer.
-    pub out_largest: usize,
+    pub out_largest: u32,
     /// In the dirty list.
     pub dirty: bool,
     /// The driver was told to stop reading.
@@ -104,7 +104,7 @@ pub(crate) struct Conn {
     pub appends_total: u32,
     pub username: Option<Box<str>>,
     /// Client id and address, until CONNACK, to report a refusal.
-    pub applicant: Option<(Box<str>, Option<core::net::IpAddr>)>,
+    pub applicant: Option<Box<(Box<str>, Option<core::net::IpAddr>)>>,
     /// When what the client proved itself with ends.
     pub expires: Option<Wall>,
     /// A stock bridge: its subscriptions act as no-local and retain-as-published.

@@ -261,7 +261,7 @@ impl Plane {
         let keeps = self.settings.keep_qos0 && session.persistent;
         let overtakes = grant.qos > QoS::AtMostOnce
             && (keeps && session.feed.behind || session.feed.may_overtake(item.parts.topic));
-        let slow = conn.out.len().saturating_sub(conn.out_largest) >= self.settings.out_high_water;
+        let slow = conn.out.len().saturating_sub(conn.out_largest as usize) >= self.settings.out_high_water;
         if overtakes || conn.phase != Phase::Online || slow {
             self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost);
             return;
@@ -556,7 +556,7 @@ fn put_publish(
     }
     match shared {
         Some(message) if parts.payload.len() >= SHARE_FROM => {
-            conn.out_largest = conn.out_largest.max(parts.payload.len());
+            conn.out_largest = conn.out_largest.max(parts.payload.len() as u32);
             conn.out.put_shared(message.payload_shared());
         }
         Some(_) | None => conn.out.put_payload(parts.payload),

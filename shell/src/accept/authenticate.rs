@@ -2,6 +2,7 @@
 //! itself with, the listener or the configuration, never by what the client says.
 
 use crate::auth::certificate::{self, CertificateNames};
+use crate::auth::refused::Said;
 use crate::auth::{
     Attempt, AuthState, Ban, Banned, Circumstances, Credentials, Denial, Identity as Name, LoginGate, Owner,
     Suspect, Trail, User,
@@ -127,6 +128,19 @@ impl Authenticator {
         self.record_refusal(tenant, attempt, now);
     }
 
+    /// Records an authenticated client that the node's `limit` refused.
+    pub(super) fn record_overload(
+        &self,
+        identity: &Identity,
+        client_id: &str,
+        limit: &'static str,
+        now: Now,
+    ) {
+        let said = vec![Said { by: "limit", why: limit }];
+        let attempt = Attempt::new(client_id, identity.principal.as_deref(), identity.claims.source, said);
+        self.record_refusal(self.registry.load().name(identity.tenant).map(str::to_owned), attempt, now);
+    }
+
     /// Logs a refused login, and lists it for its tenant if that exists.
     pub(crate) fn record_refusal(&self, tenant: Option<String>, attempt: Attempt, now: Now) {
         let tenant = tenant.filter(|name| self.registry.load().id(name).is_some());
@@ -212,6 +226,18 @@ impl Authenticator {
 
     /// A client that is connected proves itself again. The shard sees to it that it is who it was.
     pub async fn answer_again(&self, question: AuthQuestion, now: Now) -> AuthAnswer {
+        self.reauthenticate(None, question, now).await
+    }
+
+    /// Like [`Authenticator::answer_again`]. A token without a tenant claim stays in the connection's `tenant`.
+    pub(crate) async fn reauthenticate(
+        &self,
+        tenant: Option<TenantId>,
+        question: AuthQuestion,
+        now: Now,
+    ) -> AuthAnswer {
+        let registry = self.registry.load_full();
+        let tenant = tenant.and_then(|id| registry.name(id));
         let AuthQuestion::Step { client_id, method, data } = question else {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         };
@@ -221,7 +247,7 @@ impl Authenticator {
         // A bad one ends the connection, so no rate is needed here.
         let trail = &mut Trail::default();
         match self.gate.token(&self.state, data.as_deref().unwrap_or_default(), None, now, trail).await {
-            Some(Ok(user)) => self.identify(None, Some(user), &client_id, None, now, trail),
+            Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, trail),
             Some(Err(_)) | None => refuse(Reason::NOT_AUTHORIZED),
         }
     }

@@ -3,9 +3,10 @@
 
 use crate::accept::authenticate::{ClientCertificate, refuse};
 use crate::accept::failures::Failure;
+use crate::accept::prefixed::Prefixed;
 use crate::accept::{Accepted, Acceptor, InForce};
 use crate::auth::{CertificateNameError, CertificateNames};
-use crate::config::{Config, Listener};
+use crate::config::{Config, Listener, UsernameFrom};
 use crate::driver::mailbox::{Arrival, LastLook, Mail, Permit};
 use crate::driver::socket::{Got, Registered};
 use crate::driver::transport::{Flow, Transport};
@@ -16,17 +17,22 @@ use crate::listen::ws::{Handshake as WsHandshake, Upgrade};
 use crate::listen::ws_codec::WsCodec;
 use crate::obs::log::ClientText;
 use mast_core::codec::{Reason, Violation};
-use mast_core::conn::handshake::{Admission, AuthAnswer, Handshake, Progress, shard_of};
+use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake, Progress, shard_of};
 use mast_core::rng::Rng;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Bytes read at a time before CONNACK.
 const READ: usize = 4096;
+/// A TLS handshake that makes progress may take this many times `limits.handshake_timeout`.
+const TLS_TIMEOUTS: u32 = 4;
+/// The longest wait for authentication, which queues during a connection burst.
+const AUTH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Greets the connections of one listener.
 pub struct Greeter {
@@ -43,6 +49,9 @@ fn refused_certificate(error: io::Error) -> Ended {
     match error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()) {
         Some(why @ (rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) => {
             Ended::Refused(format!("client certificate: {}", tls::explain(why)))
+        }
+        Some(why @ rustls::Error::PeerIncompatible(_)) => {
+            Ended::Refused(format!("TLS: {}", tls::explain(why)))
         }
         Some(_) | None => Ended::Io(error),
     }
@@ -128,6 +137,8 @@ impl Greeter {
                 tracing::debug!(listener = %self.name, %peer, "ended before CONNACK: {ended}");
                 return;
             }
+            // Already logged with client, user and cause.
+            Ended::Violation(Violation { statement: "MQTT-3.1.4-2", .. }) => return,
             Ended::Late(_) => "handshake timeout",
             Ended::Refused(_) => "handshake refused",
             Ended::Bound(refusal) => refusal.reason(),
@@ -169,14 +180,16 @@ impl Greeter {
             early = timed("the PROXY header", step, self.proxy(&mut greeting)).await?;
         }
         if let Some(tls) = self.tls.clone() {
-            greeting = timed("the TLS handshake", step, self.secure(greeting, &tls, early)).await?;
+            greeting =
+                timed("the TLS handshake", step * TLS_TIMEOUTS, Box::pin(self.secure(greeting, &tls, early)))
+                    .await?;
             early = Vec::new();
         }
         if greeting.listener.ws.is_some() {
             timed("the WebSocket upgrade", step, self.upgrade(&mut greeting, &mut early)).await?;
         }
-        let connect = self.connect(&mut greeting, early);
-        let admission = timed("CONNECT", connect_timeout, connect).await?;
+        let connect = self.connect(&mut greeting, early, Instant::now() + connect_timeout);
+        let admission = timed("authentication", connect_timeout + AUTH_TIMEOUT, connect).await?;
         self.hand_over(greeting, admission)
     }
 
@@ -197,6 +210,9 @@ impl Greeter {
                         greeting.admitted.comes_from(source.ip(), now).map_err(Ended::Bound)?;
                         greeting.ip = Some(source.ip());
                         greeting.peer = source.to_string();
+                        if listener.proxy_identity {
+                            greeting.certificate = proxied_certificate(&received[..length])?;
+                        }
                     }
                     received.drain(..length);
                     return Ok(received);
@@ -212,24 +228,33 @@ impl Greeter {
 
     /// TLS handshake. `early` = bytes read behind a PROXY header.
     async fn secure(&self, greeting: Greeting, tls: &TlsListener, early: Vec<u8>) -> Result<Greeting, Ended> {
-        let Greeting { socket, peer, ip, mqtt, admitted, listener, in_force, .. } = greeting;
+        let Greeting { socket, peer, ip, mqtt, admitted, listener, in_force, certificate: proxied, .. } =
+            greeting;
         let Registered::Tcp(stream) = socket else {
             return Err(Ended::Refused("TLS on a unix socket".into()));
         };
         let now = self.acceptor.clock.now().wall;
-        let stream = tls.accept(Prefixed { early, at: 0, stream }, now).await.map_err(refused_certificate)?;
+        let (progress, idle) = (Arc::new(Notify::new()), in_force.config.limits.handshake_timeout);
+        let stalled = async { while tokio::time::timeout(idle, progress.notified()).await.is_ok() {} };
+        let stream = Prefixed::new(early, stream, Arc::clone(&progress));
+        let stream = tokio::select! {
+            stream = tls.accept(stream, now) => stream.map_err(refused_certificate)?,
+            () = stalled => return Err(Ended::Late("the TLS handshake")),
+        };
         let (prefixed, session) = stream.into_inner();
-        let certificate = match session.peer_certificates().and_then(|chain| chain.first()) {
+        // On such a listener the TLS peer is the proxy, whose certificate must not identify its clients.
+        let chain = session.peer_certificates().filter(|_| !listener.proxy_identity);
+        let certificate = match chain.and_then(|chain| chain.first()) {
             Some(certificate) => {
                 let refused = |e: CertificateNameError| Ended::Refused(format!("client certificate: {e}"));
                 let names = CertificateNames::read(certificate).map_err(refused)?;
                 let user = names.user_name(tls.username_from()).map_err(refused)?;
                 Some(Box::new(ClientCertificate { user, names }))
             }
-            None => None,
+            None => proxied,
         };
         let transport = Transport::new(Some(Box::new(session)), None);
-        let socket = Registered::Tcp(prefixed.stream);
+        let socket = Registered::Tcp(prefixed.into_stream());
         Ok(Greeting { socket, transport, peer, ip, mqtt, certificate, admitted, listener, in_force })
     }
 
@@ -270,17 +295,23 @@ impl Greeter {
         }
     }
 
-    /// CONNECT and authentication.
-    async fn connect(&self, greeting: &mut Greeting, early: Vec<u8>) -> Result<Box<Admission>, Ended> {
+    /// CONNECT and authentication. The client's part must be done by `deadline`.
+    async fn connect(
+        &self,
+        greeting: &mut Greeting,
+        early: Vec<u8>,
+        deadline: Instant,
+    ) -> Result<Box<Admission>, Ended> {
         let acceptor = &self.acceptor;
         let mut machine = Handshake::new(Arc::clone(&greeting.in_force.handshake), acceptor.clock.mono());
         let mut rng = Rng::new(random()?);
         let mut mqtt = std::mem::take(&mut greeting.mqtt);
+        let left = || deadline.saturating_duration_since(Instant::now());
         let mut raw = early;
         loop {
             let mut layer_out = Vec::new();
             let flow = greeting.transport.receive(&raw, &mut mqtt, &mut layer_out);
-            send(&greeting.socket, &layer_out).await?;
+            timed("CONNECT", left(), send(&greeting.socket, &layer_out)).await?;
             let flow = flow?;
             if !mqtt.is_empty() {
                 let mut out = Vec::new();
@@ -296,21 +327,31 @@ impl Greeter {
                             return Err(Ended::Violation(violation));
                         }
                         Progress::Ask(question) => {
+                            let (AuthQuestion::Password { client_id, .. }
+                            | AuthQuestion::Step { client_id, .. }) = &question;
+                            let client_id = client_id.clone();
                             let now = acceptor.clock.now();
                             let certificate = greeting.certificate.as_deref();
-                            let asked = acceptor.authenticator.answer(
+                            // Boxed, so that sockets that never send a CONNECT do not pay for this future.
+                            let asked = Box::pin(acceptor.authenticator.answer(
                                 question,
                                 &greeting.in_force.config,
                                 &greeting.listener,
                                 certificate,
                                 greeting.ip,
                                 now,
-                            );
+                            ));
                             let mut answer = asked.await;
-                            if matches!(answer, AuthAnswer::Accept { .. })
+                            if let AuthAnswer::Accept { identity, .. } = &answer
                                 && let Err(refusal) = greeting.admitted.known()
                             {
                                 acceptor.turn_away(&greeting.peer, refusal);
+                                acceptor.authenticator.record_overload(
+                                    identity,
+                                    &client_id,
+                                    refusal.reason(),
+                                    now,
+                                );
                                 answer = refuse(match refusal {
                                     Refusal::Memory => Reason::SERVER_BUSY,
                                     Refusal::Connections
@@ -331,7 +372,10 @@ impl Greeter {
                 return Err(Ended::Left);
             }
             raw.clear();
-            receive(&greeting.socket, &mut raw).await?;
+            if left().is_zero() {
+                return Err(Ended::Late("CONNECT"));
+            }
+            timed("CONNECT", left(), receive(&greeting.socket, &mut raw)).await?;
         }
     }
 
@@ -395,6 +439,15 @@ impl Greeter {
     }
 }
 
+/// The verified client certificate that a PROXY header reports. Version 1 headers have none.
+fn proxied_certificate(header: &[u8]) -> Result<Option<Box<ClientCertificate>>, Ended> {
+    let Ok(Some(name)) = proxy::verified_common_name(header) else { return Ok(None) };
+    let names = CertificateNames { sans: Vec::new(), subject: vec![("CN", Some(name))] };
+    let user =
+        names.user_name(UsernameFrom::Cn).map_err(|e| Ended::Refused(format!("client certificate: {e}")))?;
+    Ok(Some(Box::new(ClientCertificate { user, names })))
+}
+
 /// Puts raw bytes through TLS, if there is any, for the WebSocket upgrade.
 fn take_in(greeting: &mut Greeting, raw: &[u8], received: &mut Vec<u8>) -> Result<(), Ended> {
     let mut out = Vec::new();
@@ -452,51 +505,4 @@ async fn send(socket: &Registered, bytes: &[u8]) -> Result<(), Ended> {
 /// 64 bits from the operating system.
 fn random() -> io::Result<u64> {
     crate::engine::entropy()
-}
-
-/// A TCP stream with bytes that were read ahead.
-struct Prefixed {
-    early: Vec<u8>,
-    at: usize,
-    stream: TcpStream,
-}
-
-impl tokio::io::AsyncRead for Prefixed {
-    fn poll_read(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        buf: &mut tokio::io::ReadBuf<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        if self.at < self.early.len() {
-            let n = buf.remaining().min(self.early.len() - self.at);
-            buf.put_slice(&self.early[self.at..self.at + n]);
-            self.at += n;
-            return std::task::Poll::Ready(Ok(()));
-        }
-        std::pin::Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl tokio::io::AsyncWrite for Prefixed {
-    fn poll_write(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        buf: &[u8],
-    ) -> std::task::Poll<io::Result<usize>> {
-        std::pin::Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_flush(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        std::pin::Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        std::pin::Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
 }

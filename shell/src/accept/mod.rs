@@ -4,6 +4,7 @@
 pub mod authenticate;
 pub mod failures;
 pub mod greet;
+mod prefixed;
 
 use crate::accept::authenticate::Authenticator;
 use crate::accept::failures::Failures;

@@ -349,7 +349,9 @@ impl Control {
     /// Puts the users that are kept in the store in place of the former ones. Blocks for a moment where there are many.
     pub fn set_users(&self, users: &[UserObject]) -> Result<(), crate::auth::AuthError> {
         let mut list = Vec::with_capacity(users.len());
-        for user in users.iter().filter(|user| user.enabled) {
+        let mut users: Vec<&UserObject> = users.iter().filter(|user| user.enabled).collect();
+        users.sort_by_key(|user| user.created);
+        for user in users {
             // It was checked when it was kept.
             let Ok(hash) = StoredHash::parse(&user.hash) else {
                 tracing::error!(tenant = user.tenant, user = user.name, "the stored hash makes no sense");

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 #[serde(rename_all = "lowercase")]
 pub enum DoorKind {
     Mqtt,
-    /// MQTT in WebSocket, at `/mqtt`.
+    /// MQTT in WebSocket, at any path.
     Ws,
 }
 
@@ -191,6 +191,8 @@ impl DoorTls {
             crl: self.crl.as_ref().map(path),
             require_client_cert: self.require_client_cert,
             username_from: UsernameFrom::None,
+            max_record_size: crate::listen::tls::MAX_RECORD_SIZE,
+            allow_v1_client_certs: false,
             alpn_required: false,
         })
     }
@@ -233,14 +235,14 @@ impl DoorObject {
             })?;
             addresses.push(SocketAddr::new(ip, self.port));
         }
-        let ws =
-            (self.kind == DoorKind::Ws).then(|| WsSettings { path: "/mqtt".to_owned(), origins: Vec::new() });
+        let ws = (self.kind == DoorKind::Ws).then(|| WsSettings { path: String::new(), origins: Vec::new() });
         Ok(Listener {
             name: self.name.clone(),
             endpoint: Endpoint::Tcp { addresses, optional_v6: false },
             ws,
             tls: self.tls.as_ref().map(DoorTls::files).transpose()?,
             proxy: None,
+            proxy_identity: false,
             max_connections: self.max_connections,
             allow_anonymous: self.allow_anonymous,
             tenant: self.tenant.clone(),

@@ -20,6 +20,7 @@ pub mod follow;
 pub(crate) mod handover;
 pub mod problem;
 pub mod records;
+pub(crate) mod recovery;
 pub mod rules;
 pub mod state;
 pub mod tokens;

@@ -29,6 +29,8 @@ pub fn make() -> io::Result<(String, String)> {
 pub fn make_id() -> io::Result<String> {
     let mut bytes = [0; 9];
     rand::fill(&mut bytes).map_err(|_| io::Error::other("no random bytes from the system"))?;
+    // An id that starts with `-` would look like a flag.
+    bytes[0] &= 0x7F;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 

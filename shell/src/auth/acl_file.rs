@@ -28,8 +28,8 @@ pub enum AclProblem {
 
 /// Reads a list.
 pub fn read(path: &Path) -> Result<Acl, AclFileError> {
-    let text =
-        std::fs::read_to_string(path).map_err(|source| AclFileError::Io { path: path.to_owned(), source })?;
+    let text = crate::user_file::read_text(path)
+        .map_err(|source| AclFileError::Io { path: path.to_owned(), source })?;
     parse(&text).map_err(|(line, problem)| AclFileError::Line { path: path.to_owned(), line, problem })
 }
 

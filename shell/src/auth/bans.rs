@@ -219,7 +219,12 @@ impl Bans {
             let list = lists.entry(BanSource::Flapping).or_default();
             list.retain(|old| old.in_force(now) && !old.same(&ban));
             if list.len() >= MAX_FLAPPING {
-                list.remove(0);
+                // The tenant with the most bans loses its oldest.
+                let mut counts = std::collections::HashMap::<_, usize>::new();
+                list.iter().for_each(|old| *counts.entry(&old.tenant).or_default() += 1);
+                let most = counts.values().max();
+                let oldest = list.iter().position(|old| counts.get(&old.tenant) == most);
+                list.remove(oldest.unwrap_or(0));
             }
             list.push(ban);
         });

@@ -141,13 +141,23 @@ impl LoginGate {
         now: Now,
         trail: &mut Trail,
     ) -> Result<Identity, Denial> {
-        let mut permit = self.rates.permit(given.source, given.user, now);
+        let logins = auth.passwords().map(|verifier| verifier.logins());
+        let resolve =
+            |name| logins.as_ref().map_or((given.tenant, name), |logins| logins.resolve(given.tenant, name));
+        let user = given.user.map(resolve);
+        let holder =
+            logins.as_ref().zip(user).and_then(|(logins, (tenant, name))| logins.find(tenant, name).owner);
+        let user = user.map(|(tenant, name)| (tenant.or(holder.as_deref()), name));
+        let mut permit = self.rates.scoped_permit(given.source.map(|ip| (given.tenant, ip)), user, now);
         let decided = self.ask_chain(auth, given, now, &mut permit, trail).await;
         match decided {
             // No guess, or none that was looked at.
             Ok(_) | Err(Denial::Busy) => permit.give_back(),
             // A server that is not well is spared as well.
-            Err(_) => {}
+            Err(_) => permit.fail(),
+        }
+        if let (Err(Denial::Busy | Denial::TooManyAttempts), Some(holder)) = (&decided, holder) {
+            trail.owner = Some(Owner::Tenant(holder.to_string()));
         }
         decided
     }
@@ -163,6 +173,7 @@ impl LoginGate {
         // Whether the client showed something that one of the chain could have known: then it does not become
         // anonymous by being unknown.
         let mut tried = false;
+        let mut refused_in = None;
         for authenticator in given.chain {
             let verdict = match authenticator {
                 Authenticator::Certificate => {
@@ -186,11 +197,27 @@ impl LoginGate {
                     self.http(auth, given, now, permit, trail).await
                 }
                 Authenticator::Password => {
-                    tried |= given.user.is_some() && auth.passwords().is_some();
-                    self.password(auth, given, permit, trail).await
+                    let verifier =
+                        auth.passwords().filter(|verifier| verifier.logins().applies_to(given.tenant));
+                    tried |= given.user.is_some() && verifier.is_some();
+                    match (self.password(auth, verifier, given, permit, trail).await, &trail.owner) {
+                        // A later authenticator may know a user of the same name in another tenant.
+                        (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)))
+                            if given.tenant.is_none() =>
+                        {
+                            refused_in = Some(tenant.clone());
+                            None
+                        }
+                        (verdict, _) => verdict,
+                    }
                 }
             };
             match verdict {
+                Some(Ok(user))
+                    if refused_in.is_some() && (user.tenant.is_none() || user.tenant == refused_in) =>
+                {
+                    break;
+                }
                 Some(Ok(user)) => return Ok(Identity::User(user)),
                 Some(Err(denial)) => return Err(denial),
                 // Not its own: the next one is asked.
@@ -233,7 +260,12 @@ impl LoginGate {
         tracing::debug!("token refused: {why}");
         trail.say(JWT, why);
         // Only bad ones count: good tokens cost no hash, and fleets come back together.
-        let within = self.rates.permit(source, None, now).take();
+        let mut permit = self.rates.permit(source, None, now);
+        let within = permit.take();
+        permit.fail();
+        if within {
+            trail.owner = tokens.owner(token);
+        }
         Some(Err(if within { Denial::BadUserNameOrPassword } else { Denial::TooManyAttempts }))
     }
 
@@ -302,19 +334,23 @@ impl LoginGate {
     async fn password(
         &self,
         auth: &AuthState,
+        verifier: Option<Arc<super::PasswordVerifier>>,
         given: Credentials<'_>,
         permit: &mut Permit<'_>,
         trail: &mut Trail,
     ) -> Option<Result<User, Denial>> {
-        let (Some(verifier), Some(user)) = (auth.passwords(), given.user) else {
+        let (Some(verifier), Some(user)) = (verifier, given.user) else {
             trail.say(PASSWORD, if given.user.is_none() { "no user name" } else { "there are no users" });
             return None;
         };
+        let (tenant, user) = verifier.logins().resolve(given.tenant, user);
         let Some(password) = given.password else {
             trail.say(PASSWORD, "no password was sent");
-            return Some(Err(Denial::BadUserNameOrPassword));
+            let credential = verifier.logins().find(tenant, user);
+            trail.owner = credential.owner.map(|tenant| Owner::Tenant(tenant.to_string()));
+            return credential.known.then_some(Err(Denial::BadUserNameOrPassword));
         };
-        match verifier.verify(given.tenant, user, password, || permit.take()).await {
+        match verifier.verify(tenant, user, password, || permit.take()).await {
             Login::Accepted(tenant) => {
                 let tenant = tenant.map(|t| t.to_string());
                 let profile = tenant.as_deref().and_then(|tenant| auth.profile(tenant, user));
@@ -465,6 +501,6 @@ mod tests {
         assert_eq!(refused("ann", b"secret").await, 0);
         assert_eq!(refused("eve", b"x").await, 2);
         assert_eq!(refused("ann", b"secret").await, 0, "who was in before comes in again");
-        assert_eq!(refused("ann", b"x").await, 12, "the address has no permits left");
+        assert_eq!(refused("ann", b"x").await, 11, "the address has no retries left");
     }
 }

@@ -96,7 +96,8 @@ impl StoredHash {
             Self::Pbkdf2 { iterations, salt, hash } => {
                 let mut computed = vec![0; hash.len()];
                 pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, *iterations, salt, password, &mut computed);
-                computed.ct_eq(hash).into()
+                // HMAC pads its key with zeros, so trailing NUL bytes would not change the result.
+                bool::from(computed.ct_eq(hash)) & !password.ends_with(&[0])
             }
             Self::Argon2id { params, version, salt, hash } => {
                 let mut computed = vec![0; hash.len()];
@@ -105,7 +106,8 @@ impl StoredHash {
             }
             Self::Bcrypt { text, .. } => {
                 // A longer password would be accepted by its first 72 bytes alone.
-                let whole = password.len() <= BCRYPT_MAX_PASSWORD;
+                // It also repeats the password with NUL in between, so `a\0a` would match `a`.
+                let whole = password.len() <= BCRYPT_MAX_PASSWORD && !password.contains(&0);
                 let head = &password[..password.len().min(BCRYPT_MAX_PASSWORD)];
                 bcrypt::verify(head, text).unwrap_or(false) & whole
             }

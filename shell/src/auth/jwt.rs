@@ -4,6 +4,7 @@
 //! that no default of a library opens a door: an algorithm that is not on the list, a claim twice, a tenant that is
 //! not one text are all refused.
 
+use super::refused::Owner;
 use std::{collections::BTreeMap, fmt};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -80,7 +81,7 @@ impl JwtVerifier {
     /// Checks a password that may be a token.
     pub fn verify(&self, password: &[u8], now: Wall) -> Token {
         let Some(header) = header(password) else { return Token::NotMine };
-        match self.check(&header, password, now) {
+        match self.signed_claims(&header, password).and_then(|claims| self.user(&claims.0, now)) {
             Ok(user) => Token::Accepted(user),
             Err(NO_KEY) => Token::UnknownKey,
             Err(why) => Token::Refused(why),
@@ -112,7 +113,26 @@ impl JwtVerifier {
         }
     }
 
-    fn check(&self, header: &Value, token: &[u8], now: Wall) -> Result<User, &'static str> {
+    /// The tenant that a correctly signed token names, even if it has expired.
+    pub(crate) fn owner(&self, token: &[u8]) -> Option<Owner> {
+        let claims = self.signed_claims(&header(token)?, token).ok()?;
+        if self.settings.tenant_claim.is_empty() {
+            return Some(Owner::Default);
+        }
+        Some(Owner::Tenant(claims.0.get(&self.settings.tenant_claim)?.as_str()?.to_owned()))
+    }
+
+    /// Warnings about the settings and key files.
+    pub(crate) fn remarks(&self) -> Vec<String> {
+        let mut remarks = self.keys.remarks().to_vec();
+        if self.settings.audience.is_empty() {
+            remarks
+                .push("jwt.audience is not set, so tokens issued for other services are accepted too".into());
+        }
+        remarks
+    }
+
+    fn signed_claims(&self, header: &Value, token: &[u8]) -> Result<Claims, &'static str> {
         let algorithm = header.get("alg").and_then(Value::as_str).and_then(|name| name.parse().ok());
         let algorithm =
             algorithm.filter(|a| self.algorithms.contains(a)).ok_or("its algorithm is not accepted")?;
@@ -124,8 +144,7 @@ impl JwtVerifier {
             Some(Value::String(kid)) => Some(kid.as_str()),
             Some(_) => return Err("its kid is no text"),
         };
-        let claims = self.verified(algorithm, kid, token)?;
-        self.user(&claims.0, now)
+        self.verified(algorithm, kid, token)
     }
 
     /// The claims, if one of the keys signed them.
@@ -172,7 +191,11 @@ impl JwtVerifier {
             |name: &&str| !name.is_empty() && name.len() <= MAX_USER && !name.chars().any(char::is_control);
         let name = text(&settings.user_claim).filter(good).ok_or("its user is missing or malformed")?;
         let tenant = text(&settings.tenant_claim).filter(|t| check_name(t).is_ok());
-        let tenant = tenant.ok_or("its tenant is missing or malformed")?;
+        let tenant = if settings.tenant_claim.is_empty() {
+            None
+        } else {
+            Some(tenant.ok_or("its tenant is missing or malformed")?)
+        };
         let claim = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name));
         let superuser = match claim(&settings.superuser_claim) {
             None => false,
@@ -180,10 +203,12 @@ impl JwtVerifier {
             Some(_) => return Err("its superuser claim is neither true nor false"),
         };
         let attributes = wire::attributes(claim(&settings.attributes_claim));
+        let rules =
+            super::credential_acl::parse(claim(&settings.acl_claim)).map_err(|_| "its ACL is malformed")?;
         let groups = wire::groups(claim(&settings.groups_claim));
         Ok(User {
             name: name.to_owned(),
-            tenant: Some(tenant.to_owned()),
+            tenant: tenant.map(str::to_owned),
             client_id: None,
             expires: Some(Wall(expires)),
             claims: handshake::Claims {
@@ -191,7 +216,8 @@ impl JwtVerifier {
                 attributes: attributes.map_err(|_| "its attributes are malformed")?,
                 groups: groups.map_err(|_| "its groups are malformed")?,
                 source: None,
-            },
+            }
+            .with_rules(&rules),
         })
     }
 

@@ -1,6 +1,7 @@
 //! Keys of tokens: a secret, a public key, a set of keys that is read again when its file changes, and one that is
 //! fetched from a server.
 
+use crate::user_file::{self, pki::Pem};
 use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -10,7 +11,7 @@ use std::{
 use arc_swap::ArcSwap;
 use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey,
-    jwk::{Jwk, JwkSet, PublicKeyUse},
+    jwk::{Jwk, PublicKeyUse},
 };
 use zeroize::Zeroizing;
 
@@ -62,14 +63,15 @@ pub struct JwtKeys {
     fixed: Vec<Key>,
     set: Option<SetFile>,
     url: Option<UrlSet>,
+    remarks: Vec<String>,
 }
 
 impl JwtKeys {
     /// Reads what the configuration names.
     pub fn read(settings: &Jwt) -> Result<Self, JwtKeysError> {
-        let mut fixed = Vec::new();
+        let (mut fixed, mut remarks) = (Vec::new(), Vec::new());
         if let Some(path) = &settings.secret_file {
-            fixed.push(secret(path)?);
+            fixed.extend(secret(path, &mut remarks)?);
         }
         if let Some(path) = &settings.key_file {
             fixed.push(public_key(path)?);
@@ -86,7 +88,7 @@ impl JwtKeys {
             let path = settings.jwks_ca_file.clone().unwrap_or_else(|| "jwt.jwks_url".into());
             problem(&path, e)
         })?;
-        Ok(Self { fixed, set, url })
+        Ok(Self { fixed, set, url, remarks })
     }
 
     /// The keys that may have signed a token.
@@ -98,6 +100,11 @@ impl JwtKeys {
 }
 
 impl JwtKeys {
+    /// Warnings about the files.
+    pub(super) fn remarks(&self) -> &[String] {
+        &self.remarks
+    }
+
     /// The set that is fetched, if there is one.
     pub fn url(&self) -> Option<&UrlSet> {
         self.url.as_ref()
@@ -136,7 +143,8 @@ fn stamp(path: &Path) -> Result<Stamp, JwtKeysError> {
     Ok((found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
 }
 
-fn secret(path: &Path) -> Result<Key, JwtKeysError> {
+/// The file's bytes without one line ending. If an editor seems to have added more, the clean text is a second key.
+fn secret(path: &Path, remarks: &mut Vec<String>) -> Result<Vec<Key>, JwtKeysError> {
     let text = Zeroizing::new(std::fs::read(path).map_err(|e| problem(path, e))?);
     let secret = text.strip_suffix(b"\n").unwrap_or(&text);
     let secret = secret.strip_suffix(b"\r").unwrap_or(secret);
@@ -146,18 +154,33 @@ fn secret(path: &Path) -> Result<Key, JwtKeysError> {
             format!("a secret of {} bytes; at least {MIN_SECRET} are needed", secret.len()),
         ));
     }
-    let key = DecodingKey::from_secret(secret).map_err(|e| problem(path, e))?;
-    Ok(Key { kid: None, algorithm: None, key })
+    let decoded = user_file::decode(&text).ok().map(Zeroizing::new);
+    let clean = decoded.as_ref().map(|text| text.trim().as_bytes()).filter(|clean| *clean != secret);
+    let usable = clean.filter(|clean| clean.len() >= MIN_SECRET);
+    if clean.is_some() {
+        let accepted = if usable.is_some() {
+            "both the raw bytes and the clean text are"
+        } else {
+            "the clean text is too short, so only the raw bytes are"
+        };
+        remarks.push(format!(
+            "{}: the JWT secret has a byte order mark, UTF-16 or extra white space; {accepted} accepted",
+            path.display()
+        ));
+    }
+    let key = |secret| DecodingKey::from_secret(secret).map(|key| Key { kid: None, algorithm: None, key });
+    [secret].into_iter().chain(usable).map(|secret| key(secret).map_err(|e| problem(path, e))).collect()
 }
 
 fn public_key(path: &Path) -> Result<Key, JwtKeysError> {
-    let text = Zeroizing::new(std::fs::read(path).map_err(|e| problem(path, e))?);
+    let pem = Pem::read(path).map_err(|e| problem(path, e))?;
+    let text = pem.as_str().as_bytes();
     if text.windows(11).any(|w| w == b"PRIVATE KEY") {
         return Err(problem(path, "this is a private key; the broker needs the public one alone"));
     }
-    let key = DecodingKey::from_rsa_pem(&text)
-        .or_else(|_| DecodingKey::from_ec_pem(&text))
-        .or_else(|_| DecodingKey::from_ed_pem(&text))
+    let key = DecodingKey::from_rsa_pem(text)
+        .or_else(|_| DecodingKey::from_ec_pem(text))
+        .or_else(|_| DecodingKey::from_ed_pem(text))
         .map_err(|_| {
             problem(path, "there is no public key of RSA, P-256, P-384 or Ed25519 in PEM in this file")
         })?;
@@ -169,14 +192,22 @@ fn read_set(path: &Path) -> Result<Vec<Key>, JwtKeysError> {
     parse_set(&text).map_err(|e| problem(path, e))
 }
 
+/// Keys are parsed one by one, so that an unknown type does not keep revoked keys valid.
+#[derive(serde::Deserialize)]
+struct KeySet {
+    keys: Vec<serde_json::Value>,
+}
+
 /// The keys of a set that can verify tokens.
 pub(super) fn parse_set(text: &[u8]) -> Result<Vec<Key>, String> {
-    let set: JwkSet = serde_json::from_slice(text)
+    let text = user_file::normalize(text).map_err(|e| e.to_string())?;
+    let set: KeySet = serde_json::from_slice(&text)
         // The library's message may quote the text.
         .map_err(|e| format!("line {}: this is no set of keys (JWKS)", e.line()))?;
-    let keys: Vec<Key> = set.keys.iter().filter_map(set_key).collect();
+    let keys: Vec<Key> =
+        set.keys.into_iter().filter_map(|key| set_key(&serde_json::from_value(key).ok()?)).collect();
     if keys.is_empty() {
-        return Err("there is no key that could verify a token in this set".to_owned());
+        tracing::warn!("the JWKS has no usable key; tokens signed by its earlier keys are refused");
     }
     Ok(keys)
 }

@@ -1,11 +1,11 @@
 //! How often somebody may guess: logins by source address and by user name.
 //!
-//! A login takes its permit before anything is checked, so that many at the same time cannot outrun the rate, and gets it
-//! back if it was no guess. So a fleet that comes back together, behind one address or with one user name, waits for its
-//! hashes alone. These cannot use up the processors either: how many run and wait is bounded (`auth.hash_parallel`,
-//! `auth.hash_queue`), and whoever says the same again and again has one of them at a time.
+//! A login takes a permit just before its check and returns it on success, so only failures count. Retries for a name
+//! that has just failed at an address have their own budget, so one misconfigured device does not lock out the others
+//! behind that address.
 
 use std::{
+    collections::HashMap,
     hash::{BuildHasher, RandomState},
     net::IpAddr,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -19,6 +19,8 @@ use crate::{config::Limits, listen::admission::source_of};
 
 /// Sources and users remembered for rates.
 const MAX_KEYS: usize = 65_536;
+/// For this long after a failure, logins with the same name and address are retries.
+const RETRY_WINDOW: Duration = Duration::from_secs(60);
 
 /// The rates. One for the process.
 pub struct LoginRates {
@@ -29,7 +31,10 @@ pub struct LoginRates {
 }
 
 struct Buckets {
-    sources: KeyedRate<IpAddr>,
+    /// By source, and whether the login is a retry.
+    sources: KeyedRate<(u64, bool)>,
+    /// The last failure of each source and user.
+    failed: HashMap<(u64, Option<u64>), Duration>,
     users: KeyedRate<u64>,
 }
 
@@ -40,6 +45,7 @@ impl Buckets {
         let (source, user) = (rate(limits.login_rate_per_source), rate(limits.login_rate_per_user));
         Self {
             sources: KeyedRate::new(source.0, source.1, MAX_KEYS),
+            failed: HashMap::new(),
             users: KeyedRate::new(user.0, user.1, MAX_KEYS),
         }
     }
@@ -57,11 +63,22 @@ impl LoginRates {
 
     /// For one login; nothing is taken yet. `source` = `None`: a unix socket; `user` = `None`: only the source counts.
     pub fn permit(&self, source: Option<IpAddr>, user: Option<&str>, now: Now) -> Permit<'_> {
+        self.scoped_permit(source.map(|ip| (None, ip)), user.map(|name| (None, name)), now)
+    }
+
+    /// Like [`LoginRates::permit`]. The source counts within the listener's tenant, and the user within its own.
+    pub(crate) fn scoped_permit(
+        &self,
+        source: Option<(Option<&str>, IpAddr)>,
+        user: Option<(Option<&str>, &str)>,
+        now: Now,
+    ) -> Permit<'_> {
         Permit {
             rates: self,
-            source: source.map(source_of),
-            user: user.map(|name| self.names.hash_one(name)),
+            source: source.map(|(tenant, ip)| (self.names.hash_one((tenant, source_of(ip))), false)),
+            user: user.map(|user| self.names.hash_one(user)),
             now: Duration::from_micros(now.mono.0),
+            created: tokio::time::Instant::now(),
             taken: false,
         }
     }
@@ -74,9 +91,10 @@ impl LoginRates {
 /// The permit of one login, however many of the chain need it.
 pub struct Permit<'a> {
     rates: &'a LoginRates,
-    source: Option<IpAddr>,
+    source: Option<(u64, bool)>,
     user: Option<u64>,
     now: Duration,
+    created: tokio::time::Instant,
     taken: bool,
 }
 
@@ -87,15 +105,29 @@ impl Permit<'_> {
             return true;
         }
         let mut buckets = self.rates.buckets();
-        if !self.source.is_none_or(|source| buckets.sources.take(source, self.now)) {
+        let now = self.now + self.created.elapsed();
+        if let Some((source, retry)) = &mut self.source {
+            *retry = buckets.failed.get(&(*source, self.user)).is_some_and(|at| now < *at + RETRY_WINDOW);
+        }
+        if !self.source.is_none_or(|source| buckets.sources.take(source, now)) {
             return false;
         }
-        self.taken = self.user.is_none_or(|user| buckets.users.take(user, self.now));
+        self.taken = self.user.is_none_or(|user| buckets.users.take(user, now));
         if let (false, Some(source)) = (self.taken, &self.source) {
             // A name that is being guessed at costs the others behind its address nothing.
             buckets.sources.give_back(source);
         }
         self.taken
+    }
+
+    /// The login failed: further attempts are retries.
+    pub(crate) fn fail(self) {
+        let Some((source, _)) = self.source.filter(|_| self.taken) else { return };
+        let failed = &mut self.rates.buckets().failed;
+        if failed.len() >= MAX_KEYS {
+            failed.clear();
+        }
+        failed.insert((source, self.user), self.now + self.created.elapsed());
     }
 
     /// It was no guess.

@@ -104,6 +104,47 @@ impl Logins {
         Self::of(self.shared.clone(), tenants)
     }
 
+    /// Like [`Logins::with`], but a stored user never takes a name from a file, or from its tenant in `holders`.
+    pub(crate) fn with_holders(
+        &self,
+        stored: &BTreeMap<Arc<str>, Arc<PasswordFile>>,
+        holders: &HashMap<String, Arc<str>>,
+    ) -> Self {
+        let mut all = self.with(stored);
+        for (name, owner) in all.owners.iter_mut().filter(|(_, owner)| **owner == Owner::Several) {
+            let in_node_file = || self.shared.as_ref()?.find(name).map(|_| Owner::Shared);
+            let in_files = self.owners.get(name).cloned().or_else(in_node_file);
+            *owner =
+                in_files.or_else(|| holders.get(name).cloned().map(Owner::Tenant)).unwrap_or(Owner::Several);
+        }
+        all
+    }
+
+    /// Resolves the user name of a CONNECT, which may be `tenant:user`, to the tenant to search and the bare name.
+    pub(crate) fn resolve<'a>(
+        &self,
+        listener_tenant: Option<&'a str>,
+        name: &'a str,
+    ) -> (Option<&'a str>, &'a str) {
+        let has = |tenant: &str, user| self.tenants.get(tenant).is_some_and(|file| file.find(user).is_some());
+        // The operator's file, or the listener's own tenant, may have a user with this very name.
+        let literal = self.find(listener_tenant, name);
+        let is_literal = literal.known && (literal.owner.is_none() || listener_tenant.is_some());
+        match name.split_once(':') {
+            Some((tenant, user))
+                if !is_literal && listener_tenant.is_none_or(|own| own == tenant) && has(tenant, user) =>
+            {
+                (Some(tenant), user)
+            }
+            _ => (listener_tenant, name),
+        }
+    }
+
+    /// Whether any users apply to a listener of `tenant`.
+    pub(crate) fn applies_to(&self, tenant: Option<&str>) -> bool {
+        self.shared.is_some() || tenant.is_none_or(|tenant| self.tenants.contains_key(tenant))
+    }
+
     /// Names that stand in several files, in order.
     pub fn ambiguous(&self) -> Vec<&str> {
         let several = self.owners.iter().filter(|(_, owner)| **owner == Owner::Several);

@@ -4,9 +4,11 @@
 pub mod acl_file;
 pub mod bans;
 pub mod certificate;
+mod credential_acl;
 pub mod flapping;
 pub mod gate;
 pub mod hash;
+mod hash_queue;
 pub mod http;
 pub mod jwks_url;
 pub mod jwt;

@@ -1,4 +1,5 @@
-//! Password files in mosquitto's format: `user:hash` lines. Reading refuses anything it does not understand.
+//! Password files in mosquitto's format: `user:hash` lines. As in Mosquitto, a repeated user or a line without a hash
+//! is only a warning. Any other error refuses the file.
 
 use std::{
     collections::HashMap,
@@ -17,6 +18,7 @@ pub struct PasswordFile {
     decoy: Option<Arc<StoredHash>>,
     /// Names whose hashes should be renewed.
     weak: usize,
+    warnings: Vec<String>,
 }
 
 /// Why a password file is refused.
@@ -35,15 +37,15 @@ pub enum LineProblem {
     NoColon,
     #[error("the user name is empty")]
     NoUser,
-    #[error("this user name was on an earlier line already")]
+    #[error("this user is also on an earlier line")]
     Twice,
-    #[error(transparent)]
+    #[error("{0}; set this password with `mast passwd FILE USER`")]
     Hash(#[from] HashProblem),
 }
 
 /// One meaningful line: user and hash, or nothing.
 fn parse_line(line: &str) -> Result<Option<(&str, StoredHash)>, LineProblem> {
-    let line = line.trim_end();
+    let line = line.trim();
     if line.is_empty() || line.starts_with('#') {
         return Ok(None);
     }
@@ -57,9 +59,19 @@ fn parse_line(line: &str) -> Result<Option<(&str, StoredHash)>, LineProblem> {
 impl PasswordFile {
     /// Reads `path`; an empty file is one that lets nobody in.
     pub fn read(path: &Path) -> Result<Self, PasswordFileError> {
-        let text = std::fs::read_to_string(path)
+        let text = crate::user_file::read_text(path)
             .map_err(|source| PasswordFileError::Io { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|(line, problem)| PasswordFileError::Line {
+        let mut warnings = Vec::new();
+        let parsed = Self::parse_with(&text, |line, problem| {
+            let consequence = match problem {
+                LineProblem::Twice => "the last line applies",
+                LineProblem::Hash(HashProblem::UnknownScheme) => "the line is ignored",
+                _ => return Err((line, problem)),
+            };
+            warnings.push(format!("{}:{line}: {problem}; {consequence}", path.display()));
+            Ok(())
+        });
+        parsed.map(|file| Self { warnings, ..file }).map_err(|(line, problem)| PasswordFileError::Line {
             path: path.to_owned(),
             line,
             problem,
@@ -68,14 +80,30 @@ impl PasswordFile {
 
     /// Parses a whole file; the error is the line's number and its problem.
     pub fn parse(text: &str) -> Result<Self, (usize, LineProblem)> {
+        Self::parse_with(text, |line, problem| Err((line, problem)))
+    }
+
+    /// Problems that did not prevent reading, each with file and line.
+    pub(super) fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    fn parse_with<E>(
+        text: &str,
+        mut report: impl FnMut(usize, LineProblem) -> Result<(), E>,
+    ) -> Result<Self, E> {
         let mut file = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
-            let Some((user, hash)) = parse_line(line).map_err(|p| (number, p))? else { continue };
+            let Some((user, hash)) =
+                parse_line(line).or_else(|problem| report(number, problem).map(|()| None))?
+            else {
+                continue;
+            };
             let hash = Arc::new(hash);
             // As dear as the operator chose.
             file.offer_decoy(&hash);
             if file.add(user.to_owned(), hash).is_some() {
-                return Err((number, LineProblem::Twice));
+                report(number, LineProblem::Twice)?;
             }
         }
         Ok(file)
@@ -160,7 +188,12 @@ pub enum Edited {
 
 /// Applies `edit` to the text of a password file, leaving comments and other lines as they are.
 pub fn edit_text(text: &str, edit: &Edit<'_>) -> Result<(String, Edited), (usize, LineProblem)> {
-    PasswordFile::parse(text)?;
+    // Other problems are left alone, so that a file can be repaired one user at a time.
+    for (number, line) in (1..).zip(text.lines()) {
+        if let Err(problem @ (LineProblem::NoColon | LineProblem::NoUser)) = parse_line(line) {
+            return Err((number, problem));
+        }
+    }
     let (user, new_line) = match edit {
         Edit::Set { user, hash } => (*user, Some(format!("{user}:{hash}"))),
         Edit::Delete { user } => (*user, None),
@@ -168,9 +201,10 @@ pub fn edit_text(text: &str, edit: &Edit<'_>) -> Result<(String, Edited), (usize
     let mut out = String::with_capacity(text.len() + 160);
     let mut found = false;
     for line in text.lines() {
-        let is_it = line.split_once(':').is_some_and(|(u, _)| u == user) && !line.starts_with('#');
+        let is_it =
+            line.trim_start().split_once(':').is_some_and(|(u, _)| u == user) && !line.starts_with('#');
+        let kept = if is_it { new_line.as_deref().filter(|_| !found) } else { Some(line) };
         found |= is_it;
-        let kept = if is_it { new_line.as_deref() } else { Some(line) };
         if let Some(kept) = kept {
             out.push_str(kept);
             out.push('\n');

@@ -71,6 +71,8 @@ struct Sources {
     /// `None`: no file is configured.
     files: Option<Logins>,
     stored: BTreeMap<Arc<str>, Arc<PasswordFile>>,
+    /// The tenant that first stored each user name.
+    holders: HashMap<String, Arc<str>>,
 }
 
 /// What is in use now. Listeners and shards share it.
@@ -151,12 +153,13 @@ impl Checked {
                 let n = logins.ambiguous().len();
                 let doors = self.common_doors.join(", ");
                 remarks.push(format!(
-                    "{n} user names stand in several password files, such as \"{user}\": they can log in only where \
-                     the listener has a tenant, not at {doors}"
+                    "{n} user names stand in several password files, such as \"{user}\": they must log in as \
+                     tenant:user at {doors}"
                 ));
             }
         }
         self.rights.remarks(&mut remarks);
+        remarks.extend(self.tokens.iter().flat_map(JwtVerifier::remarks));
         remarks
     }
 }
@@ -167,6 +170,7 @@ pub(super) fn of(tenant: Option<&str>) -> String {
 }
 
 fn remark_passwords(of: &str, file: &PasswordFile, remarks: &mut Vec<String>) {
+    remarks.extend_from_slice(file.warnings());
     if file.is_empty() {
         remarks.push(format!("the password file{of} has no users: nobody can log in with a password"));
     }
@@ -186,7 +190,7 @@ impl AuthState {
         bans.replace(BanSource::Configuration, checked.bans);
         let state = Self {
             passwords: ArcSwapOption::new(None),
-            sources: Mutex::new(Sources { files: checked.passwords, stored: BTreeMap::new() }),
+            sources: Mutex::new(Sources { files: checked.passwords, ..Sources::default() }),
             profiles: ArcSwap::default(),
             limits: checked.limits,
             tokens: ArcSwapOption::from_pointee(checked.tokens),
@@ -213,7 +217,7 @@ impl AuthState {
             return Ok(());
         }
         let none = Logins::default();
-        let logins = sources.files.as_ref().unwrap_or(&none).with(&sources.stored);
+        let logins = sources.files.as_ref().unwrap_or(&none).with_holders(&sources.stored, &sources.holders);
         match self.passwords.load_full() {
             Some(verifier) => verifier.replace(logins),
             None => self.passwords.store(Some(Arc::new(PasswordVerifier::new(logins, self.limits)?))),
@@ -221,9 +225,10 @@ impl AuthState {
         Ok(())
     }
 
-    /// Puts the users that are kept in the store in place of the former ones.
+    /// Puts the users that are kept in the store in place of the former ones. If tenants share a name, the
+    /// first in `users` may use it without `tenant:`.
     pub fn set_stored(&self, users: Vec<StoredUser>) -> Result<(), AuthError> {
-        let mut profiles = HashMap::new();
+        let (mut profiles, mut holders) = (HashMap::new(), HashMap::new());
         let mut tenants: BTreeMap<Arc<str>, Vec<(String, StoredHash)>> = BTreeMap::new();
         for user in users {
             if user.client_id.is_some() || user.superuser || !user.attributes.is_empty() {
@@ -234,11 +239,13 @@ impl AuthState {
                 let claims = Claims { superuser: user.superuser, attributes, ..Claims::default() };
                 profiles.insert((user.tenant.to_string(), user.name.clone()), Profile { client_id, claims });
             }
+            holders.entry(user.name.clone()).or_insert_with(|| Arc::clone(&user.tenant));
             tenants.entry(user.tenant).or_default().push((user.name, user.hash));
         }
         let stored = tenants.into_iter().map(|(tenant, users)| (tenant, Arc::new(PasswordFile::of(users))));
         let mut sources = self.sources();
         sources.stored = stored.collect();
+        sources.holders = holders;
         self.profiles.store(Arc::new(profiles));
         self.renew(&sources)
     }
@@ -291,6 +298,7 @@ impl AuthState {
         if let (Some(new), Some(old)) = (&tokens, self.made.tokens.load_full()) {
             new.adopt(&old);
         }
+        tokens.iter().flat_map(JwtVerifier::remarks).for_each(|remark| tracing::warn!("{remark}"));
         self.made.tokens.store(tokens.map(Arc::new));
     }
 
@@ -316,7 +324,9 @@ impl AuthState {
             None => &listener.authenticators,
         };
         let is_there = |authenticator: &Authenticator| match authenticator {
-            Authenticator::Certificate => listener.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some()),
+            Authenticator::Certificate => {
+                listener.proxy_identity || listener.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some())
+            }
             Authenticator::Jwt => self.tokens().is_some(),
             Authenticator::Http => self.http().is_some(),
             // Users may come at any time.

@@ -15,15 +15,15 @@ use super::verifier::NoRandom;
 /// What is known by.
 pub type Digest = [u8; 32];
 
-/// See the module. Bounded: what was known first goes first.
+/// See the module. When it is full, the tenant with the most entries loses its oldest.
 pub struct Successes<V> {
     key: hmac::Key,
     ttl: Duration,
     entries: usize,
     /// With their ends; what has expired stays until others need its place, see [`Successes::had`].
     known: HashMap<Digest, (Instant, V)>,
-    /// In the order of insertion.
-    order: VecDeque<Digest>,
+    /// By tenant, in the order of insertion.
+    order: HashMap<String, VecDeque<Digest>>,
 }
 
 impl<V: Clone> Successes<V> {
@@ -32,7 +32,7 @@ impl<V: Clone> Successes<V> {
         let mut secret = Zeroizing::new([0u8; 32]);
         rand::fill(secret.as_mut()).map_err(|_| NoRandom)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref());
-        Ok(Self { key, ttl, entries, known: HashMap::new(), order: VecDeque::new() })
+        Ok(Self { key, ttl, entries, known: HashMap::new(), order: HashMap::new() })
     }
 
     /// The digest of some parts; each is told from its neighbours by its length.
@@ -59,6 +59,18 @@ impl<V: Clone> Successes<V> {
 
     /// Remembers a success, for `at_most` so long.
     pub fn put(&mut self, digest: Digest, value: V, now: Instant, at_most: Option<Duration>) {
+        self.put_for("", digest, value, now, at_most);
+    }
+
+    /// Like [`Successes::put`], within the share of `tenant`.
+    pub(crate) fn put_for(
+        &mut self,
+        tenant: &str,
+        digest: Digest,
+        value: V,
+        now: Instant,
+        at_most: Option<Duration>,
+    ) {
         let ttl = at_most.map_or(self.ttl, |most| most.min(self.ttl));
         if self.entries == 0 || ttl.is_zero() {
             return;
@@ -71,12 +83,14 @@ impl<V: Clone> Successes<V> {
             return;
         }
         while self.known.len() >= self.entries
-            && let Some(oldest) = self.order.pop_front()
+            && let Some(oldest) =
+                self.order.values_mut().max_by_key(|own| own.len()).and_then(VecDeque::pop_front)
         {
             self.known.remove(&oldest);
+            self.order.retain(|_, own| !own.is_empty());
         }
         self.known.insert(digest, (now + ttl, value));
-        self.order.push_back(digest);
+        self.order.entry(tenant.to_owned()).or_default().push_back(digest);
     }
 
     /// How many are remembered.

@@ -18,13 +18,11 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use tokio::{
-    sync::{Semaphore, watch},
-    time::Instant,
-};
+use tokio::{sync::watch, time::Instant};
 use zeroize::Zeroizing;
 
 use super::{
+    hash_queue::{HashQueue, Place},
     logins::{Credential, Logins},
     successes::{Digest, Successes},
 };
@@ -83,8 +81,7 @@ pub struct VerifierCounts {
 /// Checks passwords against the current password files.
 pub struct PasswordVerifier {
     logins: ArcSwap<Logins>,
-    limits: VerifierLimits,
-    running: Arc<Semaphore>,
+    queue: Arc<HashQueue>,
     checks: Mutex<Checks>,
     pub counts: VerifierCounts,
 }
@@ -104,10 +101,52 @@ pub struct NoRandom;
 enum Way {
     Known,
     /// By a check of its own.
-    Checked(watch::Receiver<Option<bool>>),
+    Checked(Check),
     /// By that of another one who said the same.
     Shared(watch::Receiver<Option<bool>>),
-    Never(Login),
+    Busy,
+}
+
+/// A check that other logins can share. If it is dropped without a result, one of them starts another.
+struct Check {
+    verifier: Arc<PasswordVerifier>,
+    digest: Digest,
+    tenant: String,
+    place: Place,
+    result: watch::Sender<Option<bool>>,
+}
+
+impl Check {
+    /// Waits for its turn and hashes. Returns `None` if `permitted` refuses. It is called only then, so that waiting
+    /// logins with correct passwords do not use up the budget for guesses.
+    async fn run(
+        self,
+        credential: Credential,
+        password: &[u8],
+        permitted: impl FnOnce() -> bool,
+    ) -> Option<bool> {
+        let turn = self.place.turn().await;
+        // A password that was correct before is not a guess, so guessing at a name does not lock out its owner.
+        let was_correct = self.verifier.checks().successes.had(&self.digest);
+        if !was_correct && !permitted() {
+            return None;
+        }
+        let password = Zeroizing::new(password.to_vec());
+        // The turn is held until this login resumes, and with it returns its permit.
+        let hashed = tokio::task::spawn_blocking(move || (credential.verify(&password), turn)).await;
+        let right = matches!(hashed, Ok((true, _)));
+        if right {
+            self.verifier.checks().successes.put_for(&self.tenant, self.digest, (), Instant::now(), None);
+        }
+        self.result.send_replace(Some(right));
+        Some(right)
+    }
+}
+
+impl Drop for Check {
+    fn drop(&mut self) {
+        self.verifier.checks().under_way.remove(&self.digest);
+    }
 }
 
 impl PasswordVerifier {
@@ -115,8 +154,7 @@ impl PasswordVerifier {
         let successes = Successes::new(limits.cache_ttl, limits.cache_entries)?;
         Ok(Self {
             logins: ArcSwap::from_pointee(logins),
-            running: Arc::new(Semaphore::new(limits.parallel.get())),
-            limits,
+            queue: HashQueue::new(limits.parallel.get(), limits.queue),
             checks: Mutex::new(Checks { successes, under_way: HashMap::new() }),
             counts: VerifierCounts::default(),
         })
@@ -138,19 +176,22 @@ impl PasswordVerifier {
         permitted: impl FnOnce() -> bool,
     ) -> Login {
         let credential = self.logins.load().find(tenant, user);
-        let way = self.begin(&credential, user, password, permitted);
-        let shared = matches!(way, Way::Known | Way::Shared(_));
-        let right = match way {
-            Way::Known => true,
-            // A check that ends without an answer has failed.
-            Way::Checked(mut answer) | Way::Shared(mut answer) => {
-                answer.wait_for(Option::is_some).await.is_ok_and(|right| *right == Some(true))
-            }
-            Way::Never(login) => {
-                if login == Login::Busy {
-                    self.counts.busy.fetch_add(1, Ordering::Relaxed);
+        let (right, shared) = loop {
+            match self.begin(tenant, &credential, user, password) {
+                Way::Known => break (true, true),
+                Way::Shared(mut result) => {
+                    if let Ok(right) = result.wait_for(Option::is_some).await {
+                        break (*right == Some(true), true);
+                    }
                 }
-                return login;
+                Way::Checked(check) => match check.run(credential.clone(), password, permitted).await {
+                    Some(right) => break (right, false),
+                    None => return Login::NotPermitted,
+                },
+                Way::Busy => {
+                    self.counts.busy.fetch_add(1, Ordering::Relaxed);
+                    return Login::Busy;
+                }
             }
         };
         if !right {
@@ -165,10 +206,10 @@ impl PasswordVerifier {
     /// Looks whether the answer is known or on its way, and begins a check otherwise.
     fn begin(
         self: &Arc<Self>,
+        tenant: Option<&str>,
         credential: &Credential,
         user: &str,
         password: &[u8],
-        permitted: impl FnOnce() -> bool,
     ) -> Way {
         let hash = credential.hash.as_ref().map(|hash| hash.to_string()).unwrap_or_default();
         // No tenant's name is empty.
@@ -184,53 +225,16 @@ impl PasswordVerifier {
         if let Some(answer) = checks.under_way.get(&digest) {
             return Way::Shared(answer.subscribe());
         }
-        // What was right before is no guess: those who guess at a name do not keep its owner out.
-        if !checks.successes.had(&digest) && !permitted() {
-            return Way::Never(Login::NotPermitted);
-        }
-        if checks.under_way.len() >= self.limits.parallel.get().saturating_add(self.limits.queue) {
-            return Way::Never(Login::Busy);
-        }
-        let (sender, answer) = watch::channel(None);
-        checks.under_way.insert(digest, sender.clone());
-        let password = Zeroizing::new(password.to_vec());
-        tokio::spawn(Arc::clone(self).check(digest, credential.clone(), password, sender));
-        Way::Checked(answer)
+        let tenant = tenant.unwrap_or(owner).to_owned();
+        let Some(place) = self.queue.join(&tenant) else { return Way::Busy };
+        let result = watch::Sender::new(None);
+        checks.under_way.insert(digest, result.clone());
+        Way::Checked(Check { verifier: Arc::clone(self), digest, tenant, place, result })
     }
 
-    /// Waits for its turn, checks, and tells all who wait for the answer.
-    async fn check(
-        self: Arc<Self>,
-        digest: Digest,
-        credential: Credential,
-        password: Zeroizing<Vec<u8>>,
-        answer: watch::Sender<Option<bool>>,
-    ) {
-        let turn = Arc::clone(&self.running).acquire_owned();
-        tokio::pin!(turn);
-        let permit = loop {
-            tokio::select! {
-                permit = &mut turn => break permit,
-                () = answer.closed() => {
-                    let mut checks = self.checks();
-                    // Others join under this lock alone, so nobody does after this look.
-                    if answer.receiver_count() == 0 {
-                        checks.under_way.remove(&digest);
-                        return;
-                    }
-                }
-            }
-        };
-        let right = tokio::task::spawn_blocking(move || credential.verify(&password)).await;
-        let mut checks = self.checks();
-        checks.under_way.remove(&digest);
-        if let Ok(right) = right {
-            if right {
-                checks.successes.put(digest, (), Instant::now(), None);
-            }
-            answer.send_replace(Some(right));
-        }
-        drop(permit);
+    /// The current users.
+    pub(crate) fn logins(&self) -> Arc<Logins> {
+        self.logins.load_full()
     }
 
     fn checks(&self) -> MutexGuard<'_, Checks> {
@@ -330,7 +334,7 @@ mod tests {
     #[tokio::test]
     async fn beyond_the_queue_the_answer_is_busy_and_waiters_get_their_turn() {
         let v = verifier(1, 1, 0);
-        let held = Arc::clone(&v.running).acquire_owned().await.expect("open semaphore");
+        let held = v.queue.block().await;
         let begin = |password: &'static [u8]| {
             let v = Arc::clone(&v);
             tokio::spawn(async move { login(&v, "ann", password).await })
@@ -351,7 +355,7 @@ mod tests {
     #[tokio::test]
     async fn a_check_that_nobody_waits_for_any_more_frees_its_place() {
         let v = verifier(1, 1, 0);
-        let held = Arc::clone(&v.running).acquire_owned().await.expect("open semaphore");
+        let held = v.queue.block().await;
         let gone = tokio::time::timeout(Duration::from_millis(1), login(&v, "ann", b"secret")).await;
         assert!(gone.is_err());
         while under_way(&v) > 0 {
@@ -367,7 +371,7 @@ mod tests {
         {
             let v = verifier(1, 0, 0);
             let permits = Arc::new(AtomicU64::new(0));
-            let held = Arc::clone(&v.running).acquire_owned().await.expect("open semaphore");
+            let held = v.queue.block().await;
             let logins: Vec<_> = (0..400)
                 .map(|_| {
                     let (v, permits) = (Arc::clone(&v), Arc::clone(&permits));
@@ -375,7 +379,7 @@ mod tests {
                     tokio::spawn(async move { v.verify(None, "ann", password, permit).await })
                 })
                 .collect();
-            while v.checks().under_way.values().map(watch::Sender::receiver_count).sum::<usize>() < 400 {
+            while v.checks().under_way.values().map(watch::Sender::receiver_count).sum::<usize>() < 399 {
                 tokio::task::yield_now().await;
             }
             drop(held);

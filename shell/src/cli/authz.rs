@@ -136,7 +136,8 @@ fn ask(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, String), Failure
 
 /// The verdict and what gave it.
 fn explain(args: &ExplainArgs, config: &Config, rights: &Rights) -> Result<(Verdict, String), Failure> {
-    let named = args.tenant.as_ref().or(config.default_tenant.as_ref());
+    let given = super::admin::named_tenant(args.tenant.clone());
+    let named = given.as_ref().or(config.default_tenant.as_ref());
     let tenant = named.ok_or_else(|| Failure::usage("there is no default tenant: name one with --tenant"))?;
     let names: Vec<&str> = config.tenants.iter().map(String::as_str).collect();
     let registry = Registry::new(&names).map_err(|(name, _)| Failure::new(format!("bad tenant {name}")))?;

@@ -79,7 +79,7 @@ fn check_user(user: &str) -> Result<(), Failure> {
 }
 
 fn read(file: &Path, create: bool) -> Result<String, Failure> {
-    match std::fs::read_to_string(file) {
+    match crate::user_file::read_text(file) {
         Ok(_) if create => {
             let what = format!("{} exists already: leave -c away to change it", file.display());
             Err(Failure::new(what))

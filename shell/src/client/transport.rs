@@ -1,5 +1,6 @@
 //! The byte streams of the command line clients: TCP, TLS, unix socket, and WebSocket over any of them.
 
+use crate::user_file::pki::Pem;
 use std::{path::Path, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -11,7 +12,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::aws_lc_rs,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
@@ -196,10 +197,8 @@ fn tls_config(args: &ClientArgs) -> Result<ClientConfig, ClientError> {
         (Some(cert), Some(key)) => {
             let in_file =
                 |path: &Path, e: &dyn std::fmt::Display| ClientError::new(format!("{}: {e}", path.display()));
-            let certs: Result<Vec<_>, _> =
-                CertificateDer::pem_file_iter(cert).map_err(|e| in_file(cert, &e))?.collect();
-            let certs = certs.map_err(|e| in_file(cert, &e))?;
-            let key = PrivateKeyDer::from_pem_file(key).map_err(|e| in_file(key, &e))?;
+            let certs = Pem::read(cert).and_then(Pem::certificates).map_err(|e| in_file(cert, &e))?;
+            let key = Pem::read(key).and_then(Pem::private_key).map_err(|e| in_file(key, &e))?;
             builder.with_client_auth_cert(certs, key).map_err(|e| failed(&e))?
         }
         (_, _) => builder.with_no_client_auth(),
@@ -210,8 +209,7 @@ fn tls_config(args: &ClientArgs) -> Result<ClientConfig, ClientError> {
 
 fn add_authorities(roots: &mut RootCertStore, path: &Path) -> Result<(), ClientError> {
     let in_file = |e: &dyn std::fmt::Display| ClientError::new(format!("{}: {e}", path.display()));
-    let certs = CertificateDer::pem_file_iter(path).map_err(|e| in_file(&e))?;
-    let certs = certs.collect::<Result<Vec<_>, _>>().map_err(|e| in_file(&e))?;
+    let certs = Pem::read(path).and_then(Pem::certificates).map_err(|e| in_file(&e))?;
     // A list of an operating system may hold some that are not understood.
     let (added, _) = roots.add_parsable_certificates(certs);
     if added == 0 { Err(in_file(&"there is no certificate in this file")) } else { Ok(()) }

@@ -41,8 +41,13 @@ impl Credentials {
     /// The file cannot be read, or has too little in it.
     pub fn of(cluster: &Cluster) -> Result<Credentials, String> {
         let read = |path: &std::path::PathBuf| {
+            // UTF-8 is taken as it is: running nodes have derived their passwords from these bytes.
             let text = std::fs::read_to_string(path)
+                .or_else(|_| crate::user_file::read_text(path))
                 .map_err(|e| format!("cluster.secret_file: {}: {e}", path.display()))?;
+            if text.starts_with('\u{FEFF}') {
+                tracing::warn!(file = %path.display(), "line 1: the byte order mark is part of the cluster secret");
+            }
             let text = text.trim().to_owned();
             if text.len() < 16 {
                 let place = path.display();

@@ -2,7 +2,7 @@
 
 use super::conf::server_name;
 use super::{Guard, start_link};
-use crate::config::Config;
+use crate::config::{Cluster, Config, kind::Value, table::is_default};
 use crate::driver::clock::Clock;
 use crate::engine::{AllInOne, Clustered};
 use crate::nats::NatsOptions;
@@ -49,7 +49,7 @@ impl Edge {
         stream.max_bytes = link.max_bytes;
         stream.resize = match config.cluster.nats {
             None => Resize::Set,
-            Some(_) if config.explicit_keys.contains("cluster.max_bytes") => Resize::Raise,
+            Some(_) if !is_default(Cluster::KEYS, "max_bytes", Value::Size(link.max_bytes)) => Resize::Raise,
             Some(_) => Resize::Keep,
         };
         let max_packet =

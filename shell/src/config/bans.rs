@@ -63,7 +63,13 @@ fn ban(name: &str, keys: &BanKeys, tenants: &[String]) -> Result<Ban, (&'static 
     let until = match &keys.until {
         None => None,
         Some(text) => Some(wall(text).ok_or_else(|| {
-            ("until", format!("\"{}\" is no time such as \"2027-01-31T12:00:00Z\"", text.escape_debug()))
+            (
+                "until",
+                format!(
+                    "\"{}\" needs a date, a time and a UTC offset, such as \"2027-01-31T12:00:00Z\"",
+                    text.escape_debug()
+                ),
+            )
         })?),
     };
     Ok(Ban {

@@ -71,7 +71,7 @@ section! {
         nats_password_file: Option<PathBuf> = "", Kind::Text;
         /// Copies of what is kept, each on a core of its own: 1, 3 or 5. 0 means 3 with three or more cores, else 1, which edges ask the cores for; with `nats` it means 3. Copies that are there already stay.
         replicas: u8 = "0", Kind::Int { min: 0, max: 5 };
-        /// Disk space on each core for messages and sessions. The cores' value applies. With `nats`, the first edge sets it, and an edge that sets this key can raise it.
+        /// Disk space on each core for messages and sessions. The cores' value applies. With `nats`, the first edge sets it, and an edge with a value other than the default can raise it.
         max_bytes: u64 = "8GiB", Kind::Size { min: 64 * MIB, max: 1 << 50 };
         /// Path of nats-server. Empty: beside mast's own binary, else on the PATH.
         server: Option<PathBuf> = "", Kind::Text;

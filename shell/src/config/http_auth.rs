@@ -26,7 +26,7 @@ section! {
         headers: Vec<String> = "", Kind::List;
         /// File with more headers, one on a line: for those that are secrets.
         headers_file: Option<PathBuf> = "", Kind::Text;
-        /// How long one answer may take, the wait for a free place among the requests included.
+        /// Timeout of one request. Logins beyond `max_requests` wait as long as the server keeps responding.
         timeout: Duration = "5s", Kind::Time { min_ms: 10, max_ms: 60_000 };
         /// Requests at the same time.
         max_requests: usize = "64", Kind::Int { min: 1, max: 10_000 };

@@ -80,7 +80,7 @@ section! {
         jwks_pause: Duration = "10s", Kind::Time { min_ms: 100, max_ms: 3_600_000 };
         /// Claim with the user name.
         user_claim: String = "sub", Kind::Text;
-        /// Claim with the tenant; a token without it is refused.
+        /// Claim with the tenant; a token without it is refused. Empty: clients belong to the listener's tenant, or to `tenants.default`.
         tenant_claim: String = "tenant", Kind::Text;
         /// Claim that is `true` for superusers, to whom the rules of their tenant don't apply. Empty: tokens make none.
         superuser_claim: Option<String> = "", Kind::Text;
@@ -88,6 +88,8 @@ section! {
         attributes_claim: Option<String> = "", Kind::Text;
         /// Claim with a list of groups for rules. Empty: none.
         groups_claim: Option<String> = "", Kind::Text;
+        /// Claim with an ACL in EMQX's format, usually `acl`. Empty: none.
+        acl_claim: Option<String> = "", Kind::Text;
         /// What the claim `iss` must be. Empty: anything.
         issuer: Option<String> = "", Kind::Text;
         /// What the claim `aud` must be, or contain, one of. Empty: anything.
@@ -234,10 +236,8 @@ pub(super) fn check_jwt(layers: &mut Layers, jwt: &Jwt) {
     if let Some(Err(problem)) = jwt.jwks_url.as_deref().map(check_url) {
         invalid(layers, &["jwt", "jwks_url"], problem);
     }
-    for (key, claim) in [("user_claim", &jwt.user_claim), ("tenant_claim", &jwt.tenant_claim)] {
-        if claim.is_empty() {
-            invalid(layers, &["jwt", key], "name a claim".into());
-        }
+    if jwt.user_claim.is_empty() {
+        invalid(layers, &["jwt", "user_claim"], "name a claim".into());
     }
 }
 

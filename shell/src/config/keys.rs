@@ -74,7 +74,7 @@ section! {
     ListenerKeys {
         /// `mqtt` is TCP, `ws` is WebSocket, `unix` is a unix socket.
         kind: ListenerKind = "mqtt", Kind::Choice(ListenerKind::WORDS);
-        /// Addresses to listen on. Empty: all of them, or 127.0.0.1 and ::1 alone where no authentication is configured.
+        /// IP addresses or `localhost` to listen on, each with an optional port. Empty: all of them, or 127.0.0.1 and ::1 alone where no authentication is configured.
         bind: Vec<String> = "", Kind::List;
         /// TCP port; 0 means any free one, which the log names; `auto` is 1883, 8883 with TLS, 8083 for `ws`, 8084 for `ws` with TLS.
         port: Option<u16> = "auto", Kind::Port;
@@ -84,8 +84,8 @@ section! {
         socket_mode: u32 = "0660", Kind::Mode;
         /// Speak TLS with the certificate of the section `[tls]`. A certificate of the listener's own turns it on as well.
         secure: bool = "false", Kind::Bool;
-        /// Path of the WebSocket endpoint.
-        path: String = "/mqtt", Kind::Text;
+        /// Path of the WebSocket endpoint. Empty: any path.
+        path: String = "", Kind::Text;
         /// Values of the Origin header that are accepted. Empty: any; `same` means the request's own host.
         origins: Vec<String> = "", Kind::List;
         /// Greatest number of connections on this listener; 0 means only `limits.max_connections` counts.
@@ -116,6 +116,10 @@ section! {
         username_from: UsernameFrom = "none", Kind::Choice(UsernameFrom::WORDS);
         /// Refuse a client that offers application protocols without `mqtt` among them.
         alpn: bool = "false", Kind::Bool;
+        /// Largest TLS record sent, before encryption, for devices with small buffers. A smaller size requested by a client (`max_fragment_length`, `record_size_limit`) is always honoured.
+        max_record_size: u32 = "16KiB", Kind::Size { min: 512, max: 16_384 };
+        /// Accept X.509 version 1 client certificates that a CA in `client_ca` has signed directly.
+        allow_v1_client_certs: bool = "false", Kind::Bool;
     }
 }
 
@@ -128,6 +132,8 @@ section! {
         trusted: Vec<String> = "", Kind::List;
         /// Greatest length of a version 2 header's body.
         max_header: u32 = "536B", Kind::Size { min: 36, max: 16_384 };
+        /// Use the common name of a client certificate that the proxy has verified (the SSL TLV of version 2) as the user name and in certificate rules.
+        client_identity: bool = "false", Kind::Bool;
     }
 }
 
@@ -152,8 +158,8 @@ section! {
         hash_cache_entries: usize = "10000", Kind::Int { min: 0, max: 10_000_000 };
         /// Password checks that run at the same time; 0 means one less than there are cores.
         hash_parallel: usize = "0", Kind::Int { min: 0, max: 256 };
-        /// Password checks that may wait; beyond it CONNECT is answered with 0x97 (quota exceeded).
-        hash_queue: usize = "64", Kind::Int { min: 0, max: 65_536 };
+        /// Password checks that may wait. Tenants take turns. When the queue is full, a tenant that has more than an equal share of it gets CONNACK 0x97 (quota exceeded).
+        hash_queue: usize = "10000", Kind::Int { min: 0, max: 65_536 };
     }
 }
 
@@ -172,7 +178,7 @@ section! {
         topic_alias_max: u16 = "16", Kind::Int { min: 0, max: 65_535 };
         /// Topic aliases that the broker uses towards a client, which may ask for fewer.
         topic_alias_max_out: u16 = "16", Kind::Int { min: 0, max: 65_535 };
-        /// Longest keep alive; a longer one, or none, is replaced by it. MQTT 3.x clients cannot be informed, so a longer one is cut short only if this key is set explicitly.
+        /// Longest keep alive; a longer one, or none, is replaced by it. MQTT 3.x clients cannot be informed, so a longer one is cut short only if this key differs from its default.
         keep_alive_max: Duration = "1h", Kind::Time { min_ms: SECOND, max_ms: 65_535 * SECOND };
         /// Whether a client may turn keep alive off.
         keep_alive_off: bool = "false", Kind::Bool;
@@ -229,7 +235,7 @@ section! {
 section! {
     /// The embedded store.
     Store {
-        /// What holds when a publish is acknowledged: `memory` it is routed, `stored` it is written to a file, `synced` the file is on the disk.
+        /// What holds when a publish is acknowledged: with `memory` and `stored` it is written to a file, with `synced` the file is on the disk. Single node only.
         durability: Durability = "synced", Kind::Choice(Durability::WORDS);
         /// Size of a journal file.
         segment_size: u64 = "64MiB", Kind::Size { min: MIB, max: GIB };

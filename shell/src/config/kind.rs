@@ -143,7 +143,10 @@ impl Kind {
             Kind::Text | Kind::Secret => text.map(|t| Value::Text(t.to_owned())),
             Kind::Choice(words) => {
                 let text = text?;
-                words.contains(&text).then(|| Value::Text(text.to_owned()))
+                words
+                    .iter()
+                    .find(|word| word.eq_ignore_ascii_case(text))
+                    .map(|word| Value::Text((*word).to_owned()))
             }
             Kind::List => match raw {
                 Raw::Untyped(s) => Some(Value::List(
@@ -256,7 +259,7 @@ fn parse_limit(unit: Unit, raw: &Raw, text: Option<&str>) -> Option<Option<u64>>
 }
 
 fn parse_bool(word: &str) -> Option<bool> {
-    match word {
+    match word.to_ascii_lowercase().as_str() {
         "true" | "1" | "on" | "yes" => Some(true),
         "false" | "0" | "off" | "no" => Some(false),
         _ => None,
@@ -290,16 +293,30 @@ fn parse_size(text: &str) -> Option<u64> {
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
         "tb" => 1_000_000_000_000,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
+        "k" | "ki" | "kib" => 1 << 10,
+        "m" | "mi" | "mib" => 1 << 20,
+        "g" | "gi" | "gib" => 1 << 30,
+        "t" | "ti" | "tib" => 1 << 40,
         _ => return None,
     };
     scaled(number, unit)
 }
 
-fn parse_time(text: &str) -> Option<Duration> {
+pub(crate) fn parse_time(mut text: &str) -> Option<Duration> {
+    let mut total = Duration::ZERO;
+    loop {
+        let unit_at = split_unit(text).0.len();
+        let end = text[unit_at..].find(|c: char| c.is_ascii_digit()).map_or(text.len(), |at| unit_at + at);
+        total = total.checked_add(parse_time_term(&text[..end])?)?;
+        text = &text[end..];
+        if text.is_empty() {
+            return Some(total);
+        }
+    }
+}
+
+/// One number and its unit, such as the `30m` of `1h30m`.
+fn parse_time_term(text: &str) -> Option<Duration> {
     let (number, unit) = split_unit(text);
     let unit_us = match unit {
         "us" | "µs" => 1,

@@ -111,10 +111,6 @@ impl Layers {
         }
     }
 
-    pub(super) fn explicit_keys(&self) -> BTreeSet<String> {
-        self.set.keys().map(|path| path.join(".")).collect()
-    }
-
     fn check_listener_name(&mut self, name: &str, origin: &Origin) {
         let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_' || c == '-';
         if name.is_empty() || name.len() > 32 || !name.chars().all(good) {
@@ -242,7 +238,7 @@ fn raw(value: &Spanned<DeValue<'_>>) -> Raw {
         DeValue::Boolean(b) => Raw::Bool(*b),
         DeValue::Array(items) => Raw::List(items.iter().map(raw).collect()),
         DeValue::Float(_) => Raw::Other("a fraction"),
-        DeValue::Datetime(_) => Raw::Other("a date"),
+        DeValue::Datetime(date) => Raw::Str(date.to_string()),
         DeValue::Table(_) => Raw::Other("a table"),
     }
 }
@@ -260,6 +256,22 @@ fn is_numbered(at: &[String]) -> bool {
         [section, _, list] => section == "tenant" && list == "rule",
         _ => false,
     }
+}
+
+/// Warns of a variable that names a key but for its underscores or case, and is therefore ignored.
+pub(super) fn misspelled_variable(name: &str) -> Option<String> {
+    let lower = name.to_ascii_lowercase();
+    let flat = lower.strip_prefix("mast_").filter(|_| !name.starts_with("MAST__"))?.trim_start_matches('_');
+    let joined = flat.replace("__", "_");
+    let mut keys = SECTIONS
+        .iter()
+        .flat_map(|section| section.keys.iter().map(|key| [section.path, &[key.name]].concat()));
+    let meant = match keys.find(|path| path.join("_") == joined) {
+        Some(path) => path.join("__"),
+        None if flat.contains("__") => flat.to_owned(),
+        None => return None,
+    };
+    Some(format!("{name} is ignored; did you mean MAST__{}?", meant.to_ascii_uppercase()))
 }
 
 fn section_of(path: &[String]) -> Option<&'static SectionDef> {

@@ -16,12 +16,12 @@ section! {
     Limits {
         /// Largest first packet (CONNECT).
         max_connect_packet: u32 = "128KiB", Kind::Size { min: 128, max: 16 * MIB };
-        /// Time from accept to a complete CONNECT.
-        connect_timeout: Duration = "10s", Kind::Time { min_ms: 100, max_ms: 300 * SECOND };
-        /// Time for each of the TLS, WebSocket and PROXY handshakes.
-        handshake_timeout: Duration = "5s", Kind::Time { min_ms: 100, max_ms: 300 * SECOND };
-        /// Time that a packet may take from its first to its last byte, within what keep alive allows. It is looked at in steps of this length.
-        packet_timeout: Duration = "30s", Kind::Time { min_ms: SECOND, max_ms: HOUR };
+        /// Time from the end of the transport handshakes to a complete CONNECT. Waiting for authentication does not count.
+        connect_timeout: Duration = "30s", Kind::Time { min_ms: 100, max_ms: 300 * SECOND };
+        /// Time for each of the TLS, WebSocket and PROXY handshakes. For TLS it restarts whenever bytes arrive, up to four times this in total.
+        handshake_timeout: Duration = "30s", Kind::Time { min_ms: 100, max_ms: 300 * SECOND };
+        /// Time that a packet may take from its first to its last byte, within what keep alive allows. It is checked at least every 30 seconds.
+        packet_timeout: Duration = "5m", Kind::Time { min_ms: SECOND, max_ms: HOUR };
         /// Connections in all; 0 means what the limit on open files allows.
         max_connections: usize = "0", Kind::Int { min: 0, max: MANY };
         /// Connections of one tenant; the older name of `tenant_limits.connections`, which stands before it. 0 means no bound of its own.
@@ -35,9 +35,9 @@ section! {
         /// Connections accepted per second from one source, behind a proxy from one of its clients; 0 means no bound of its own.
         accept_rate_per_source: u32 = "0", Kind::Int { min: 0, max: 10_000_000 };
         /// Connections before CONNACK (in the TLS, WebSocket or MQTT handshake); beyond it the oldest of them gives way.
-        max_handshakes: usize = "4096", Kind::Int { min: 1, max: 1_000_000 };
+        max_handshakes: usize = "10000", Kind::Int { min: 1, max: 1_000_000 };
         /// Share of open files that connections before CONNACK may hold, in percent; beyond it the oldest of them gives way.
-        max_unauthenticated_percent: u8 = "10", Kind::Int { min: 1, max: 100 };
+        max_unauthenticated_percent: u8 = "50", Kind::Int { min: 1, max: 100 };
         /// Open files kept back for the store, the log and administration.
         reserved_files: usize = "128", Kind::Int { min: 16, max: 65_536 };
         /// Connections waiting in the kernel to be accepted.
@@ -70,9 +70,9 @@ section! {
         max_will_size: u32 = "128KiB", Kind::Size { min: 0, max: 16 * MIB };
         /// Longest will delay; a longer one is replaced by it.
         will_delay_max: Duration = "1d", Kind::Time { min_ms: 0, max_ms: 4_294_967_294 * SECOND };
-        /// Wrong passwords, tokens and names per second from one source address, and ten times as many at once; 0 means no bound of its own.
+        /// Wrong passwords, tokens and names per second from one source address, and ten times as many at once. Retries for a user name that has just failed there have a separate budget of the same size; 0 means no bound of its own.
         login_rate_per_source: u32 = "10", Kind::Int { min: 0, max: 1_000_000 };
-        /// Wrong passwords per second for one user name, and ten times as many at once; 0 means no bound of its own.
+        /// Wrong passwords per second for one user of one tenant, and ten times as many at once; 0 means no bound of its own.
         login_rate_per_user: u32 = "10", Kind::Int { min: 0, max: 1_000_000 };
         /// Bytes of a client's certificate chain.
         max_cert_chain: u32 = "16KiB", Kind::Size { min: KIB, max: 64 * KIB };

@@ -29,6 +29,10 @@ pub struct TlsFiles {
     pub require_client_cert: bool,
     pub username_from: UsernameFrom,
     pub alpn_required: bool,
+    /// The largest record to send, in bytes before encryption.
+    pub max_record_size: u32,
+    /// Accept X.509 version 1 client certificates signed directly by a CA in `client_ca`.
+    pub allow_v1_client_certs: bool,
 }
 
 /// Where a listener listens.
@@ -79,6 +83,8 @@ pub struct Listener {
     pub ws: Option<WsSettings>,
     pub tls: Option<TlsFiles>,
     pub proxy: Option<ProxyPolicy>,
+    /// Trust the client certificate that a PROXY v2 header reports.
+    pub proxy_identity: bool,
     /// 0 means no bound of its own.
     pub max_connections: usize,
     pub allow_anonymous: bool,
@@ -163,7 +169,7 @@ pub(super) fn build(
     let authenticated = identity::has_passwords(shared.auth, shared.sections, None)
         || shared.jwt.is_configured()
         || shared.http.url.is_some()
-        || raw.iter().any(|l| l.client_ca(shared.tls).is_some());
+        || raw.iter().any(|l| l.proxy.client_identity || l.client_ca(shared.tls).is_some());
     let mut listeners: Vec<Listener> = Vec::new();
     for listener in raw {
         let Some(listener) = finish(layers, listener, shared, authenticated) else { continue };
@@ -251,7 +257,7 @@ fn finish(
     let endpoint = endpoint(layers, &at, &raw.keys, secure, open)?;
     let ws = (raw.keys.kind == ListenerKind::Ws)
         .then(|| WsSettings { path: raw.keys.path.clone(), origins: raw.keys.origins.clone() });
-    if ws.as_ref().is_some_and(|w| !w.path.starts_with('/')) {
+    if ws.as_ref().is_some_and(|w| !w.path.is_empty() && !w.path.starts_with('/')) {
         problem(layers, &[&at[..], &["path"]].concat(), "the path begins with \"/\"".into());
     }
     if let Some(tenant) = raw.keys.tenant.as_ref().filter(|t| !shared.tenants.contains(t)) {
@@ -263,7 +269,7 @@ fn finish(
         );
     }
     let available = Available {
-        certificate: raw.client_ca(shared.tls).is_some(),
+        certificate: raw.proxy.client_identity || raw.client_ca(shared.tls).is_some(),
         jwt: shared.jwt.is_configured(),
         http: shared.http.url.is_some(),
     };
@@ -274,6 +280,7 @@ fn finish(
         ws,
         tls,
         proxy,
+        proxy_identity: raw.proxy.client_identity,
         max_connections: raw.keys.max_connections,
         allow_anonymous: false,
         tenant: raw.keys.tenant,
@@ -321,27 +328,27 @@ fn endpoint(
         (ListenerKind::Ws, false) => 8083,
         (ListenerKind::Ws, true) => 8084,
     });
-    let ips: Vec<IpAddr> = if !keys.bind.is_empty() {
-        let mut ips = Vec::new();
-        for text in &keys.bind {
-            match text.trim_start_matches('[').trim_end_matches(']').parse() {
-                Ok(ip) => ips.push(ip),
-                Err(_) => {
-                    let what = format!("\"{text}\" is not an IP address (the port has its own key)");
-                    problem(layers, &[&at[..], &["bind"]].concat(), what);
-                    return None;
-                }
+    if !keys.bind.is_empty() {
+        let address = |text: &String| match bind_address(text) {
+            None => Err(format!("\"{text}\" is not an IP address or localhost, with an optional port")),
+            Some((_, Some(own))) if keys.port.is_some_and(|port| port != own) => {
+                Err(format!("\"{text}\" contradicts port {port}"))
             }
-        }
-        ips
-    } else if open {
+            Some((ip, own)) => Ok(SocketAddr::new(ip, own.unwrap_or(port))),
+        };
+        let addresses: Result<Vec<_>, _> = keys.bind.iter().map(address).collect();
+        let addresses =
+            addresses.map_err(|what| problem(layers, &[&at[..], &["bind"]].concat(), what)).ok()?;
+        return Some(Endpoint::Tcp { addresses, optional_v6: false });
+    }
+    let ips: Vec<IpAddr> = if open {
         vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()]
     } else {
         vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
     };
     Some(Endpoint::Tcp {
         addresses: ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect(),
-        optional_v6: keys.bind.is_empty(),
+        optional_v6: true,
     })
 }
 
@@ -372,11 +379,20 @@ fn tls_files(layers: &mut Layers, at: &[&str; 2], raw: &RawListener, shared: &Tl
         require_client_cert: section.require_client_cert,
         username_from: section.username_from,
         alpn_required: section.alpn,
+        max_record_size: section.max_record_size.min(raw.tls.max_record_size),
+        allow_v1_client_certs: section.allow_v1_client_certs || raw.tls.allow_v1_client_certs,
     })
 }
 
 fn proxy_policy(layers: &mut Layers, listener: &str, proxy: &Proxy) -> Option<ProxyPolicy> {
     if proxy.mode == ProxyMode::Off {
+        if proxy.client_identity {
+            problem(
+                layers,
+                &["listener", listener, "proxy", "client_identity"],
+                "requires mode = \"required\"".into(),
+            );
+        }
         return None;
     }
     let mut trusted = Vec::new();
@@ -393,6 +409,16 @@ fn proxy_policy(layers: &mut Layers, listener: &str, proxy: &Proxy) -> Option<Pr
         problem(layers, &["listener", listener, "proxy", "trusted"], what.into());
     }
     Some(ProxyPolicy { trusted, max_body: usize::try_from(proxy.max_header).unwrap_or(usize::MAX) })
+}
+
+/// Parses an IP address or `localhost`, with an optional port.
+pub(super) fn bind_address(text: &str) -> Option<(IpAddr, Option<u16>)> {
+    let port = text.strip_prefix("localhost").filter(|rest| rest.is_empty() || rest.starts_with(':'));
+    let text = port.map_or_else(|| text.to_owned(), |port| format!("127.0.0.1{port}"));
+    match text.parse::<SocketAddr>() {
+        Ok(address) => Some((address.ip(), Some(address.port()))),
+        Err(_) => text.trim_start_matches('[').trim_end_matches(']').parse().ok().map(|ip| (ip, None)),
+    }
 }
 
 fn problem(layers: &mut Layers, path: &[&str], problem: String) {

@@ -21,7 +21,7 @@ pub mod tenant_limits;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
 };
@@ -87,8 +87,6 @@ pub struct Config {
     pub file: Option<PathBuf>,
     /// What is right by the letter, but hardly meant.
     pub remarks: Vec<String>,
-    /// Dotted names of the keys set by the file, the environment or a flag.
-    pub explicit_keys: BTreeSet<String>,
 }
 
 /// One value from the command line: the flag as typed, the key's path and the text.
@@ -146,7 +144,7 @@ impl Sources {
         if let Some(text) = self.once.get() {
             return Ok(text.clone());
         }
-        let text = std::fs::read_to_string(path).map_err(|e| {
+        let text = crate::user_file::read_text(path).map_err(|e| {
             let path = path.display().to_string();
             ConfigErrors(vec![ConfigError::Unreadable { path, reason: e.to_string() }])
         })?;
@@ -229,7 +227,8 @@ impl Sources {
             tenants: &names,
             sections: &tenant_sections,
         };
-        let mut remarks = Vec::new();
+        let mut remarks: Vec<String> =
+            self.place.variables.keys().filter_map(|name| layers::misspelled_variable(name)).collect();
         cluster::check(layers, &cluster, &mqtt, &mut remarks);
         let listeners = match cluster.role.has_clients() {
             true => listeners::build(layers, &shared, self.port, &mut remarks),
@@ -266,7 +265,6 @@ impl Sources {
             cluster,
             default_tenant: tenants.default,
             file: self.file.clone(),
-            explicit_keys: layers.explicit_keys(),
             remarks,
         })
     }
@@ -298,9 +296,9 @@ fn check_store(layers: &mut Layers, store: &Store) {
 fn admin_addresses(layers: &mut Layers, admin: &Admin) -> Vec<std::net::SocketAddr> {
     let mut addresses = Vec::new();
     for text in &admin.bind {
-        match text.parse() {
-            Ok(address) => addresses.push(address),
-            Err(_) => {
+        match listeners::bind_address(text) {
+            Some((ip, Some(port))) => addresses.push((ip, port).into()),
+            Some((_, None)) | None => {
                 let what = format!("\"{text}\" is not an address with a port, such as \"127.0.0.1:18083\"");
                 invalid(layers, &["admin", "bind"], what);
             }

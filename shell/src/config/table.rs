@@ -89,9 +89,18 @@ impl Field for Option<String> {
     }
 }
 
+/// Whether `value` is the default of the key `name`.
+pub(crate) fn is_default(keys: &[Key], name: &str, value: Value) -> bool {
+    keys.iter().find(|key| key.name == name).and_then(Key::default_value) == Some(value)
+}
+
 impl Field for Option<PathBuf> {
     fn from_value(value: &Value) -> Option<Self> {
-        Option::<String>::from_value(value).map(|t| t.map(PathBuf::from))
+        let Some(path) = Option::<String>::from_value(value)?.map(PathBuf::from) else { return Some(None) };
+        match path.strip_prefix("~") {
+            Ok(rest) => Some(Some(std::env::home_dir()?.join(rest))),
+            Err(_) => Some(Some(path)),
+        }
     }
 }
 

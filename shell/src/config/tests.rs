@@ -171,7 +171,7 @@ fn what_contradicts_itself_is_refused() {
     for (text, words) in [
         ("[listener.a]\nsecure = true", "needs both cert and key"),
         ("[listener.a]\nkind = \"unix\"", "needs the path of its socket"),
-        ("[listener.a]\nbind = [\"localhost\"]", "is not an IP address"),
+        ("[listener.a]\nbind = [\"broker.example\"]", "is not an IP address"),
         ("[listener.a]\nproxy = { mode = \"required\" }", "networks of the proxies"),
         ("[listener.a]\nproxy = { mode = \"required\", trusted = [\"10.0.0.0/33\"] }", "10.0.0.0/33"),
         ("[listener.a]\ntenant = \"acme\"", "no tenant \"acme\""),

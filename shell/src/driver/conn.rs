@@ -8,7 +8,7 @@ use crate::driver::transport::{Flow, Transport};
 use crate::driver::{Driver, EARLY_FLUSH, READ_BLOCK};
 use mast_core::codec::{Props, Reason};
 use mast_core::conn::handshake::put_refusal;
-use mast_core::ids::ConnId;
+use mast_core::ids::{ConnId, TenantId};
 use mast_core::shard::input::Input;
 use std::task::{Context, Poll, Waker};
 
@@ -62,6 +62,7 @@ pub(super) struct ConnIo {
     pub queued: bool,
     pub closing: Closing,
     pub peer: Box<str>,
+    pub tenant: TenantId,
     _permit: Option<Permit>,
 }
 
@@ -103,6 +104,7 @@ impl Driver {
             queued: false,
             closing: Closing::No,
             peer,
+            tenant: admission.identity.tenant,
             _permit: permit,
         };
         self.slots[id.idx as usize].io = Some(io);

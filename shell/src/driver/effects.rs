@@ -93,7 +93,13 @@ impl Driver {
                     self.again = true;
                 }
             }
-            Effect::Auth { op, conn: _, question } => (self.setup.auth)(op, question),
+            Effect::Auth { op, conn, question } => {
+                let tenant = self.slot(conn).map(|io| io.tenant);
+                match &self.setup.logins {
+                    Some(logins) => logins.reauthenticate(op, tenant, question),
+                    None => (self.setup.auth)(op, question),
+                }
+            }
             Effect::Floor { tenant, floor } => self.store.set_floor(self.setup.shard, tenant, Some(floor)),
             Effect::Answer { token, answer } => {
                 let peers = self.peers_of(&answer);
@@ -141,7 +147,9 @@ impl Driver {
             LogEvent::Refused { tenant, client_id, user, source, reason } => {
                 let attempt =
                     Attempt::new(client_id, user.as_deref(), *source, vec![Said::by_shard(*reason)]);
-                (self.setup.refused)(tenant, attempt);
+                if let Some(logins) = &self.setup.logins {
+                    logins.refused(tenant, attempt);
+                }
             }
             LogEvent::TakenOver { conn } => {
                 let peer = peer_of(*conn);

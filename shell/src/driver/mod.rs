@@ -16,7 +16,7 @@ mod flush;
 mod tasks;
 mod thread;
 
-pub use thread::{Life, ShardHandle, ShardSetup, on_thread, spawn};
+pub use thread::{Life, ShardHandle, ShardSetup, TenantLogins, on_thread, spawn};
 
 use crate::driver::clock::Clock;
 use crate::driver::conn::ConnIo;

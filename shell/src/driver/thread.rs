@@ -11,7 +11,7 @@ use crate::recording::tape::Tape;
 use crate::store::{Event, StoreHandle};
 use mast_core::ask::Answer;
 use mast_core::conn::handshake::AuthQuestion;
-use mast_core::ids::{ConnId, OpId, ShardIx};
+use mast_core::ids::{ConnId, OpId, ShardIx, TenantId};
 use mast_core::recording::Recorded;
 use mast_core::shard::ShardConfig;
 use mast_core::shard::input::{Input, Outbox};
@@ -37,12 +37,18 @@ const MAIL_PER_TURN: usize = 256;
 
 /// Asks authentication something for a connection that is already running.
 pub type AskAuth = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
-/// Adds a refused login to the list of the named tenant.
-pub type RecordRefusal = Box<dyn Fn(&str, crate::auth::Attempt) + Send + Sync>;
 /// Takes an answer.
 pub type Answered = Box<dyn Fn(u64, Answer, Vec<Box<str>>) + Send + Sync>;
 /// Logs under a cause; the writer decides whether it is too much.
 pub type LogBy = Box<dyn Fn(&'static str, &dyn Fn()) + Send + Sync>;
+
+/// Authentication services for connections whose tenant is known.
+pub trait TenantLogins: Send + Sync {
+    /// Starts a re-authentication. The response arrives in the shard's mailbox.
+    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion);
+    /// Records a login that the shard refused.
+    fn refused(&self, tenant: &str, attempt: crate::auth::Attempt);
+}
 
 /// What a shard thread shares with the rest of the process.
 pub struct ShardSetup {
@@ -54,8 +60,8 @@ pub struct ShardSetup {
     pub bus: Option<Arc<Bus>>,
     /// Re-authentication.
     pub auth: AskAuth,
-    /// Records a refused login.
-    pub refused: RecordRefusal,
+    /// Tenant-aware authentication. Without it, `auth` is used and refusals are not recorded.
+    pub logins: Option<Box<dyn TenantLogins>>,
     /// Memory pressure of the process.
     pub pressure: Arc<Pressure>,
     /// The process's clock.

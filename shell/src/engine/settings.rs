@@ -1,6 +1,7 @@
 //! What the core is told of the configuration.
 
 use crate::config::{Config, Durability as ConfigDurability, WhenFull as ConfigWhenFull};
+use crate::config::{Mqtt, kind::Value, table::is_default};
 use mast_core::message::QoS;
 use mast_core::settings::{OfflineLimits, Settings, ShareStrategy, WhenFull};
 use mast_core::store::port::Durability;
@@ -41,7 +42,7 @@ pub fn settings_of(config: &Config) -> Settings {
         topic_alias_max: mqtt.topic_alias_max,
         topic_alias_out_max: mqtt.topic_alias_max_out,
         keep_alive_max: if mqtt.keep_alive_off { 0 } else { seconds(mqtt.keep_alive_max).min(65_535) as u16 },
-        keep_alive_strict: config.explicit_keys.contains("mqtt.keep_alive_max"),
+        keep_alive_strict: !is_default(Mqtt::KEYS, "keep_alive_max", Value::Time(mqtt.keep_alive_max)),
         session_expiry_max: seconds(mqtt.session_expiry_max),
         v3_session_expiry: seconds(mqtt.session_expiry_max),
         message_expiry_max: seconds(mqtt.message_expiry_max),

@@ -225,6 +225,7 @@ mod tests {
             ws: None,
             tls: None,
             proxy: None,
+            proxy_identity: false,
             max_connections: 0,
             allow_anonymous: true,
             tenant: None,

@@ -2,7 +2,9 @@
 
 pub mod admission;
 pub mod bind;
+mod client_hello;
 pub mod proxy;
+mod rotation;
 pub mod tls;
 #[cfg(test)]
 mod tls_tests;
@@ -10,3 +12,4 @@ pub mod ws;
 pub mod ws_codec;
 #[cfg(test)]
 mod ws_tests;
+mod x509_v1;

@@ -4,6 +4,7 @@
 //! networks is refused. Feed [`parse`] what was received so far until it answers something else than
 //! [`Parsed::Incomplete`]; the bytes behind the header belong to the next layer.
 
+use ppp::v2::{Header, Type, TypeLengthValues};
 use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -160,7 +161,30 @@ fn parse_binary(bytes: &[u8], max_body: usize) -> Result<Parsed, ProxyError> {
         }
         _ => None,
     };
+    if source.is_some() {
+        verified_common_name(&bytes[..length])?;
+    }
     Ok(Parsed::Header { length, source })
+}
+
+/// Validates the TLVs of a version 2 header. Returns the common name of the client's certificate, if the client
+/// presented one and the proxy verified it.
+pub(crate) fn verified_common_name(header: &[u8]) -> Result<Option<String>, ProxyError> {
+    const OVER_TLS: u8 = 0b001;
+    /// On this connection, or in the TLS session that it resumed.
+    const HAS_CERTIFICATE: u8 = 0b110;
+    let header = Header::try_from(header).map_err(|_| ProxyError::BadHeader)?;
+    let Some(ssl) = find_tlv(header.tlvs(), Type::SSL)? else { return Ok(None) };
+    let ([client, verify @ ..], details) = ssl.split_first_chunk::<5>().ok_or(ProxyError::BadHeader)?;
+    let verified = client & OVER_TLS != 0 && client & HAS_CERTIFICATE != 0 && *verify == [0; 4];
+    Ok(find_tlv(details.into(), Type::SSLCommonName)?
+        .filter(|_| verified)
+        .and_then(|name| String::from_utf8(name).ok()))
+}
+
+fn find_tlv(tlvs: TypeLengthValues<'_>, kind: Type) -> Result<Option<Vec<u8>>, ProxyError> {
+    let tlvs: Vec<_> = tlvs.collect::<Result<_, _>>().map_err(|_| ProxyError::BadHeader)?;
+    Ok(tlvs.into_iter().find(|tlv| tlv.kind == u8::from(kind)).map(|tlv| tlv.value.into_owned()))
 }
 
 #[cfg(test)]

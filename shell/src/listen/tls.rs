@@ -1,9 +1,11 @@
 //! TLS for listeners: configuration from files, reload without a drop.
 
+use super::{client_hello, rotation::Rotation, x509_v1};
+use crate::user_file::pki::{Pem, PkiError};
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -12,13 +14,18 @@ use mast_core::time::Wall;
 use rustls::{
     HandshakeKind, RootCertStore, ServerConfig, ServerConnection,
     crypto::aws_lc_rs,
-    pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime, pem, pem::PemObject},
-    server::{Acceptor, WebPkiClientVerifier, danger::ClientCertVerifier},
+    pki_types::UnixTime,
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+use tokio_rustls::{StartHandshake, server::TlsStream};
 
 use crate::config::{TlsFiles, UsernameFrom};
+
+/// The most plaintext that TLS allows in a record.
+pub(crate) const MAX_RECORD_SIZE: u32 = 16_384;
+/// rustls counts the record header in its fragment size.
+const RECORD_HEADER: usize = 5;
 
 /// Why TLS cannot be set up. Names the file.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +60,7 @@ struct Loaded {
     /// Of client certificates; `None`: none is asked for.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     files: TlsFiles,
+    rotation: Mutex<Rotation>,
 }
 
 impl Loaded {
@@ -106,6 +114,22 @@ impl TlsListener {
         Ok(())
     }
 
+    fn reload_if_rotated(&self, now: Wall) {
+        let loaded = self.loaded.load_full();
+        if !loaded.rotation.lock().unwrap_or_else(PoisonError::into_inner).changed(&loaded.files, now) {
+            return;
+        }
+        match load(&loaded.files, self.protocol) {
+            Ok(rotated) => {
+                self.loaded.compare_and_swap(&loaded, Arc::new(rotated));
+                tracing::info!(cert = %loaded.files.cert.display(), "loaded changed TLS files");
+            }
+            Err(error) => {
+                tracing::warn!(%error, "failed to load changed TLS files; keeping the previous ones")
+            }
+        }
+    }
+
     /// Where the user name comes from.
     pub fn username_from(&self) -> UsernameFrom {
         self.loaded.load().files.username_from
@@ -113,11 +137,13 @@ impl TlsListener {
 
     /// Does the handshake. The caller sets the deadline. A client certificate that is not good `now` is refused, also
     /// where the client resumes a session.
-    pub async fn accept<S>(&self, socket: S, now: Wall) -> io::Result<TlsStream<S>>
+    pub async fn accept<S>(&self, mut socket: S, now: Wall) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        let (hello, client_limit) = client_hello::read(&mut socket).await?;
+        let start = StartHandshake::from_parts(hello, socket);
+        self.reload_if_rotated(now);
         let loaded = self.loaded.load_full();
         let (offers_any, offers_ours) = match start.client_hello().alpn() {
             None => (false, false),
@@ -130,7 +156,11 @@ impl TlsListener {
             ));
         }
         let config = if offers_ours { &loaded.with_alpn } else { &loaded.plain };
-        let stream = start.into_stream(Arc::clone(config)).await?;
+        let mut config = Arc::clone(config);
+        if let Some(limit) = client_limit.filter(|limit| *limit < loaded.files.max_record_size) {
+            Arc::make_mut(&mut config).max_fragment_size = Some(limit as usize + RECORD_HEADER);
+        }
+        let stream = start.into_stream(config).await?;
         loaded.verify_again(stream.get_ref().1, now).map_err(io::Error::other)?;
         let chain: usize =
             stream.get_ref().1.peer_certificates().unwrap_or_default().iter().map(|c| c.len()).sum();
@@ -146,34 +176,41 @@ impl TlsListener {
 
 fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
+    let rotation = Mutex::new(Rotation::new(files));
     let (certs, key) = match &files.given {
-        None => (certificates(&files.cert)?, PrivateKeyDer::from_pem_file(&files.key)),
-        Some(pair) => {
-            let certs = CertificateDer::pem_slice_iter(pair.cert.as_bytes()).collect();
-            (some_of(&files.cert, certs)?, PrivateKeyDer::from_pem_slice(pair.key.as_bytes()))
-        }
+        None => (Pem::read(&files.cert), Pem::read(&files.key)),
+        Some(pair) => (Pem::decode(pair.cert.as_bytes()), Pem::decode(pair.key.as_bytes())),
     };
-    let key = key.map_err(|e| file(&files.key, &e))?;
+    let certs = certs.and_then(Pem::certificates).map_err(|e| file(&files.cert, &e))?;
+    let key = key.and_then(Pem::private_key).map_err(|e| file(&files.key, &e))?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|e| TlsError::Setup(e.to_string()))?;
-    let verifier = client_verifier(files, provider)?;
+    let verifier = client_verifier(files, &provider)?;
     let builder = match &verifier {
         Some(verifier) => builder.with_client_cert_verifier(Arc::clone(verifier)),
         None => builder.with_no_client_auth(),
     };
-    let mut plain = builder.with_single_cert(certs, key).map_err(|e| TlsError::Pair {
+    let certified = x509_v1::certified_key(certs, key, &provider).map_err(|e| TlsError::Pair {
         cert: files.cert.clone(),
         key: files.key.clone(),
         problem: explain(&e),
     })?;
+    let mut plain = builder.with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
+    plain.max_fragment_size = Some(files.max_record_size as usize + RECORD_HEADER);
     // Tickets instead of a cache: their keys rotate by themselves, and they cost no memory. Early data stays off,
     // because it can be replayed.
     plain.ticketer = aws_lc_rs::Ticketer::new().map_err(|e| TlsError::Setup(e.to_string()))?;
     plain.max_early_data_size = 0;
     let mut with_alpn = plain.clone();
     with_alpn.alpn_protocols = vec![protocol.to_vec()];
-    Ok(Loaded { with_alpn: Arc::new(with_alpn), plain: Arc::new(plain), verifier, files: files.clone() })
+    Ok(Loaded {
+        with_alpn: Arc::new(with_alpn),
+        plain: Arc::new(plain),
+        verifier,
+        files: files.clone(),
+        rotation,
+    })
 }
 
 /// What is wrong, in words that lead somewhere.
@@ -181,61 +218,48 @@ pub fn explain(error: &rustls::Error) -> String {
     let text = error.to_string();
     // The library below has no word for it that it would hand out.
     if text.contains("UnsupportedCertVersion") {
-        return "this certificate is of X.509 version 1, and TLS takes version 3 alone: issue it again with \
-                extensions (with `openssl x509 -req`, give an -extfile)"
+        return "X.509 version 1 certificate: set tls.allow_v1_client_certs, or issue it again with \
+                extensions (`openssl x509 -req -extfile`)"
             .to_owned();
+    }
+    if matches!(error, rustls::Error::PeerIncompatible(_)) {
+        return format!(
+            "{text}: mast requires TLS 1.2 or 1.3 with ECDHE and AES-GCM or ChaCha20; for clients that \
+             offer only CBC cipher suites, terminate TLS in a proxy (docs/listeners.md)"
+        );
     }
     text
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    some_of(path, CertificateDer::pem_file_iter(path).map_err(|e| file(path, &e))?.collect())
-}
-
-fn some_of(
-    path: &Path,
-    certs: Result<Vec<CertificateDer<'static>>, pem::Error>,
-) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certs = certs.map_err(|e| file(path, &e))?;
-    if certs.is_empty() {
-        let problem = "there is no certificate in this file".into();
-        return Err(TlsError::File { path: path.to_owned(), problem });
-    }
-    Ok(certs)
-}
-
 fn client_verifier(
     files: &TlsFiles,
-    provider: Arc<rustls::crypto::CryptoProvider>,
+    provider: &Arc<rustls::crypto::CryptoProvider>,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
     let Some(ca) = &files.client_ca else { return Ok(None) };
     let bad = |path: &Path, problem: String| TlsError::File { path: path.to_owned(), problem };
     let mut roots = RootCertStore::empty();
-    for cert in certificates(ca)? {
+    let authorities = Pem::read(ca).and_then(Pem::certificates).map_err(|e| file(ca, &e))?;
+    for cert in authorities.iter().cloned() {
         roots.add(cert).map_err(|e| bad(ca, e.to_string()))?;
     }
-    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+    let mut lists = Vec::new();
     if let Some(crl) = &files.crl {
-        let lists: Result<Vec<_>, _> =
-            CertificateRevocationListDer::pem_file_iter(crl).map_err(|e| file(crl, &e))?.collect();
-        let lists = lists.map_err(|e| file(crl, &e))?;
-        if lists.is_empty() {
-            return Err(bad(crl, "there is no revocation list in this file".into()));
-        }
+        lists = Pem::read(crl).and_then(Pem::revocation_lists).map_err(|e| file(crl, &e))?;
         // Few deployments publish a list for each intermediate authority: the client's own certificate counts.
-        builder = builder.with_crls(lists).only_check_end_entity_revocation();
+        builder = builder.with_crls(lists.clone()).only_check_end_entity_revocation();
     }
     if !files.require_client_cert {
         builder = builder.allow_unauthenticated();
     }
-    builder.build().map(Some).map_err(|e| bad(files.crl.as_ref().unwrap_or(ca), e.to_string()))
+    let standard = builder.build().map_err(|e| bad(files.crl.as_ref().unwrap_or(ca), e.to_string()))?;
+    if files.allow_v1_client_certs {
+        return Ok(Some(Arc::new(x509_v1::V1Verifier::new(standard, authorities, lists, provider))));
+    }
+    Ok(Some(standard))
 }
 
-fn file(path: &Path, e: &pem::Error) -> TlsError {
-    let problem = match e {
-        pem::Error::NoItemsFound => "there is no such item in this file (PEM is expected)".into(),
-        pem::Error::Io(e) => e.to_string(),
-        other => other.to_string(),
-    };
+fn file(path: &Path, error: &PkiError) -> TlsError {
+    let problem = error.to_string();
     TlsError::File { path: path.to_owned(), problem }
 }

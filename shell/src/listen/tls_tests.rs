@@ -104,6 +104,8 @@ impl Setup {
             crl: crl.then(|| self.path("crl.pem")),
             require_client_cert: true,
             username_from: UsernameFrom::Cn,
+            max_record_size: super::tls::MAX_RECORD_SIZE,
+            allow_v1_client_certs: false,
             alpn_required: false,
         }
     }
@@ -258,8 +260,8 @@ async fn a_reload_takes_the_new_certificate_and_a_failed_one_keeps_the_old() {
     let setup = Setup::new();
     let files = setup.files(false, false);
     let listener = load(&files);
+    assert!(connect(&listener, &setup, "localhost", None, &[]).await.is_ok());
     setup.serve("renamed");
-    assert!(connect(&listener, &setup, "localhost", None, &[]).await.is_ok(), "not reloaded yet");
     listener.reload(&files).expect("reload");
     assert!(connect(&listener, &setup, "renamed", None, &[]).await.is_ok());
     setup.write("key.pem", "garbage");
@@ -301,12 +303,12 @@ impl rustls::client::ResolvesClientCert for Shows {
 }
 
 #[tokio::test]
-async fn a_certificate_of_version_1_is_named_as_such_on_both_sides() {
+async fn a_certificate_of_version_1_loads_for_the_server_and_is_named_for_a_client() {
     let setup = Setup::new();
     setup.write("cert.pem", VERSION_1);
     setup.write("key.pem", VERSION_1);
     let error = TlsListener::load(&setup.files(false, false), false, 16_384).err().map(|e| e.to_string());
-    assert!(error.as_ref().is_some_and(|e| e.contains("X.509 version 1")), "{error:?}");
+    assert_eq!(error, None);
 
     let setup = Setup::new();
     setup.write("ca.pem", VERSION_1_AUTHORITY);

@@ -69,7 +69,7 @@ fn judge(bytes: &[u8], settings: &WsSettings) -> Upgrade {
         }
     }
     let path = parsed.path.unwrap_or("").split(['?', '#']).next().unwrap_or("");
-    if path != settings.path {
+    if !settings.path.is_empty() && path != settings.path {
         return refuse("404 Not Found", "no WebSocket endpoint at this path", "");
     }
     if parsed.method != Some("GET") || parsed.version != Some(1) {

@@ -30,7 +30,7 @@ const INCOMPLETE: u64 = 10176;
 /// second apart.
 const INCOMPLETE_TIMES: [u32; 2] = [4, 40];
 /// What a message takes in the stream beside its own bytes, about.
-const MESSAGE_OVERHEAD: usize = 256;
+pub(super) const MESSAGE_OVERHEAD: usize = 256;
 
 /// Sequences of the tombstones that this lane left, for a while: keys that are soon used again, such as packet ids,
 /// would else cost a failed try each time.
@@ -369,7 +369,13 @@ impl Lane {
     fn done(&mut self, group: &mut Group, last: u64, behind: usize) {
         self.marker.last = last;
         self.shared.learn(last);
-        let bytes: usize = group.commits.iter().map(|c| c.asker.bytes + MESSAGE_OVERHEAD * c.count()).sum();
+        // The feed accounts for the others, whichever edge wrote them.
+        let bytes: usize = group
+            .commits
+            .iter()
+            .filter(|c| c.told.is_none())
+            .map(|c| c.asker.bytes + MESSAGE_OVERHEAD * c.count())
+            .sum();
         self.shared.spend(bytes as u64);
         let mut next = last + 1 - behind as u64;
         let mut answers = Vec::with_capacity(group.commits.len());

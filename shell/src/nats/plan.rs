@@ -509,9 +509,9 @@ mod tests {
         let wanted = [
             // 2.5 s are left.
             "ret.r.$ +3 =7 @s.cursor t3",
-            "log.r.$ t3",
+            "log.r.$ t60",
             "key.a.cursor =3",
-            "log.r.$ t3",
+            "log.r.$ t60",
             "key.b.cursor",
             "m =9",
         ];

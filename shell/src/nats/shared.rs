@@ -1,6 +1,7 @@
 //! What the tasks of the store and its clients share: the queues, the sinks, how far all was told, the health.
 
 use super::api::Api;
+use super::lane::MESSAGE_OVERHEAD;
 use super::options::NatsOptions;
 use super::pace::Pace;
 use super::ring::Ring;
@@ -278,6 +279,9 @@ impl Shared {
     pub fn announce(&self, committed: Committed) {
         let upto = committed.upto.0;
         self.learn(upto);
+        let messages = committed.entries.iter().map(|entry| entry.append.message.size());
+        let records = committed.records.iter().map(|record| record.value.as_ref().map_or(0, Bytes::len));
+        self.spend(messages.chain(records).map(|size| (size + MESSAGE_OVERHEAD) as u64).sum());
         let committed = Arc::new(committed);
         for sink in &self.sinks {
             lock(sink).deliver(vec![Event::Committed(committed.clone())]);
@@ -357,7 +361,7 @@ impl Shared {
         lock(&self.health).free_bytes = free;
     }
 
-    /// Counts what this node writes until the stream is looked at again.
+    /// Counts writes until the stream is looked at again.
     pub fn spend(&self, bytes: u64) {
         let less = |room: u64| (room < u64::MAX).then(|| room.saturating_sub(bytes));
         // Before the first look there is nothing to count down from.

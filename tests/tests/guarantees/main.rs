@@ -1,8 +1,16 @@
 //! Black-box tests of mast's guarantees with many shards, untidy clients and default settings.
 
 mod backlog;
+mod cli;
+mod cluster_failures;
 mod cluster_handover;
 mod cluster_store;
+mod compatibility;
+mod credentials;
+mod files;
+mod first_run;
+mod logins;
 mod pipelining;
 mod protocol;
 mod support;
+mod tls;

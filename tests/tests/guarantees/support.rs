@@ -1,7 +1,8 @@
 //! Setup shared by the modules of this test binary.
 
 use mast_tests::nats::Servers;
-use mast_tests::{Broker, raw};
+use mast_tests::{Broker, Connect, raw};
+use std::process::Command;
 
 /// The number in the environment variable `name`, for longer runs, or `default`.
 pub fn rounds(name: &str, default: usize) -> usize {
@@ -38,4 +39,59 @@ pub fn subscribe(filter: &str, id: u16, options: u8) -> Vec<u8> {
 pub fn node_and_cluster(config: &str) -> impl Iterator<Item = Broker> {
     let config = format!("[node]\nshards = 8\n{config}");
     [Broker::with, Broker::of_cluster].into_iter().map(move |start| start(&config))
+}
+
+/// The CONNACK reason code of a login at the default listener.
+pub fn login(broker: &Broker, user: &str, password: &str) -> u8 {
+    Connect::v5("").login(user, password).attempt(broker).1.reason()
+}
+
+/// Runs a shell script in the broker's directory, and returns its success and both outputs. It finds `mast` on the
+/// PATH and the broker at `$HOST`, and has the bootstrap token.
+pub fn try_sh(broker: &Broker, script: &str) -> (bool, String) {
+    let bin = mast_tests::broker::binary().parent().expect("a directory").display();
+    let output = Command::new("bash")
+        .args(["-ec", &format!("exec 2>&1; PATH='{bin}':$PATH; {script}")])
+        .current_dir(broker.dir())
+        .env("HOST", broker.admin().ip().to_string())
+        .env("MAST_ADMIN", broker.admin().to_string())
+        .env(
+            "MAST_TOKEN",
+            std::fs::read_to_string(broker.data_dir().join("bootstrap-token")).unwrap_or_default(),
+        )
+        .output()
+        .expect("bash runs");
+    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Like [`try_sh`] for a script that must succeed.
+#[track_caller]
+pub fn sh(broker: &Broker, script: &str) -> String {
+    let (success, output) = try_sh(broker, script);
+    assert!(success, "{script}: {output}");
+    output
+}
+
+#[track_caller]
+pub fn assert_contains(text: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| text.contains(part)), "expected {parts:?} in: {text}");
+}
+
+pub const JWT_SECRET: &str = "0123456789abcdef0123456789abcdef0123";
+
+/// An HS256 token of the user `ann` in the default tenant, with `changes` to its claims.
+pub fn jwt(secret: &[u8], changes: &serde_json::Value) -> String {
+    let mut claims = serde_json::json!({ "sub": "ann", "tenant": "default", "exp": 9_000_000_000_u64 });
+    changes.as_object().into_iter().flatten().for_each(|(name, value)| claims[name] = value.clone());
+    let key = jsonwebtoken::EncodingKey::from_secret(secret).expect("a key");
+    jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).expect("a token")
+}
+
+/// Starts a broker after `script` has created its files.
+pub fn start_after(script: &str, config: &str) -> Broker {
+    let mut broker = Broker::prepared();
+    sh(&broker, script);
+    broker.configure(config);
+    broker.launch();
+    broker
 }

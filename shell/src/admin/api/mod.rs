@@ -49,7 +49,7 @@ use wire::{Caller, Door, answer};
         limits::list, limits::read, limits::write, limits::delete,
         logins::refused, logins::refused_without_tenant,
         bans::list, bans::create, bans::read, bans::delete,
-        tokens::list, tokens::create, tokens::revoke,
+        tokens::list, tokens::create, tokens::revoke, tokens::scope, tokens::reset,
         audit::list,
         recordings::list, recordings::begin, recordings::end,
         cluster::status, cluster::drain, cluster::undo_drain, cluster::remove,
@@ -110,6 +110,8 @@ pub fn router(door: Door) -> Router {
         .route("/api/v1/logins/refused", get(logins::refused_without_tenant).layer(merged()))
         .route("/api/v1/bans", get(bans::list).post(bans::create))
         .route("/api/v1/bans/{id}", get(bans::read).delete(bans::delete))
+        .route("/api/v1/scope", get(tokens::scope))
+        .route("/api/v1/token-reset", axum::routing::post(tokens::reset))
         .route("/api/v1/tokens", get(tokens::list).post(tokens::create))
         .route("/api/v1/tokens/{id}", axum::routing::delete(tokens::revoke))
         .route("/api/v1/audit", get(audit::list))

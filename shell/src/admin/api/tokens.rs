@@ -1,9 +1,13 @@
 //! Tokens of this API.
 
+use super::wire::Door;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, check_description, done, page_of};
 use crate::admin::problem::Problem;
 use crate::admin::records::TokenObject;
+use crate::admin::recovery;
 use crate::admin::tokens as secret;
+use axum::extract::State;
+use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +42,8 @@ pub struct NewToken {
 /// A new token. Its secret is told here and never again.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct MadeToken {
+    /// Creating this token revoked the bootstrap token.
+    pub bootstrap_revoked: bool,
     /// To be sent as `Authorization: Bearer`.
     pub token: String,
     #[serde(flatten)]
@@ -102,14 +108,17 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
         bootstrap: false,
     };
     let about = view(&object);
-    caller
+    let bootstrap_revoked = caller
         .admin
         .clone()
         .change(|admin| async move {
             if let Some(tenant) = &object.tenant {
                 caller.tenant(tenant)?;
             }
-            let replaces = object.tenant.is_none() && !object.read_only && object.expires.is_none();
+            let replaces = object.tenant.is_none()
+                && !object.read_only
+                && object.expires.is_none()
+                && admin.state().tokens.values().any(|kept| kept.value.bootstrap);
             let mut batch = admin.batch(&caller.who);
             {
                 let state = admin.state();
@@ -121,11 +130,12 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
             admin.commit(batch).await?;
             if replaces {
                 secret::take_away(&admin.control.config().data_dir);
+                tracing::warn!("bootstrap token revoked: a permanent global token replaces it");
             }
-            Ok(())
+            Ok(replaces)
         })
         .await?;
-    Ok(answer(201, &MadeToken { token, about }))
+    Ok(answer(201, &MadeToken { token, about, bootstrap_revoked }))
 }
 
 /// Revokes a token: it is of no use when the answer comes.
@@ -168,4 +178,35 @@ pub async fn revoke(caller: Caller, Names(id): Names<String>) -> Result<Response
         })
         .await?;
     Ok(done())
+}
+
+/// The scope of a token.
+#[derive(Serialize, utoipa::ToSchema)]
+pub(crate) struct Scope {
+    /// Null for a global token.
+    tenant: Option<String>,
+}
+
+/// The scope of the token in this request.
+#[utoipa::path(get, path = "/api/v1/scope", tag = "tokens", operation_id = "token_scope",
+    responses((status = 200, body = Scope), (status = "4XX", body = Problem)))]
+pub(crate) async fn scope(caller: Caller) -> Response {
+    answer(200, &Scope { tenant: caller.tenant })
+}
+
+/// Creates a global token for `mast token reset`. The bearer value is a recovery key instead of a token.
+#[utoipa::path(post, path = "/api/v1/token-reset", tag = "tokens", operation_id = "token_reset",
+    responses((status = 201, body = MadeToken), (status = "4XX", body = Problem)))]
+pub(crate) async fn reset(State(door): State<Door>, request: Parts) -> Result<Response, Problem> {
+    super::wire::check_query(&request)?;
+    let admin = door.load_full().ok_or_else(Problem::slow)?;
+    let key =
+        request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    if !key.is_some_and(|key| recovery::accepts(&admin.control.config(), key)) {
+        let hint = "run `mast token reset` with this node's data directory or the cluster secret";
+        return Err(Problem::new(401, "bad_recovery_key", "invalid recovery key", hint));
+    }
+    tracing::warn!("creating a global token for `mast token reset`");
+    let new = NewToken { description: "reset".into(), tenant: None, read_only: false, expires_in: None };
+    create(Caller::recovery(admin), Body(new)).await
 }

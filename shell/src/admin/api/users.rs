@@ -207,6 +207,15 @@ pub async fn create(
                 return Err(Problem::exists("user", "change it with PATCH, or choose another name"));
             }
             let hash = hash_of(new.password, new.hash).await?.unwrap_or_default();
+            // The oldest user holds a shared name, so a new one must be younger whatever this node's clock says.
+            let namesake = admin
+                .state()
+                .users
+                .values()
+                .filter(|kept| kept.value.name == new.name)
+                .map(|kept| kept.value.created)
+                .max();
+            let created = admin.now().max(namesake.map_or(0, |created| created + 1));
             let user = UserObject {
                 tenant,
                 name: new.name,
@@ -215,7 +224,7 @@ pub async fn create(
                 attributes: new.attributes,
                 superuser: new.superuser,
                 enabled: new.enabled.unwrap_or(true),
-                created: admin.now(),
+                created,
             };
             keep(&caller, &admin, user).await
         })

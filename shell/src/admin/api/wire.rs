@@ -89,7 +89,7 @@ impl FromRequestParts<Door> for Caller {
 }
 
 /// A parameter that the route does not have is refused: it may be a misspelt filter, and the answer would be about all.
-fn check_query(parts: &Parts) -> Result<(), Problem> {
+pub(super) fn check_query(parts: &Parts) -> Result<(), Problem> {
     let Ok(Query(given)) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri) else { return Ok(()) };
     if given.is_empty() {
         return Ok(());
@@ -107,6 +107,11 @@ fn check_query(parts: &Parts) -> Result<(), Problem> {
 }
 
 impl Caller {
+    /// The holder of a valid recovery key.
+    pub(super) fn recovery(admin: Arc<Admin>) -> Caller {
+        Caller { admin, who: "token-reset".into(), tenant: None, read_only: false, headers: HeaderMap::new() }
+    }
+
     fn of(admin: Arc<Admin>, token: TokenObject, headers: &HeaderMap) -> Caller {
         let TokenObject { id: who, tenant, read_only, .. } = token;
         Caller { admin, who, tenant, read_only, headers: headers.clone() }
@@ -189,6 +194,7 @@ impl<T: DeserializeOwned> FromRequest<Door> for Body<T> {
                 _ => Problem::new(400, "body", "the body could not be read", "send it again"),
             })?;
         let text: &[u8] = if bytes.is_empty() { b"null" } else { &bytes };
+        let text = text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text);
         serde_json::from_slice(text).map(Body).map_err(|error| {
             Problem::new(
                 400,

@@ -1,6 +1,7 @@
 //! Requests to HTTP servers that take part in authentication: bounded in time and size, over TLS with the system's or
 //! with given authorities. Redirects are not followed: whoever answers is who was asked.
 
+use crate::user_file::pki::Pem;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -11,10 +12,7 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
 };
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject},
-};
+use rustls::{ClientConfig, RootCertStore};
 
 /// An unused connection is kept for so long.
 const IDLE: Duration = Duration::from_secs(60);
@@ -104,11 +102,8 @@ fn chain(error: &dyn std::error::Error) -> String {
 fn authorities(path: &Path) -> Result<RootCertStore, HttpSetupError> {
     let bad = |e: &dyn std::fmt::Display| HttpSetupError(format!("{}: {e}", path.display()));
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path).map_err(|e| bad(&e))? {
-        roots.add(certificate.map_err(|e| bad(&e))?).map_err(|e| bad(&e))?;
-    }
-    if roots.is_empty() {
-        return Err(bad(&"there is no certificate in this file"));
+    for certificate in Pem::read(path).and_then(Pem::certificates).map_err(|e| bad(&e))? {
+        roots.add(certificate).map_err(|e| bad(&e))?;
     }
     Ok(roots)
 }

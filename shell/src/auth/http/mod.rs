@@ -99,7 +99,7 @@ impl HttpAuthenticator {
         let mut headers: Vec<_> = settings.headers.iter().filter_map(|h| header(h)).collect();
         if let Some(path) = &settings.headers_file {
             let bad = |problem: String| HttpAuthError::Headers { path: path.display().to_string(), problem };
-            let text = std::fs::read_to_string(path).map_err(|e| bad(e.to_string()))?;
+            let text = crate::user_file::read_text(path).map_err(|e| bad(e.to_string()))?;
             for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
                 let read = header(line);
                 headers.push(read.ok_or_else(|| bad(format!("line {} is no header", at + 1)))?);
@@ -115,6 +115,25 @@ impl HttpAuthenticator {
             known: Mutex::new(Successes::new(settings.cache_ttl, settings.cache_entries)?),
             counts: Arc::default(),
         }))
+    }
+
+    /// Waits for a request slot for as long as the server keeps responding to others.
+    async fn place(&self) -> Option<tokio::sync::SemaphorePermit<'_>> {
+        let HttpCounts { accepted, refused, unknown, remembered, .. } = &*self.counts;
+        let responses = || {
+            let all: u64 =
+                [accepted, refused, unknown].iter().map(|count| count.load(Ordering::Relaxed)).sum();
+            all.saturating_sub(remembered.load(Ordering::Relaxed))
+        };
+        let mut acquire = std::pin::pin!(self.places.acquire());
+        loop {
+            let before = responses();
+            match tokio::time::timeout(self.timeout, &mut acquire).await {
+                Ok(place) => return place.ok(),
+                Err(_) if responses() == before => return None,
+                Err(_) => {}
+            }
+        }
     }
 
     fn known(&self) -> MutexGuard<'_, Successes<User>> {
@@ -135,9 +154,10 @@ impl HttpAuthenticator {
 
     /// Asks the server. `permitted` is asked when the turn comes, unless this very client was let in before.
     pub async fn ask(&self, asked: &Asked<'_>, now: Wall, permitted: impl FnOnce() -> bool) -> HttpLogin {
+        let place = self.place().await;
         let verdict = async {
             // Only a closed semaphore fails, and nothing closes it.
-            let _place = self.places.acquire().await.map_err(|e| e.to_string())?;
+            let _place = place.ok_or("there was no answer in time")?;
             let had = {
                 let known = self.known();
                 known.had(&digest(&known, asked))
@@ -151,7 +171,13 @@ impl HttpAuthenticator {
                 let left = user.expires.map(|at| Duration::from_millis(at.millis_since(now)));
                 let mut known = self.known();
                 let digest = digest(&known, asked);
-                known.put(digest, User::clone(&user), Instant::now(), left);
+                known.put_for(
+                    user.tenant.as_deref().unwrap_or(asked.listener),
+                    digest,
+                    User::clone(&user),
+                    Instant::now(),
+                    left,
+                );
                 HttpLogin::Accepted(*user)
             }
             Ok(Ok(Some(Verdict::Deny))) => HttpLogin::Refused,

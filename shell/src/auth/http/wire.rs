@@ -1,5 +1,6 @@
 //! What is sent to an authentication server and what its answer means, in mast's own form and in that of EMQX 5.
 
+use crate::auth::credential_acl;
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -129,6 +130,7 @@ fn mast_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
         groups: groups(body.get("groups"))?,
         source: None,
     };
+    let claims = claims.with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
     finish(user, text("tenant")?, text("client_id")?, expiry(body.get("expires_at"), now)?, claims)
 }
 
@@ -142,6 +144,7 @@ fn emqx_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
         groups: None,
         source: None,
     };
+    let claims = claims.with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
     finish(name, tenant.as_deref(), None, expiry(body.get("expire_at"), now)?, claims)
 }
 
@@ -215,7 +218,10 @@ pub fn attributes(
                 return Err("an attribute is neither text nor number nor truth value".to_owned());
             }
         };
-        if name.len().max(text.len()) > MAX_ATTRIBUTE || text.chars().any(char::is_control) {
+        if name.len().max(text.len()) > MAX_ATTRIBUTE
+            || name.contains('\0')
+            || text.chars().any(char::is_control)
+        {
             return Err("an attribute is too long, or no plain text".to_owned());
         }
         attributes.insert(name.as_str().into(), text.into());
@@ -319,7 +325,7 @@ mod tests {
     fn an_answer_of_emqx_has_its_tenant_among_the_attributes() {
         let body = json!({
             "result": "allow", "is_superuser": true, "client_attrs": { "tenant": "acme", "site": "x" },
-            "expire_at": 2000, "acl": [{ "permission": "allow" }],
+            "expire_at": 2000, "acl": [],
         });
         let found = user(HttpWire::Emqx, &body);
         assert_eq!((found.name.as_str(), found.tenant.as_deref()), ("u", Some("acme")));

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 /// Where the broker is, and how to show what it says.
 #[derive(Debug, Args)]
 pub struct Access {
-    /// Address of the broker's administration; else MAST_ADMIN, or admin.bind of the configuration.
-    #[arg(long, global = true, value_name = "HOST:PORT")]
+    /// HOST:PORT or URL of the admin API. Default: MAST_ADMIN, then admin.bind.
+    #[arg(long, global = true, value_name = "ADDRESS")]
     pub address: Option<String>,
     /// File with the token; else MAST_TOKEN.
     #[arg(long, global = true, value_name = "FILE")]
@@ -24,7 +24,7 @@ pub struct Access {
 /// The tenant that a command is about.
 #[derive(Debug, Args)]
 pub struct Of {
-    /// Tenant; else MAST_TENANT, or `default`.
+    /// Tenant. Default: MAST_TENANT, then the token's tenant, then `default`.
     #[arg(short, long, global = true)]
     pub tenant: Option<String>,
 }
@@ -129,20 +129,29 @@ pub enum TokenCommand {
     List,
     /// Make a token and print it.
     Create {
-        /// For this tenant alone.
+        /// Limit it to this tenant. Default: MAST_TENANT.
         #[arg(short, long)]
         tenant: Option<String>,
         /// It may not change anything.
         #[arg(long)]
         read_only: bool,
-        /// It ends after so many seconds.
-        #[arg(long, value_name = "SECONDS")]
+        /// Lifetime, in seconds or with units, such as 1d or 1h30m.
+        #[arg(long, value_name = "DURATION", value_parser = seconds)]
         expires_in: Option<u64>,
         #[arg(long, default_value = "")]
         description: String,
     },
     /// Revoke a token.
-    Revoke { id: String },
+    Revoke {
+        #[arg(allow_hyphen_values = true)]
+        id: String,
+    },
+    /// Create a global token without having one. Needs the running broker's data directory or the cluster secret.
+    Reset {
+        /// The broker's data directory. Default: use the configuration's cluster secret, then its data directory.
+        #[arg(id = "reset_data_dir", long = "data-dir", value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -315,4 +324,13 @@ pub struct AuditArgs {
     /// Show the last so many changes.
     #[arg(short = 'n', long, default_value_t = 50)]
     pub last: u64,
+}
+
+/// Parses whole seconds, or a duration with units.
+pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
+    let with_units = || crate::config::kind::parse_time(text).filter(|time| time.subsec_nanos() == 0);
+    text.parse()
+        .ok()
+        .or_else(|| Some(with_units()?.as_secs()))
+        .ok_or("expected whole seconds, or a duration such as 1d or 1h30m")
 }

@@ -22,7 +22,10 @@ enum BanCommand {
     /// Let a client in no more, and disconnect it.
     Add(AddArgs),
     /// Lift a ban.
-    Remove { id: String },
+    Remove {
+        #[arg(allow_hyphen_values = true)]
+        id: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -72,7 +75,7 @@ pub fn run(args: BanArgs) -> Result<(), Failure> {
             };
             let until = new.until.as_ref().map(time).transpose()?;
             let body = json!({
-                "tenant": new.tenant, "client_id": new.who.client_id, "user": new.who.user,
+                "tenant": super::named_tenant(new.tenant), "client_id": new.who.client_id, "user": new.who.user,
                 "address": new.who.source, "reason": new.reason, "expires_in": new.expires_in, "until": until,
             });
             job.send("POST", "/api/v1/bans", Some(&body))

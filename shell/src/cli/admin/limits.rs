@@ -42,7 +42,7 @@ enum LimitCommand {
 
 pub fn limit(args: LimitArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let limits = format!("{}/limits", args.of.base());
+    let limits = format!("{}/limits", args.of.base(&job)?);
     let at = |name: &str| format!("{limits}/{}", escape(name));
     match args.command {
         LimitCommand::List { all } => {
@@ -89,7 +89,7 @@ enum LoginsCommand {
 pub fn logins(args: LoginsArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let LoginsCommand::Refused { tenant } = args.command;
-    let of = tenant.map(|tenant| format!("/tenants/{}", escape(&tenant))).unwrap_or_default();
+    let of = job.tenant(tenant)?.map(|tenant| format!("/tenants/{}", escape(&tenant))).unwrap_or_default();
     let mut list = job.client.send("GET", &format!("/api/v1{of}/logins/refused"), None)?;
     if job.json {
         return job.show(&list["items"]);

@@ -10,6 +10,8 @@ mod recordings;
 mod show;
 
 use super::{ConfigArgs, Failure, print};
+use crate::admin::recovery::{self, DirectoryKey};
+use crate::user_file::{self, pki::Pem};
 pub use args::{
     Access, AuditArgs, DropsArgs, ListenerArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs,
     UserArgs,
@@ -35,13 +37,18 @@ struct Job {
 }
 
 impl Access {
-    fn job(self) -> Result<Job, Failure> {
-        let given = self.address.or_else(|| std::env::var("MAST_ADMIN").ok());
-        let address = match given {
+    fn config(&self) -> Result<crate::config::Config, Failure> {
+        ConfigArgs::of_file(self.config.clone())
+            .sources()
+            .load()
+            .map_err(|e| Failure { message: e.to_string(), code: 78 })
+    }
+
+    fn with_token(&self, token: String) -> Result<Job, Failure> {
+        let address = match self.address.clone().or_else(|| std::env::var("MAST_ADMIN").ok()) {
             Some(address) => address,
             None => {
-                let sources = ConfigArgs::of_file(self.config).sources();
-                let config = sources.load().map_err(|e| Failure { message: e.to_string(), code: 78 })?;
+                let config = self.config()?;
                 let first = config.admin_addresses.first().ok_or_else(|| {
                     Failure::usage(
                         "admin.bind is empty, so this broker has no API; or name another with --address",
@@ -50,28 +57,57 @@ impl Access {
                 first.to_string()
             }
         };
-        let token = match self.token_file {
-            Some(path) => std::fs::read_to_string(&path)
-                .map_err(|e| Failure::new(format!("{}: {e}", path.display())))?,
-            None => std::env::var("MAST_TOKEN")
-                .map_err(|_| Failure::usage("no token: set MAST_TOKEN, or name a file with --token-file"))?,
+        Ok(Job { client: Client { address, token }, json: self.json })
+    }
+
+    fn job(&self) -> Result<Job, Failure> {
+        let token = match &self.token_file {
+            Some(path) => {
+                user_file::read_text(path).map_err(|e| Failure::new(format!("{}: {e}", path.display())))?
+            }
+            None => std::env::var("MAST_TOKEN").map_err(|_| {
+                Failure::usage("no token: set MAST_TOKEN, pass --token-file, or run `mast token reset`")
+            })?,
         };
         let token = token.trim().to_owned();
         if token.contains(char::is_control) || token.is_empty() {
             return Err(Failure::usage("this is no token: it is one line of text"));
         }
-        Ok(Job { client: Client { address, token }, json: self.json })
+        self.with_token(token)
     }
 }
 
 impl Of {
-    fn base(&self) -> String {
-        let given = self.tenant.clone().or_else(|| std::env::var("MAST_TENANT").ok());
-        format!("/api/v1/tenants/{}", escape(given.as_deref().unwrap_or("default")))
+    fn base(&self, job: &Job) -> Result<String, Failure> {
+        let tenant = job.tenant(self.tenant.clone())?;
+        Ok(format!("/api/v1/tenants/{}", escape(tenant.as_deref().unwrap_or("default"))))
     }
 }
 
+/// The tenant of `--tenant` or `MAST_TENANT`.
+pub(super) fn named_tenant(flag: Option<String>) -> Option<String> {
+    flag.or_else(|| std::env::var("MAST_TENANT").ok().filter(|name| !name.is_empty()))
+}
+
 impl Job {
+    /// The named tenant, or the one to which the token is limited.
+    fn tenant(&self, flag: Option<String>) -> Result<Option<String>, Failure> {
+        match named_tenant(flag) {
+            Some(tenant) => Ok(Some(tenant)),
+            None => self.client.token_tenant(),
+        }
+    }
+
+    fn create_token(&self, path: &str, body: Option<&Value>) -> Result<(), Failure> {
+        let created = self.client.send("POST", path, body)?;
+        if created["bootstrap_revoked"] == true {
+            eprintln!(
+                "mast: the bootstrap token is now revoked. Save this token; if you lose it, run `mast token reset`."
+            );
+        }
+        self.show(&created)
+    }
+
     /// Prints an object, or nothing where there is none.
     fn show(&self, value: &Value) -> Result<(), Failure> {
         if self.json {
@@ -134,7 +170,7 @@ fn read_password() -> Result<String, Failure> {
         line.read_to_string(&mut text).map(|_| ())
     };
     read.map_err(|e| Failure::new(format!("standard input: {e}")))?;
-    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+    Ok(text.trim_start_matches('\u{FEFF}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
 impl UserFields {
@@ -169,8 +205,8 @@ impl TlsFields {
         for (name, path) in [("cert", &self.cert), ("key", &self.key)] {
             let path = path.as_deref().unwrap_or_default();
             if self.send {
-                let text = std::fs::read_to_string(path).map_err(|e| Failure::new(format!("{path}: {e}")))?;
-                body[format!("{name}_pem")] = json!(text);
+                let text = Pem::read(path).map_err(|e| Failure::new(format!("{path}: {e}")))?;
+                body[format!("{name}_pem")] = json!(text.as_str());
             } else {
                 body[name] = json!(path);
             }
@@ -207,7 +243,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
 
 pub fn user(args: UserArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let users = format!("{}/users", args.of.base());
+    let users = format!("{}/users", args.of.base(&job)?);
     let at = |name: &str| format!("{users}/{}", escape(name));
     match args.command {
         UserCommand::List => {
@@ -236,25 +272,28 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
 }
 
 pub fn token(args: TokenArgs) -> Result<(), Failure> {
-    let job = args.access.job()?;
+    let job = || args.access.job();
     match args.command {
+        TokenCommand::Reset { data_dir } => reset_token(&args.access, data_dir),
         TokenCommand::List => {
             let columns = ["id", "tenant", "read_only", "expires", "description"];
-            job.list("/api/v1/tokens", &columns, u64::MAX)
+            job()?.list("/api/v1/tokens", &columns, u64::MAX)
         }
         TokenCommand::Create { tenant, read_only, expires_in, description } => {
             let body = json!({
-                "tenant": tenant, "read_only": read_only, "expires_in": expires_in, "description": description,
+                "tenant": named_tenant(tenant), "read_only": read_only, "expires_in": expires_in, "description": description,
             });
-            job.send("POST", "/api/v1/tokens", Some(&body))
+            job()?.create_token("/api/v1/tokens", Some(&body))
         }
-        TokenCommand::Revoke { id } => job.send("DELETE", &format!("/api/v1/tokens/{}", escape(&id)), None),
+        TokenCommand::Revoke { id } => {
+            job()?.send("DELETE", &format!("/api/v1/tokens/{}", escape(&id)), None)
+        }
     }
 }
 
 pub fn session(args: SessionArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let sessions = format!("{}/sessions", args.of.base());
+    let sessions = format!("{}/sessions", args.of.base(&job)?);
     let at = |client: &str| format!("{sessions}/{}", escape(client));
     match args.command {
         SessionCommand::List { client_prefix, user, connected } => {
@@ -289,7 +328,7 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
 
 pub fn retained(args: RetainedArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let base = format!("{}/retained", args.of.base());
+    let base = format!("{}/retained", args.of.base(&job)?);
     let at = |topic: &str| format!("{base}/message?topic={}", escape(topic));
     match args.command {
         RetainedCommand::List { filter } => {
@@ -312,7 +351,8 @@ pub fn retained(args: RetainedArgs) -> Result<(), Failure> {
 
 pub fn rule(args: RuleArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let base = match &args.tenant {
+    let tenant = job.tenant(args.tenant)?;
+    let base = match &tenant {
         Some(tenant) => format!("/api/v1/tenants/{}", escape(tenant)),
         None => "/api/v1".to_owned(),
     };
@@ -323,23 +363,40 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             if job.json {
                 return job.show(&list);
             }
-            let columns = ["name", "effect", "action", "topics", "users", "client_ids", "qos", "retain"];
+            let columns = [
+                "name",
+                "effect",
+                "action",
+                "topics",
+                "tenants",
+                "users",
+                "client_ids",
+                "groups",
+                "sources",
+                "attributes",
+                "qos",
+                "retain",
+            ];
             print(show::table(list["rules"].as_array().map_or(&[][..], Vec::as_slice), &columns).as_bytes())
         }
         RuleCommand::Set { file } => {
             let read = if file.as_os_str() == "-" {
-                let mut text = String::new();
-                std::io::stdin().read_to_string(&mut text).map(|_| text)
+                let mut bytes = Vec::new();
+                std::io::stdin().read_to_end(&mut bytes).and_then(|_| Ok(user_file::decode(&bytes)?))
             } else {
-                std::fs::read_to_string(&file)
+                user_file::read_text(&file)
             };
             let text = read.map_err(|e| Failure::new(format!("{}: {e}", file.display())))?;
-            let body: Value = serde_json::from_str(&text)
+            let mut body: Value = serde_json::from_str(&text)
                 .map_err(|e| Failure::new(format!("{}: {e}; write {{\"rules\": [...]}}", file.display())))?;
+            // `rule list --json` adds it.
+            if let Some(fields) = body.as_object_mut() {
+                fields.remove("revision");
+            }
             job.send("PUT", &rules, Some(&body))
         }
         RuleCommand::Delete => job.send("DELETE", &rules, None),
-        RuleCommand::Denied if args.tenant.is_none() => {
+        RuleCommand::Denied if tenant.is_none() => {
             Err(Failure::usage("denied attempts are of a tenant: name it with --tenant"))
         }
         RuleCommand::Denied => job.list(
@@ -390,7 +447,7 @@ pub fn listener(args: ListenerArgs) -> Result<(), Failure> {
 
 pub fn drops(args: DropsArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let drops = format!("{}/drops", args.of.base());
+    let drops = format!("{}/drops", args.of.base(&job)?);
     if args.totals {
         return job.show(&job.client.send("GET", &format!("{drops}?limit=1"), None)?["totals"]);
     }
@@ -404,10 +461,27 @@ pub fn drops(args: DropsArgs) -> Result<(), Failure> {
 
 /// Asks a running broker whether a client may do something.
 pub fn explain(access: Access, tenant: Option<String>, question: &Value) -> Result<Value, Failure> {
-    access.job()?.client.send("POST", &format!("{}/explain", Of { tenant }.base()), Some(question))
+    let job = access.job()?;
+    job.client.send("POST", &format!("{}/explain", Of { tenant }.base(&job)?), Some(question))
 }
 
 pub fn audit(args: AuditArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     job.list("/api/v1/audit", &["at", "who", "action", "object"], args.last.max(1))
+}
+
+fn reset_token(access: &Access, data_dir: Option<std::path::PathBuf>) -> Result<(), Failure> {
+    let config = access.config()?;
+    let request = |key: &str| access.with_token(key.to_owned())?.create_token("/api/v1/token-reset", None);
+    if let (None, Some(key)) = (&data_dir, recovery::cluster_key(&config.cluster)) {
+        request(&key)?;
+    } else {
+        let dir = data_dir.unwrap_or(config.data_dir);
+        let unwritable = |e| {
+            Failure::new(format!("{}: {e}; pass the broker's data directory with --data-dir", dir.display()))
+        };
+        request(DirectoryKey::create(&dir).map_err(unwritable)?.key())?;
+    }
+    eprintln!("mast: other tokens remain valid; remove lost ones with `mast token revoke`.");
+    Ok(())
 }

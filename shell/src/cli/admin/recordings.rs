@@ -36,7 +36,7 @@ struct StartArgs {
     #[arg(long)]
     payloads: bool,
     /// It ends by itself after so many seconds.
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = super::args::seconds)]
     seconds: Option<u64>,
     /// Bytes that all recordings in the directory may take together; record.max_bytes without it.
     #[arg(long, value_name = "BYTES")]
@@ -53,7 +53,7 @@ pub fn run(args: RecordArgs) -> Result<(), Failure> {
         RecordCommand::List => job.client.send("GET", path, None)?,
         RecordCommand::Start(start) => {
             let mut body = json!({
-                "tenant": start.tenant, "client": start.client_id, "seconds": start.seconds, "max_bytes": start.max_bytes,
+                "tenant": super::named_tenant(start.tenant), "client": start.client_id, "seconds": start.seconds, "max_bytes": start.max_bytes,
             });
             for (name, given) in [("payloads", start.payloads), ("ring", start.ring)] {
                 if given {

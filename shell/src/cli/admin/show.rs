@@ -31,10 +31,13 @@ pub fn table(items: &[Value], columns: &[&str]) -> String {
 }
 
 /// Columns with times, which the API gives in milliseconds since 1970.
-const TIMES: [&str; 4] = ["at", "last", "until", "expires"];
+const TIMES: [&str; 8] = ["created", "first", "since", "away_since", "at", "last", "until", "expires"];
 
 fn shown(item: &Value, column: &str) -> String {
-    let value = find(item, column);
+    field(column.rsplit('.').next().unwrap_or(column), find(item, column))
+}
+
+fn field(column: &str, value: &Value) -> String {
     match value.as_u64().filter(|_| TIMES.contains(&column)) {
         Some(ms) => iso(Duration::from_millis(ms), false).replace("+0000", "Z"),
         None => cell(value),
@@ -57,9 +60,28 @@ fn lines(value: &Value, prefix: &str, out: &mut String) {
         match value {
             Value::Object(inner) if !inner.is_empty() => lines(value, &format!("{prefix}{name}."), out),
             Value::Null => {}
-            other => out.push_str(&format!("{prefix}{name}: {}\n", cell(other))),
+            other => {
+                out.push_str(&format!("{}: {}\n", printable(&format!("{prefix}{name}")), field(name, other)))
+            }
         }
     }
+}
+
+/// Replaces control characters, and escapes invisible ones that could reorder or break the line.
+fn printable(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\u{61C}'
+            | '\u{200B}'..='\u{200F}'
+            | '\u{2028}'..='\u{202E}'
+            | '\u{2060}'..='\u{206F}'
+            | '\u{FEFF}' => out.extend(c.escape_unicode()),
+            c if c.is_control() => out.push('\u{FFFD}'),
+            c => out.push(c),
+        }
+    }
+    out
 }
 
 fn find<'a>(item: &'a Value, path: &str) -> &'a Value {
@@ -71,12 +93,12 @@ pub fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) if text.is_empty() => "-".to_owned(),
-        Value::String(text) => text.chars().map(|c| if c.is_control() { '\u{FFFD}' } else { c }).collect(),
+        Value::String(text) => printable(text),
         Value::Object(fields) if fields.is_empty() => "-".to_owned(),
         Value::Array(items) if items.iter().all(|i| !i.is_object()) => {
             items.iter().map(cell).collect::<Vec<_>>().join(",")
         }
-        other => other.to_string(),
+        other => printable(&other.to_string()),
     }
 }
 

@@ -1,0 +1,42 @@
+//! Connects a shard to the authenticator, which runs on the main runtime.
+
+use crate::accept::authenticate::Authenticator;
+use crate::auth::Attempt;
+use crate::driver::TenantLogins;
+use crate::driver::clock::Clock;
+use crate::driver::mailbox::{Mail, Mailbox};
+use mast_core::conn::handshake::AuthQuestion;
+use mast_core::ids::{OpId, TenantId};
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub(super) struct ShardLogins {
+    authenticator: Arc<Authenticator>,
+    runtime: tokio::runtime::Handle,
+    mailbox: Arc<Mailbox>,
+    clock: Clock,
+}
+
+impl ShardLogins {
+    pub fn new(common: &super::Common<'_>, shard: u16) -> ShardLogins {
+        ShardLogins {
+            authenticator: Arc::clone(&common.authenticator),
+            runtime: common.runtime.clone(),
+            mailbox: Arc::clone(&common.mailboxes[usize::from(shard)]),
+            clock: common.clock,
+        }
+    }
+}
+
+impl TenantLogins for ShardLogins {
+    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion) {
+        let ShardLogins { authenticator, runtime, mailbox, clock } = self.clone();
+        runtime.spawn(async move {
+            mailbox.push(Mail::Auth(op, authenticator.reauthenticate(tenant, question, clock.now()).await));
+        });
+    }
+
+    fn refused(&self, tenant: &str, attempt: Attempt) {
+        self.authenticator.record_refusal(Some(tenant.to_owned()), attempt, self.clock.now());
+    }
+}

@@ -1,0 +1,89 @@
+//! Certificates, revocation lists and private keys, in PEM or DER.
+
+use super::{EncodingError, normalize};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use std::path::Path;
+use zeroize::Zeroizing;
+
+/// Why a file is unusable. The caller adds its name.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PkiError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Encoding(#[from] EncodingError),
+    #[error("invalid PEM: {0}")]
+    Pem(#[from] pem::Error),
+    #[error("there is no {0} in this file")]
+    Missing(&'static str),
+    #[error("line {0}: the private key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW_FILE`")]
+    Encrypted(usize),
+    #[error(
+        "not a certificate, revocation list or unencrypted key; convert PKCS#12 and encrypted keys with openssl"
+    )]
+    UnknownDer,
+}
+
+/// The contents of a PEM or DER file as clean PEM.
+pub(crate) struct Pem(Zeroizing<String>);
+
+impl Pem {
+    pub fn read(path: impl AsRef<Path>) -> Result<Pem, PkiError> {
+        Pem::decode(&Zeroizing::new(std::fs::read(path)?))
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Pem, PkiError> {
+        // DER starts with a SEQUENCE.
+        let text = if bytes.first() == Some(&0x30) && !bytes.windows(10).any(|window| window == b"-----BEGIN")
+        {
+            let label = der_label(bytes).ok_or(PkiError::UnknownDer)?;
+            format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(bytes))
+        } else {
+            String::from_utf8_lossy(&normalize(bytes)?).lines().flat_map(|line| [line.trim(), "\n"]).collect()
+        };
+        Ok(Pem(Zeroizing::new(text)))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub fn certificates(self) -> Result<Vec<CertificateDer<'static>>, PkiError> {
+        self.items("certificate")
+    }
+
+    pub fn revocation_lists(self) -> Result<Vec<CertificateRevocationListDer<'static>>, PkiError> {
+        self.items("revocation list")
+    }
+
+    pub fn private_key(self) -> Result<PrivateKeyDer<'static>, PkiError> {
+        let encrypted =
+            |line: &str| line.starts_with("-----BEGIN ENCRYPTED") || line == "Proc-Type: 4,ENCRYPTED";
+        match self.items("private key") {
+            Ok(mut keys) => Ok(keys.swap_remove(0)),
+            Err(error) => {
+                Err(self.0.lines().position(encrypted).map_or(error, |at| PkiError::Encrypted(at + 1)))
+            }
+        }
+    }
+
+    fn items<T: PemObject>(&self, name: &'static str) -> Result<Vec<T>, PkiError> {
+        let items = T::pem_slice_iter(self.0.as_bytes()).collect::<Result<Vec<T>, _>>()?;
+        if items.is_empty() { Err(PkiError::Missing(name)) } else { Ok(items) }
+    }
+}
+
+fn der_label(der: &[u8]) -> Option<&'static str> {
+    use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
+    match PrivateKeyDer::try_from(der) {
+        Ok(PrivateKeyDer::Pkcs1(_)) => Some("RSA PRIVATE KEY"),
+        Ok(PrivateKeyDer::Sec1(_)) => Some("EC PRIVATE KEY"),
+        Ok(_) => Some("PRIVATE KEY"),
+        Err(_) if matches!(x509_parser::parse_x509_certificate(der), Ok(([], _))) => Some("CERTIFICATE"),
+        Err(_) if matches!(x509_parser::parse_x509_crl(der), Ok(([], _))) => Some("X509 CRL"),
+        Err(_) => SubjectPublicKeyInfo::from_der(der).ok().map(|_| "PUBLIC KEY"),
+    }
+}

@@ -1,0 +1,101 @@
+//! JWTs, and ACLs that come with a credential.
+
+use crate::support::{JWT_SECRET, assert_contains, jwt, login, sh, start_after};
+use base64::Engine as _;
+use mast_core::codec::{Auth, Packet, PacketType};
+use mast_tests::client::props_buf;
+use mast_tests::http::{Answer, Server};
+use mast_tests::{Broker, Connect, Property, Reason};
+use serde_json::{Value, json};
+
+fn with_jwt(config: &str) -> Broker {
+    let config =
+        format!("[tenant.acme]\n[jwt]\nsecret_file = '{{dir}}/secret'\nalgorithms = ['HS256']\n{config}");
+    start_after(&format!("echo {JWT_SECRET} > secret"), &config)
+}
+
+#[test]
+fn a_jwks_without_usable_keys_revokes_the_old_ones() {
+    let key = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(JWT_SECRET);
+    let keys = json!({ "keys": [{ "kty": "oct", "k": key }] }).to_string();
+    let broker = start_after(
+        &format!("echo '{keys}' > jwks"),
+        "[jwt]\njwks_file = '{dir}/jwks'\nalgorithms = ['HS256']",
+    );
+    let token = jwt(JWT_SECRET.as_bytes(), &json!({}));
+    let with_bom = format!("\u{FEFF}{keys}");
+    for (set, code) in
+        [("{", 0), (r#"{"keys":[]}"#, 0x86), (&with_bom, 0), (r#"{"keys":[{"kty":"new"}]}"#, 0x86)]
+    {
+        broker.write("jwks", set);
+        assert_eq!(login(&broker, "ann", &token), code, "{set}");
+    }
+}
+
+#[test]
+fn without_a_tenant_claim_a_token_belongs_to_the_listeners_tenant() {
+    let broker = with_jwt("tenant_claim = ''\n[listener.main]\nbind = ['{ip}']\ntenant = 'acme'");
+    let token = jwt(JWT_SECRET.as_bytes(), &json!({ "tenant": null }));
+    let props = [Property::AuthMethod("JWT"), Property::AuthData(token.as_bytes())];
+    let mut client = Connect::v5("pump").prop(props[0]).prop(props[1]).open(&broker);
+    client.send(&Packet::Auth(Auth { reason: Reason::REAUTHENTICATE, props: props_buf(&props).as_props() }));
+    assert_eq!(client.expect(PacketType::Auth).reason(), 0);
+    assert_contains(&sh(&broker, "mast session list -t acme"), &["pump"]);
+    assert_contains(&broker.log(), &["jwt.audience is not set"]);
+}
+
+#[test]
+fn an_expired_token_is_listed_for_its_tenant_and_a_forged_one_is_not() {
+    let broker = with_jwt("");
+    let claims = json!({ "tenant": "acme", "exp": 1 });
+    assert_eq!(login(&broker, "forger", &jwt(&[7; 40], &claims)), 0x86);
+    assert_eq!(login(&broker, "ann", &jwt(JWT_SECRET.as_bytes(), &claims)), 0x86);
+    let list = || sh(&broker, "mast logins refused -t acme");
+    broker.until("the refusal", || list().contains("expired"));
+    assert!(!list().contains("forger"));
+}
+
+#[test]
+fn the_acl_of_a_credential_is_enforced() {
+    // The password is the ACL to return.
+    let server = Server::start(|request| {
+        let request: Value = serde_json::from_str(&request.body).expect("JSON");
+        let acl: Value = serde_json::from_str(request["password"].as_str().expect("text")).expect("JSON");
+        Answer::ok(
+            json!({ "result": "allow", "client_attrs": { "tenant": "default", "site": "x" }, "acl": acl }),
+        )
+    });
+    let broker = Broker::with(&format!("[http_auth]\nurl = '{}'\nwire = 'emqx'", server.url("/")));
+    let connect = |id, acl: Value| Connect::v5(id).login("ann", &acl.to_string());
+    let rules = json!([
+        { "permission": "deny", "action": "publish", "topic": "t/#", "retain": true },
+        { "permission": "deny", "action": "subscribe", "topic": "t/hidden" },
+        { "permission": "allow", "action": "publish", "topic": "t/${client_attrs.site}/${clientid}", "qos": [1] },
+        { "permission": "allow", "action": "subscribe", "topic": "eq t/#" },
+    ]);
+    let mut new = connect("c", rules).open(&broker);
+    assert_eq!([new.subscribe("t/#", 1), new.subscribe("t/x", 1)], [1, 0x87]);
+    assert_eq!(
+        [new.retain("t/x/c", "", 1), new.publish("t/x/c", "", 2), new.publish("t/x/d", "", 1)],
+        [0x87; 3]
+    );
+    let mut old = connect("d", json!({ "pub": ["t/hidden", "t/${username}"] })).open(&broker);
+    assert_eq!(
+        [old.publish("t/hidden", "", 1), old.publish("t/ann", "", 1), old.subscribe("t/ann", 1)],
+        [0, 0, 0x87]
+    );
+    assert_eq!(new.message().topic, "t/ann");
+    assert_eq!(new.publish("t/x/c", "", 1), 0);
+    let conditional = json!([{ "permission": "allow", "action": "all", "topic": "#", "ipaddr": "10.0.0.1" }]);
+    for unsupported in [conditional, json!({ "all": ["${zone}"] }), json!("all")] {
+        connect("e", unsupported).expect_refusal(&broker, 0x88);
+    }
+}
+
+#[test]
+fn the_acl_claim_of_a_token_is_enforced() {
+    let broker = with_jwt("acl_claim = 'acl'");
+    let token = jwt(JWT_SECRET.as_bytes(), &json!({ "acl": { "sub": ["a"] } }));
+    let mut client = Connect::v5("c").login("ann", &token).open(&broker);
+    assert_eq!([client.subscribe("a", 1), client.subscribe("b", 1)], [1, 0x87]);
+}
