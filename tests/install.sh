@@ -18,5 +18,5 @@ git clone -q . "$work/clone"
     --config "patch.crates-io.mast-core.path='$(realpath mast-core-*)'"
 )
 for origin in git crates; do
-  MAST_BIN="$work/$origin/bin/mast" cargo test --workspace --locked --test guarantees --test real_clients -- paho readme
+  MAST_BIN="$work/$origin/bin/mast" cargo test --workspace --locked --test guarantees --test mqtt -- paho readme
 done

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the real clients that tests/tests/real_clients.rs drives: mosquitto from the distribution, paho-mqtt into
-# a virtual environment, MQTT.js beside it; and schemathesis, which tests/tests/admin_schema.rs sends at the API; and nats-server, on
+# Installs the real clients that tests/tests/mqtt/real_clients.rs drives: mosquitto from the distribution, paho-mqtt into
+# a virtual environment, MQTT.js beside it; and schemathesis, which tests/tests/broker/admin_schema.rs sends at the API; and nats-server, on
 # which the tests of the shared store run. Idempotent; says only what it does. The place is
 # <target directory>/real-clients.
 set -euo pipefail
@@ -24,8 +24,12 @@ command -v npm >/dev/null || missing+=(npm)
 command -v prlimit >/dev/null || missing+=(util-linux)
 command -v ip >/dev/null || missing+=(iproute2)
 command -v nft >/dev/null || missing+=(nftables)
-python3 -m venv --help >/dev/null 2>&1 || missing+=(python3 python3-venv)
+python3 -c 'import venv, ensurepip' >/dev/null 2>&1 || missing+=(python3 python3-venv)
 if ((${#missing[@]})); then
+  if (($(id -u) != 0)); then
+    echo "setup: install these packages as root first: apt-get install ${missing[*]}" >&2
+    exit 1
+  fi
   echo "setup: apt-get install ${missing[*]}"
   had_service="$(systemctl cat mosquitto 2>/dev/null || true)"
   export DEBIAN_FRONTEND=noninteractive

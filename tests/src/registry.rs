@@ -136,7 +136,7 @@ pub fn document(registry: &Registry) -> String {
         "# Conformance\n\nGenerated from the statement lists and the tags of the tests in `tests/tests`; a test \
          fails when this file differs. Every statement of the MQTT 5 and MQTT 3.1.1 specifications that concerns a \
          server stands here with its tests; of a statement that binds a client, the tests show how the broker \
-         reacts to it or relies on it. `MAST_REGENERATE=1 cargo test -p mast-tests --test conformance_guard` \
+         reacts to it or relies on it. `MAST_REGENERATE=1 cargo test -p mast-tests --test broker conformance_guard` \
          writes this file anew.\n",
     );
     let tested = registry.statements.iter().filter(|s| registry.tests.contains_key(&s.id)).count();
@@ -195,8 +195,9 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).expect("the tests' directory");
     let mut found: Vec<PathBuf> = entries
         .map(|e| e.expect("an entry").path())
+        .flat_map(|p| if p.is_dir() { sources(&p) } else { vec![p] })
         .filter(|p| p.extension().is_some_and(|e| e == "rs"))
         .collect();
-    found.sort();
+    found.sort_by(|a, b| a.file_name().cmp(&b.file_name()));
     found
 }

@@ -23,12 +23,12 @@ fn run_blocks(text: &str) {
 }
 
 #[test]
-fn the_readme_tour_runs() {
+fn in_namespace_the_readme_tour_runs() {
     run_blocks(page("README.md").split("\n## ").find(|section| section.starts_with("Tour")).expect("a tour"));
 }
 
 #[test]
-fn the_tls_tutorial_runs() {
+fn in_namespace_the_tls_tutorial_runs() {
     run_blocks(&page("docs/two-tenants-tls.md"));
 }
 
@@ -58,8 +58,8 @@ fn paho_resumes_a_password_protected_session_after_a_restart() {
 fn the_test_setup_leaves_an_installed_mosquitto_running() {
     // Functions stand in for the package manager and systemd, and only nft appears to be missing.
     let script = format!(
-        r#"apt-get() {{ :; }}; systemctl() {{ echo "$*" >> "$CALLS"; }}; command() {{ [[ $2 != nft ]]; }}
-           export -f apt-get systemctl command; export CALLS=$PWD/calls; touch calls; bash '{}/tests/setup.sh'; cat calls"#,
+        r#"id() {{ echo 0; }}; apt-get() {{ :; }}; systemctl() {{ echo "$*" >> "$CALLS"; }}; command() {{ [[ $2 != nft ]]; }}
+           export -f id apt-get systemctl command; export CALLS=$PWD/calls; touch calls; bash '{}/tests/setup.sh'; cat calls"#,
         workspace().display()
     );
     let output = sh(&Broker::prepared(), &script);

@@ -1,0 +1,12 @@
+//! Tests that need NATS servers.
+
+mod cluster_clients;
+mod cluster_drain;
+mod cluster_listeners;
+mod cluster_log;
+mod cluster_members;
+mod cluster_roles;
+mod cluster_tenants;
+mod nats_failures;
+mod nats_stream;
+mod store_contract_nats;
