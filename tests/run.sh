@@ -27,12 +27,18 @@ unshare -rnpf true 2>/dev/null || skipped+=(::in_namespace_)
 cargo_test() { cargo test --workspace --locked --no-fail-fast "$@"; }
 names() { cargo_test "$@" --list --format terse 2>/dev/null | sed -n 's/: test$//p'; }
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
-nextest() { cargo nextest run --workspace --locked --no-fail-fast "$@"; }
+
+# Runs the tests of a nextest filter, except for those that match a further argument.
+nextest() {
+  local filter=$1 name
+  for name in "${@:2}"; do filter+=" - test(~$name)"; done
+  cargo nextest run --workspace --locked --no-fail-fast -E "$filter"
+}
 
 # Runs the protocol suite except for the tests that match an argument, each in a process of its own.
 mqtt_suite() {
   if has_nextest; then
-    nextest -E 'binary(=mqtt)' -- "${@/#/--skip=}"
+    nextest 'binary(=mqtt)' "$@"
   else
     names --test mqtt -- "${@/#/--skip=}" | while read -r name; do
       cargo_test --test mqtt -- --exact "$name" </dev/null
@@ -41,7 +47,7 @@ mqtt_suite() {
 }
 
 if has_nextest; then
-  nextest -- "${skipped[@]/#/--skip=}"
+  nextest 'all()' "${skipped[@]}"
 else
   cargo_test --lib --bins --tests -- "${skipped[@]/#/--skip=}"
 fi

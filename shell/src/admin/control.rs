@@ -349,9 +349,12 @@ impl Control {
     /// Puts the users that are kept in the store in place of the former ones. Blocks for a moment where there are many.
     pub fn set_users(&self, users: &[UserObject]) -> Result<(), crate::auth::AuthError> {
         let mut list = Vec::with_capacity(users.len());
-        let mut users: Vec<&UserObject> = users.iter().filter(|user| user.enabled).collect();
+        let mut users: Vec<&UserObject> = users.iter().collect();
         users.sort_by_key(|user| user.created);
-        for user in users {
+        // A disabled user keeps its name, or enabling it would lock out the next holder.
+        let holders =
+            users.iter().rev().map(|user| (user.name.clone(), user.tenant.as_str().into())).collect();
+        for user in users.into_iter().filter(|user| user.enabled) {
             // It was checked when it was kept.
             let Ok(hash) = StoredHash::parse(&user.hash) else {
                 tracing::error!(tenant = user.tenant, user = user.name, "the stored hash makes no sense");
@@ -366,7 +369,7 @@ impl Control {
                 superuser: user.superuser,
             });
         }
-        self.auth.set_stored(list)
+        self.auth.set_stored_with_holders(list, holders)
     }
 
     /// Whether the configuration has a tenant of this name.

@@ -111,7 +111,7 @@ impl Logins {
         holders: &HashMap<String, Arc<str>>,
     ) -> Self {
         let mut all = self.with(stored);
-        for (name, owner) in all.owners.iter_mut().filter(|(_, owner)| **owner == Owner::Several) {
+        for (name, owner) in &mut all.owners {
             let in_node_file = || self.shared.as_ref()?.find(name).map(|_| Owner::Shared);
             let in_files = self.owners.get(name).cloned().or_else(in_node_file);
             *owner =

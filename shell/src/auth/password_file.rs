@@ -61,7 +61,7 @@ impl PasswordFile {
     pub fn read(path: &Path) -> Result<Self, PasswordFileError> {
         let text = crate::user_file::read_text(path)
             .map_err(|source| PasswordFileError::Io { path: path.to_owned(), source })?;
-        let mut warnings = Vec::new();
+        let (mut warnings, mut first) = (Vec::new(), None);
         let parsed = Self::parse_with(&text, |line, problem| {
             let consequence = match problem {
                 LineProblem::Twice => "the last line applies",
@@ -69,8 +69,11 @@ impl PasswordFile {
                 _ => return Err((line, problem)),
             };
             warnings.push(format!("{}:{line}: {problem}; {consequence}", path.display()));
+            first.get_or_insert((line, problem));
             Ok(())
         });
+        // Without a single valid user it is probably not a hashed password file at all.
+        let parsed = parsed.and_then(|file| first.filter(|_| file.is_empty()).map_or(Ok(file), Err));
         parsed.map(|file| Self { warnings, ..file }).map_err(|(line, problem)| PasswordFileError::Line {
             path: path.to_owned(),
             line,

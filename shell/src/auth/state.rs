@@ -228,7 +228,17 @@ impl AuthState {
     /// Puts the users that are kept in the store in place of the former ones. If tenants share a name, the
     /// first in `users` may use it without `tenant:`.
     pub fn set_stored(&self, users: Vec<StoredUser>) -> Result<(), AuthError> {
-        let (mut profiles, mut holders) = (HashMap::new(), HashMap::new());
+        let holders = users.iter().rev().map(|user| (user.name.clone(), Arc::clone(&user.tenant))).collect();
+        self.set_stored_with_holders(users, holders)
+    }
+
+    /// Like [`AuthState::set_stored`]. `holders` maps each bare user name to its tenant.
+    pub(crate) fn set_stored_with_holders(
+        &self,
+        users: Vec<StoredUser>,
+        holders: HashMap<String, Arc<str>>,
+    ) -> Result<(), AuthError> {
+        let mut profiles = HashMap::new();
         let mut tenants: BTreeMap<Arc<str>, Vec<(String, StoredHash)>> = BTreeMap::new();
         for user in users {
             if user.client_id.is_some() || user.superuser || !user.attributes.is_empty() {
@@ -239,7 +249,6 @@ impl AuthState {
                 let claims = Claims { superuser: user.superuser, attributes, ..Claims::default() };
                 profiles.insert((user.tenant.to_string(), user.name.clone()), Profile { client_id, claims });
             }
-            holders.entry(user.name.clone()).or_insert_with(|| Arc::clone(&user.tenant));
             tenants.entry(user.tenant).or_default().push((user.name, user.hash));
         }
         let stored = tenants.into_iter().map(|(tenant, users)| (tenant, Arc::new(PasswordFile::of(users))));

@@ -98,8 +98,9 @@ impl Field for Option<PathBuf> {
     fn from_value(value: &Value) -> Option<Self> {
         let Some(path) = Option::<String>::from_value(value)?.map(PathBuf::from) else { return Some(None) };
         match path.strip_prefix("~") {
-            Ok(rest) => Some(Some(std::env::home_dir()?.join(rest))),
-            Err(_) => Some(Some(path)),
+            // Version 0.1.0 created a directory named `~`. Data stored there must still be found.
+            Ok(rest) if !path.exists() => Some(Some(std::env::home_dir()?.join(rest))),
+            Ok(_) | Err(_) => Some(Some(path)),
         }
     }
 }

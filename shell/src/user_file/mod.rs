@@ -34,7 +34,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
             return Err(EncodingError { line, encoding: "UTF-8" });
         }
     }
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    // The remaining invalid bytes are in comments. Read them as Latin-1.
+    Ok(text
+        .utf8_chunks()
+        .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().map(|byte| char::from(*byte))))
+        .collect())
 }
 
 /// Like [`decode`], but leaves bytes that are not UTF-8 as they are.

@@ -11,7 +11,7 @@ const RULES: &str =
 fn mast_tenant_scopes_tokens_rules_and_bans() {
     let broker = Broker::with("[tenant.acme]");
     broker.write("rules", RULES);
-    for command in ["token create", "ban add --client-id x"] {
+    for command in ["token create", "ban add --client-id x --expires-in 1d"] {
         assert_contains(&sh(&broker, &format!("MAST_TENANT=acme mast {command}")), &["tenant: acme"]);
     }
     sh(&broker, "MAST_TENANT=acme mast rule set rules");

@@ -89,6 +89,8 @@ fn a_tilde_is_the_home_directory() {
     broker.configure("[auth]\npassword_file = '~/users'");
     broker.launch();
     assert_eq!(login(&broker, "ann", "pw"), 0);
+    // A file in a directory that is really named `~` is still found.
+    sh(&broker, "mkdir '~'; mv users '~'; mast config check -c mast.toml");
 }
 
 #[test]

@@ -84,6 +84,8 @@ fn a_bare_name_stays_with_its_first_holder_and_qualified_names_reach_both() {
         assert_eq!(Api::first(&broker).get("/api/v1/tenants/acme/sessions/c").ok()["user"], "ann");
         broker.restart();
     }
+    sh(&broker, "mast user disable -t zeta ann");
+    assert_eq!([login(&broker, "ann", "acme-pw"), login(&broker, "ann", "zeta-pw")], [0x86; 2]);
 }
 
 #[test]

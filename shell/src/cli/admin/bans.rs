@@ -38,8 +38,8 @@ struct AddArgs {
     /// Why, for people.
     #[arg(long, default_value = "")]
     reason: String,
-    /// It ends after so many seconds.
-    #[arg(long, value_name = "SECONDS", conflicts_with = "until")]
+    /// How long it lasts, in seconds or with units, such as 1d or 1h30m.
+    #[arg(long, value_name = "DURATION", conflicts_with = "until", value_parser = super::args::seconds)]
     expires_in: Option<u64>,
     /// It ends then, such as 2027-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME")]

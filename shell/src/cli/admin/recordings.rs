@@ -35,8 +35,8 @@ struct StartArgs {
     /// Record payloads too.
     #[arg(long)]
     payloads: bool,
-    /// It ends by itself after so many seconds.
-    #[arg(long, value_name = "SECONDS", value_parser = super::args::seconds)]
+    /// How long it lasts, in seconds or with units, such as 1d or 1h30m.
+    #[arg(long, value_name = "DURATION", value_parser = super::args::seconds)]
     seconds: Option<u64>,
     /// Bytes that all recordings in the directory may take together; record.max_bytes without it.
     #[arg(long, value_name = "BYTES")]
