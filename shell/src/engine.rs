@@ -32,7 +32,6 @@ use crate::recording::tape::Tape;
 use crate::serve::{Context, Engine, OpenListener, Pulse};
 use crate::store::{Sink, StoreHandle};
 use arc_swap::ArcSwap;
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::HandshakeConfig;
@@ -42,7 +41,6 @@ use mast_core::shard::ShardConfig;
 use mast_core::store::port::Restored;
 use mast_core::tenant::Tenancy;
 use mast_core::tenant::registry::Registry;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -50,23 +48,13 @@ use tokio::task::JoinHandle;
 
 mod logins;
 mod opening;
-mod settings;
 
+pub use crate::config::core_settings::{limits_of, settings_of};
+pub use crate::entropy::entropy;
 use opening::{OpenStore, open_store, open_stream};
-pub use settings::{limits_of, settings_of};
 
 /// A shard that was not heard of for so long hangs: the service manager's watchdog is to know.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
-
-/// 64 bits from the operating system's random source.
-///
-/// # Errors
-/// It has none to give.
-pub fn entropy() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("no random bytes from the system"))?;
-    Ok(u64::from_be_bytes(bytes))
-}
 
 /// The running broker.
 pub struct AllInOne {

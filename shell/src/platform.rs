@@ -70,7 +70,7 @@ impl Platform for Machine {
     }
 
     fn entropy(&self) -> io::Result<u64> {
-        crate::engine::entropy()
+        crate::entropy::entropy()
     }
 
     fn run_shard(&self, name: String, life: Life) -> io::Result<Option<JoinHandle<()>>> {

@@ -3,14 +3,11 @@
 use alloc::string::String;
 use core::fmt;
 use core::net::IpAddr;
+use ipnet::IpNet;
 
 /// A network. IPv4 addresses that are written as IPv6 (`::ffff:10.0.0.1`) are IPv4 addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
-    base: IpAddr,
-    /// Leading bits that count.
-    bits: u8,
-}
+pub struct Network(IpNet);
 
 /// Why a text is no network.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,51 +47,30 @@ impl Network {
         let (address, bits) = text.split_once('/').map_or((text, None), |(a, b)| (a, Some(b)));
         let base: IpAddr = address.parse().map_err(|_| NetworkError::Address)?;
         let base = base.to_canonical();
-        let most = width(base);
-        let bits = match bits {
-            None => most,
-            // A sign would be accepted by `parse`.
+        let network = match bits {
+            None => IpNet::from(base),
             Some(n) if n.bytes().all(|b| b.is_ascii_digit()) => {
-                n.parse().ok().filter(|n| *n <= most).ok_or(NetworkError::Bits)?
+                n.parse().ok().and_then(|bits| IpNet::new(base, bits).ok()).ok_or(NetworkError::Bits)?
             }
             Some(_) => return Err(NetworkError::Bits),
         };
-        let cut = Network { base: masked(base, bits), bits };
-        if cut.base == base { Ok(cut) } else { Err(NetworkError::HostBits(alloc::format!("{cut}"))) }
+        if network.network() == base {
+            Ok(Network(network))
+        } else {
+            Err(NetworkError::HostBits(alloc::format!("{}", network.trunc())))
+        }
     }
 
     /// Whether an address is in it.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        width(address) == width(self.base) && masked(address, self.bits) == self.base
+        self.0.contains(&address.to_canonical())
     }
 }
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.base, self.bits)
-    }
-}
-
-const fn width(address: IpAddr) -> u8 {
-    match address {
-        IpAddr::V4(_) => 32,
-        IpAddr::V6(_) => 128,
-    }
-}
-
-/// The address without what stands behind `bits`.
-fn masked(address: IpAddr, bits: u8) -> IpAddr {
-    match address {
-        IpAddr::V4(v4) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0);
-            IpAddr::V4((v4.to_bits() & mask).into())
-        }
-        IpAddr::V6(v6) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0);
-            IpAddr::V6((v6.to_bits() & mask).into())
-        }
+        write!(f, "{}", self.0)
     }
 }
 

@@ -504,5 +504,5 @@ async fn send(socket: &Registered, bytes: &[u8]) -> Result<(), Ended> {
 
 /// 64 bits from the operating system.
 fn random() -> io::Result<u64> {
-    crate::engine::entropy()
+    crate::entropy::entropy()
 }

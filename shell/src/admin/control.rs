@@ -132,7 +132,7 @@ impl Control {
         let (rules, limits) = (self.rights().rules(&registry), self.limits(&registry));
         self.store.set_log_limits(&registry, &limits);
         let config = self.config.load();
-        let settings = crate::engine::settings_of(&config);
+        let settings = crate::config::core_settings::settings_of(&config);
         for mailbox in &self.mailboxes {
             let tenancy =
                 Tenancy { registry: registry.clone(), rules: rules.clone(), limits: limits.clone() };
@@ -186,7 +186,7 @@ impl Control {
     /// The limits of all tenants: those of the configuration, and behind them those that are kept in the store.
     fn limits(&self, registry: &Registry) -> Limits {
         let config = self.config.load();
-        let mut limits = crate::engine::limits_of(registry, &config);
+        let mut limits = crate::config::core_settings::limits_of(registry, &config);
         for (tenant, own) in self.limits.load().iter() {
             if let Some(id) = registry.id(tenant) {
                 let of_file = config.own_limits.get(tenant);

@@ -105,7 +105,7 @@ impl Permit<'_> {
             return true;
         }
         let mut buckets = self.rates.buckets();
-        let now = self.now + self.created.elapsed();
+        let now = self.present();
         if let Some((source, retry)) = &mut self.source {
             *retry = buckets.failed.get(&(*source, self.user)).is_some_and(|at| now < *at + RETRY_WINDOW);
         }
@@ -120,6 +120,11 @@ impl Permit<'_> {
         self.taken
     }
 
+    /// The time of the CONNECT plus the whole seconds that the login has waited.
+    fn present(&self) -> Duration {
+        self.now + Duration::from_secs(self.created.elapsed().as_secs())
+    }
+
     /// The login failed: further attempts are retries.
     pub(crate) fn fail(self) {
         let Some((source, _)) = self.source.filter(|_| self.taken) else { return };
@@ -127,7 +132,7 @@ impl Permit<'_> {
         if failed.len() >= MAX_KEYS {
             failed.clear();
         }
-        failed.insert((source, self.user), self.now + self.created.elapsed());
+        failed.insert((source, self.user), self.present());
     }
 
     /// It was no guess.

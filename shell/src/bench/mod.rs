@@ -166,7 +166,7 @@ impl Run {
         if args.client.topics.len() > 1 {
             return Err(ClientError::usage("one -t at most: each publisher has its own topic below it"));
         }
-        let id = crate::engine::entropy().map_err(|e| ClientError::new(e.to_string()))?;
+        let id = crate::entropy::entropy().map_err(|e| ClientError::new(e.to_string()))?;
         let ledgers = if args.pattern == Pattern::Pairs { 1 } else { args.publishers as usize };
         let received =
             || Mutex::new(Received { ledgers: vec![Ledger::default(); ledgers], ..Received::default() });

@@ -170,7 +170,7 @@ impl Report {
     fn text(&self, head: &Head, is_own: bool, at: u64) -> String {
         let time = |now| since(self.begin, now).trim_start().to_owned();
         let build = if is_own { "this build" } else { "another build" };
-        let from = crate::client::iso(Duration::from_millis(self.begin.wall.0), false);
+        let from = crate::timestamp::iso(Duration::from_millis(self.begin.wall.0), false);
         let mut text = format!("recorded by mast {} ({build}) from {from}\n", head.version);
         text.push_str(&format!("played {} steps in {} s of its time\n", self.steps, time(self.now)));
         let inputs: Vec<_> = self.inputs.iter().map(|(kind, n)| format!("{kind} {n}")).collect();

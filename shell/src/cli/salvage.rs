@@ -26,7 +26,7 @@ pub fn run(args: SalvageArgs) -> Result<(), Failure> {
     if !args.data_dir.join("store").is_dir() {
         return Err(Failure::new(format!("{}: there is no store in it", args.data_dir.display())));
     }
-    let entropy = crate::engine::entropy().map_err(|e| Failure::new(e.to_string()))?;
+    let entropy = crate::entropy::entropy().map_err(|e| Failure::new(e.to_string()))?;
     let (from, to) = (store_in(&args.data_dir)?, store_in(&args.to)?);
     let report = salvage(&from, &to, entropy).map_err(|e| Failure::new(e.to_string()))?;
     let mut out = format!("copied: {} commits to {}\n", report.commits, args.to.display());

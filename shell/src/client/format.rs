@@ -1,5 +1,6 @@
 //! How `mast sub` prints a message: plain, with its topic, or by a format with mosquitto_sub's escapes.
 
+pub use crate::timestamp::iso;
 use std::{io::Write, time::Duration};
 
 use mast_core::codec::Publish;
@@ -262,28 +263,9 @@ fn properties(message: &Publish<'_>) -> serde_json::Map<String, serde_json::Valu
     all
 }
 
-/// Year, month and day of a day number since 1970 (civil calendar, after Hinnant's era arithmetic).
-fn civil(days: u64) -> (u64, u64, u64) {
-    let z = days + 719_468;
-    let (era, doe) = (z / 146_097, z % 146_097);
-    let yoe = (doe - doe / 1_460 + doe / 36_524 - doe / 146_096) / 365;
-    let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-    let mp = (5 * doy + 2) / 153;
-    let (day, month) = (doy - (153 * mp + 2) / 5 + 1, if mp < 10 { mp + 3 } else { mp - 9 });
-    (yoe + era * 400 + u64::from(month <= 2), month, day)
-}
-
-/// Date and time in UTC of a time since 1970.
-pub fn iso(now: Duration, fraction: bool) -> String {
-    let (y, m, d) = civil(now.as_secs() / 86_400);
-    let s = now.as_secs() % 86_400;
-    let micros = if fraction { format!(".{:06}", now.subsec_micros()) } else { String::new() };
-    format!("{y:04}-{m:02}-{d:02}T{:02}:{:02}:{:02}{micros}+0000", s / 3600, s / 60 % 60, s % 60)
-}
-
 fn date(letter: char, now: Duration) -> String {
-    let days = now.as_secs() / 86_400;
-    let (y, m, d) = civil(days);
+    let date = crate::timestamp::utc(now).date();
+    let (y, m, d) = (date.year() as u64, u64::from(u8::from(date.month())), date.day());
     let s = now.as_secs() % 86_400;
     match letter {
         'Y' => format!("{y:04}"),
@@ -302,7 +284,7 @@ fn date(letter: char, now: Duration) -> String {
         'z' => "+0000".to_owned(),
         // 'j', the last letter that `parse` lets through: the day of the year.
         _ => {
-            let year_day = (0..366).find(|n| civil(days - n.min(&days)) == (y, 1, 1)).unwrap_or(0);
+            let year_day = date.ordinal() - 1;
             format!("{:03}", year_day + 1)
         }
     }

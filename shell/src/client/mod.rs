@@ -10,7 +10,6 @@ pub mod subscribe;
 mod tests;
 mod transport;
 
-pub(crate) use format::iso;
 pub use publish::PubArgs;
 pub use subscribe::SubArgs;
 

@@ -8,7 +8,7 @@ use super::process::Server;
 use super::{INFO, Login, PATIENCE, binary, connect};
 use crate::config::cluster::max_payload;
 use crate::config::{Config, Role};
-use crate::engine::entropy;
+use crate::entropy::entropy;
 use crate::nats::api::{Api, ApiError};
 use crate::nats::patience::Patience;
 use crate::nats::stream::check_version;

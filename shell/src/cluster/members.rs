@@ -3,7 +3,7 @@
 
 use super::PATIENCE;
 use crate::driver::clock::Clock;
-use crate::engine::entropy;
+use crate::entropy::entropy;
 use async_nats::{Client, Subscriber};
 use futures_util::StreamExt;
 use futures_util::stream::select_all;

@@ -90,15 +90,13 @@ pub fn wall(text: &str) -> Option<Wall> {
         Offset::Z => 0,
         Offset::Custom { minutes } => i64::from(minutes),
     };
-    // Days since 1970 of a date of our calendar, counted from March so that leap days come last.
-    let (year, month) = (i64::from(date.year), i64::from(date.month));
-    let (year, month) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + i64::from(date.day)
-        - 1
-        - 719_468;
+    let day = time::Date::from_calendar_date(date.year.into(), date.month.try_into().ok()?, date.day).ok()?;
     let second = i64::from(time.second.unwrap_or(0));
-    let seconds =
-        days * 86_400 + i64::from(time.hour) * 3600 + i64::from(time.minute) * 60 + second - minutes * 60;
+    let seconds = day.midnight().as_utc().unix_timestamp()
+        + i64::from(time.hour) * 3600
+        + i64::from(time.minute) * 60
+        + second
+        - minutes * 60;
     u64::try_from(seconds).ok().map(|s| Wall(s * 1000))
 }
 

@@ -1,6 +1,7 @@
 //! Kinds of settings: what text or TOML value each accepts, how it is printed, and the typed result.
 
 use std::{fmt, time::Duration};
+use toml_writer::{ToTomlValue, TomlStringBuilder};
 
 use mast_core::tenant::limits::{Limit, Unit};
 
@@ -361,19 +362,7 @@ pub fn show_time(time: Duration) -> String {
 
 /// A text in TOML, which knows fewer escapes than Rust.
 pub fn quoted(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + 2);
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            '\n' => out.push_str("\\n"),
-            '\t' => out.push_str("\\t"),
-            c if c.is_control() => out.push_str(&format!("\\u{:04X}", u32::from(c))),
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-    out
+    TomlStringBuilder::new(text).as_basic().to_toml_value()
 }
 
 /// As TOML.

@@ -2,6 +2,7 @@
 
 pub mod bans;
 pub mod cluster;
+pub(crate) mod core_settings;
 pub mod error;
 pub mod given;
 pub mod http_auth;

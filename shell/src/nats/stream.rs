@@ -7,7 +7,7 @@ use super::options::NatsOptions;
 use super::shared::{Shared, lock};
 use super::subjects::Subjects;
 use super::usage;
-use crate::client::format::iso;
+use crate::timestamp::rfc3339;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -186,7 +186,7 @@ pub async fn watch(shared: Arc<Shared>) {
 async fn look_at_age(shared: &Shared) {
     let age = u64::try_from(shared.options.max_age.as_millis()).unwrap_or(u64::MAX);
     let since = (shared.options.clock)().0.saturating_sub(age);
-    let since = timestamp(since);
+    let since = rfc3339(since);
     let all = format!("{}.>", shared.options.root);
     let request = json!({ "start_time": since, "next_by_subj": all, "batch": 1 });
     match shared.feed.direct(&request).await {
@@ -197,11 +197,6 @@ async fn look_at_age(shared: &Shared) {
         }
         Err(error) => tracing::debug!(%error, "store: the age of the log is looked at again later"),
     }
-}
-
-/// Milliseconds since the epoch as RFC 3339 has them.
-fn timestamp(ms: u64) -> String {
-    iso(Duration::from_millis(ms), false).replace("+0000", "Z")
 }
 
 #[cfg(test)]
@@ -216,8 +211,8 @@ mod tests {
 
     #[test]
     fn times_are_written_as_the_server_reads_them() {
-        assert_eq!(timestamp(0), "1970-01-01T00:00:00Z");
-        assert_eq!(timestamp(951_782_400_000), "2000-02-29T00:00:00Z");
-        assert_eq!(timestamp(1_798_761_599_999), "2026-12-31T23:59:59Z");
+        assert_eq!(rfc3339(0), "1970-01-01T00:00:00Z");
+        assert_eq!(rfc3339(951_782_400_000), "2000-02-29T00:00:00Z");
+        assert_eq!(rfc3339(1_798_761_599_999), "2026-12-31T23:59:59Z");
     }
 }

@@ -1,10 +1,10 @@
 //! Where recordings are: their directory, how much room there is in it, and which of them goes on.
 
-use crate::client::iso;
 use crate::config::Config;
 use crate::driver::clock::Clock;
 use crate::recording::file::{EXTENSION, Head, write_head};
 use crate::recording::tape::{Progress, Tape};
+use crate::timestamp::iso;
 use mast_core::ids::ShardIx;
 use mast_core::recording::Payloads;
 use std::fs::{DirBuilder, File, OpenOptions};

@@ -1,33 +1,18 @@
 //! Answers of the API as tables of plain text, or as they came.
 
-use crate::client::format::iso;
+use crate::timestamp::rfc3339;
 use serde_json::Value;
-use std::time::Duration;
 
 /// A list as a table: a header in capitals, columns as wide as their widest cell.
 pub fn table(items: &[Value], columns: &[&str]) -> String {
-    let header: Vec<String> =
-        columns.iter().map(|c| c.rsplit('.').next().unwrap_or(c).to_uppercase()).collect();
-    let rows: Vec<Vec<String>> =
-        items.iter().map(|item| columns.iter().map(|column| shown(item, column)).collect()).collect();
-    let mut widths: Vec<usize> = header.iter().map(String::len).collect();
-    for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
+    let mut table = comfy_table::Table::new();
+    table.load_preset(comfy_table::presets::NOTHING);
+    table.set_header(columns.iter().map(|c| c.rsplit('.').next().unwrap_or(c).to_uppercase()));
+    table.add_rows(items.iter().map(|item| columns.iter().map(|column| shown(item, column))));
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
     }
-    let mut out = String::new();
-    for row in std::iter::once(&header).chain(&rows) {
-        let mut line = String::new();
-        for (cell, width) in row.iter().zip(&widths) {
-            line.push_str(cell);
-            let pad = width.saturating_sub(cell.chars().count()) + 2;
-            line.extend(std::iter::repeat_n(' ', pad));
-        }
-        out.push_str(line.trim_end());
-        out.push('\n');
-    }
-    out
+    table.trim_fmt() + "\n"
 }
 
 /// Columns with times, which the API gives in milliseconds since 1970.
@@ -39,7 +24,7 @@ fn shown(item: &Value, column: &str) -> String {
 
 fn field(column: &str, value: &Value) -> String {
     match value.as_u64().filter(|_| TIMES.contains(&column)) {
-        Some(ms) => iso(Duration::from_millis(ms), false).replace("+0000", "Z"),
+        Some(ms) => rfc3339(ms),
         None => cell(value),
     }
 }
@@ -112,5 +97,11 @@ mod tests {
         let items = [json!({ "name": "a", "n": { "m": 1 } }), json!({ "name": "b\u{1b}long", "n": {} })];
         assert_eq!(table(&items, &["name", "n.m"]), "NAME    M\na       1\nb\u{FFFD}long  -\n");
         assert_eq!(object(&json!({ "a": 1, "b": null, "c": { "d": "x" } })), "a: 1\nc.d: x\n");
+    }
+
+    #[test]
+    fn columns_align_by_display_width() {
+        let rows = [serde_json::json!({ "id": "温度计", "qos": 1 }), serde_json::json!({ "id": "a" })];
+        assert_eq!(super::table(&rows, &["id", "qos"]), "ID      QOS\n温度计  1\na       -\n");
     }
 }
