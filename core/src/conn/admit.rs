@@ -3,6 +3,7 @@
 use crate::authz::{Access, Request};
 use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version};
 use crate::conn::alias::{AliasesIn, AliasesOut};
+use crate::conn::close::each_qos_0;
 use crate::conn::handshake::{Admission, put_refusal};
 use crate::conn::{Conn, Phase};
 use crate::ids::{ConnId, SessionId, SessionUid};
@@ -333,6 +334,10 @@ impl Shard {
         conn.phase = Phase::Closing;
         let tenant = conn.mount.tenant();
         let ((client_id, source), user) = (*conn.applicant.take().unwrap_or_default(), conn.username.clone());
+        let publisher = Party { tenant, role: Role::Publisher, name: &client_id };
+        each_qos_0(&core::mem::take(&mut conn.hold), conn.max_packet_in, conn.version, |lost| {
+            self.plane.dropped(Drop::ConnectionClosed, &publisher, lost);
+        });
         if let Some(tenant) = self.tenant(tenant) {
             tenant.counters.connected -= 1;
             let tenant = Box::from(&*tenant.name);

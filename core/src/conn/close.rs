@@ -18,6 +18,25 @@ use core::cmp::Reverse;
 /// Bytes of waiting output from which on a consumer is worth cutting.
 const CUT_FROM: usize = 16 * 1024;
 
+/// Visits the QoS 0 messages in unprocessed input, up to a DISCONNECT or a malformed packet.
+pub(super) fn each_qos_0(
+    mut input: &[u8],
+    max_packet: u32,
+    version: Version,
+    mut visit: impl FnMut(&Lost<'_>),
+) {
+    while let Ok(Some(frame)) = codec::cut(input, max_packet) {
+        match codec::decode(&frame, version) {
+            Ok(Packet::Publish(publish)) if publish.qos == QoS::AtMostOnce => {
+                visit(&Lost::packet(publish.topic, publish.qos, publish.payload));
+            }
+            Ok(Packet::Disconnect(_)) | Err(_) => return,
+            Ok(_) => {}
+        }
+        input = &input[frame.total..];
+    }
+}
+
 impl Shard {
     /// The client broke the protocol: the reason that the specification names, then close [MQTT-4.13.1-1].
     pub(crate) fn violation(&mut self, id: ConnId, violation: Violation) {
@@ -80,19 +99,11 @@ impl Shard {
     }
 
     /// Counts the QoS 0 messages that still waited in a closed connection's buffer. The client resends the others.
-    pub(crate) fn count_unprocessed(&mut self, id: ConnId, session: SessionId, mut hold: &[u8]) {
+    pub(crate) fn count_unprocessed(&mut self, id: ConnId, session: SessionId, hold: &[u8]) {
         let Some((max, version)) = self.plane.conn(id).map(|c| (c.max_packet_in, c.version)) else { return };
-        while let Ok(Some(frame)) = codec::cut(hold, max) {
-            match codec::decode(&frame, version) {
-                Ok(Packet::Publish(publish)) if publish.qos == QoS::AtMostOnce => {
-                    let lost = Lost::packet(publish.topic, publish.qos, publish.payload);
-                    self.plane.dropped_of(session, Role::Publisher, Drop::ConnectionClosed, &lost);
-                }
-                Ok(Packet::Disconnect(_)) | Err(_) => return,
-                Ok(_) => {}
-            }
-            hold = &hold[frame.total..];
-        }
+        each_qos_0(hold, max, version, |lost| {
+            self.plane.dropped_of(session, Role::Publisher, Drop::ConnectionClosed, lost);
+        });
     }
 
     /// Whether a DISCONNECT that takes back the will is among the bytes that arrived and were not handled: the

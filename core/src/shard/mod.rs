@@ -305,6 +305,13 @@ impl Shard {
         self.work.len() > WORK_MAX
     }
 
+    /// The connection that a CONNECT with this client id would replace.
+    #[must_use]
+    pub fn connection_of(&self, tenant: crate::ids::TenantId, client_id: &str) -> Option<ConnId> {
+        let session = *self.tenants.get(tenant.0 as usize)?.clients.get(client_id)?;
+        self.plane.sessions.get(session.idx, session.generation)?.conn
+    }
+
     /// The bytes that wait for a socket.
     pub fn output(&mut self, conn: ConnId) -> Option<&mut OutBuf> {
         self.plane.conn(conn).map(|c| &mut c.out)

@@ -499,7 +499,7 @@ mod tests {
             refused
         };
         assert_eq!(refused("ann", b"secret").await, 0);
-        assert_eq!(refused("eve", b"x").await, 2);
+        assert_eq!(refused("eve", b"x").await, 1, "one first attempt and ten retries are checked");
         assert_eq!(refused("ann", b"secret").await, 0, "who was in before comes in again");
         assert_eq!(refused("ann", b"x").await, 11, "the address has no retries left");
     }

@@ -11,6 +11,7 @@ use crate::config::Config;
 use crate::doctor::holder::holder_of;
 use crate::listen::bind;
 use crate::nats::api::{Api, Pause};
+use crate::nats::ordered;
 use crate::nats::patience::Patience;
 use crate::obs::{Health, Metrics};
 use crate::serve::{Context, Engine};
@@ -30,6 +31,7 @@ pub struct CoreServer {
     server: Arc<Server>,
     watch: Arc<Watch>,
     account: Api,
+    has_peers: bool,
     members: Arc<Members>,
     tasks: Vec<JoinHandle<()>>,
     _home: Home,
@@ -157,6 +159,7 @@ impl CoreServer {
             members,
             account: Api::new(client, None, "", Patience::fixed(PATIENCE)),
             tasks,
+            has_peers: !cluster.cores.is_empty(),
             _home: home,
         })
     }
@@ -172,6 +175,9 @@ impl CoreServer {
         self.tasks.iter().for_each(JoinHandle::abort);
         if tokio::time::timeout(HAND_OVER, self.hand_over()).await.is_err() {
             tracing::warn!("no other core took over in time");
+        }
+        if self.has_peers {
+            ordered::evacuate(&self.account.client, &self.watch.name).await;
         }
         self.server.stop().await;
     }

@@ -87,6 +87,9 @@ impl Driver {
                 return None;
             }
         };
+        if let Some(previous) = self.shard.connection_of(admission.identity.tenant, &admission.client_id) {
+            self.read_before_takeover(previous);
+        }
         let id = self.allocate();
         let io = ConnIo {
             socket,
@@ -111,6 +114,19 @@ impl Driver {
         self.feed(Input::Admit { conn: id, admission });
         self.mark(id);
         Some(id)
+    }
+
+    /// A client's new connection can be admitted before the last packets of its previous one are read.
+    fn read_before_takeover(&mut self, id: ConnId) {
+        let mut block = std::mem::take(&mut self.block);
+        block.resize(READ_BLOCK, 0);
+        for _ in 0..READS_PER_TURN {
+            let reading =
+                self.slot(id).filter(|io| io.closing == Closing::No && !io.ended && !io.paused && !io.parked);
+            let Some(n) = reading.and_then(|io| io.socket.read_pending(&mut block)) else { break };
+            self.bytes(id, &block[..n]);
+        }
+        self.block = block;
     }
 
     /// The connection's poll. Ready when it is over.

@@ -160,6 +160,19 @@ impl Registered {
         }
     }
 
+    /// Reads input that the runtime may not have reported yet. `None` if there is none.
+    pub(super) fn read_pending(&self, room: &mut [u8]) -> Option<usize> {
+        let read = match self {
+            Registered::Tcp(s) => recv(s, room).ok()?,
+            Registered::Unix(s) => recv(s, room).ok()?,
+            Registered::Other(s) => match s.read(room).ok()? {
+                Got::Bytes(n) | Got::Last(n) => n,
+                Got::Nothing | Got::End => 0,
+            },
+        };
+        (read > 0).then_some(read)
+    }
+
     /// Writes once.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use super::api::{Api, ApiError, Pause, header, number};
 use super::wire::{HEAD, OFFSET, Stored};
 use async_nats::{Message, Subscriber};
 use bytes::Bytes;
+use futures_util::stream::{SelectAll, select_all};
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -16,9 +17,23 @@ const DEAD: Duration = Duration::from_millis(2500);
 /// ... unless several in a row gave none: a server that is slow is not to be made slower by ever new ones.
 const DEAD_AT_MOST: Duration = Duration::from_secs(20);
 
+const STOPPING: &str = "mast.core.stopping.";
+
+/// Asks the consumers that `server` hosts to move, so that they need not wait for missed heartbeats. The notice is
+/// repeated because JetStream may place the new consumer on the same server.
+pub(crate) async fn evacuate(client: &async_nats::Client, server: &str) {
+    for _ in 0..10 {
+        if client.publish(format!("{STOPPING}{server}"), Bytes::new()).await.is_err() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 struct Running {
     name: String,
-    messages: Subscriber,
+    /// Deliveries, and the notices of its server that it is stopping.
+    messages: SelectAll<Subscriber>,
     /// Deliveries so far.
     delivered: u64,
 }
@@ -100,7 +115,12 @@ impl Ordered {
             request["config"]["deliver_policy"] = json!("by_start_sequence");
             request["config"]["opt_start_seq"] = json!(self.next);
         }
-        self.api.ask(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
+        let created =
+            self.api.ask(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
+        let mut messages = select_all([messages]);
+        if let Some(server) = created["cluster"]["leader"].as_str() {
+            messages.extend(self.api.client.subscribe(format!("{STOPPING}{server}")).await);
+        }
         Ok(Running { name, messages, delivered: 0 })
     }
 
@@ -162,6 +182,14 @@ impl Ordered {
                     None => return out,
                 }
             };
+            if message.as_ref().is_some_and(|message| message.subject.starts_with(STOPPING)) {
+                tracing::info!("store: the consumer moves because its core is stopping");
+                self.end();
+                if out.is_empty() {
+                    continue;
+                }
+                return out;
+            }
             let taken = match message {
                 Some(message) => self.take(message).await,
                 None => None,

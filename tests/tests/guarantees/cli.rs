@@ -36,6 +36,13 @@ fn listed_rules_show_every_condition_and_can_be_set_again() {
 }
 
 #[test]
+fn a_wrong_type_in_a_rule_file_names_the_file_and_line() {
+    let broker = Broker::start();
+    broker.write("typo.json", "{\"rules\": [\n{\n\"qos\": [\"0\"]\n}]}");
+    assert_contains(&sh(&broker, "! mast rule set typo.json 2>&1"), &["typo.json", "line 3"]);
+}
+
+#[test]
 fn urls_durations_and_token_ids_are_accepted_and_times_are_readable() {
     let broker = Broker::start();
     let output = sh(&broker, "mast token create --address http://$MAST_ADMIN/ --expires-in 1d");

@@ -1,6 +1,7 @@
 //! Sessions and shared groups of an edge that stops. Lease and grace outlast the tests, so only a handover passes.
 
 use crate::support::edge;
+use mast_tests::cluster::Cluster;
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Connect};
 use std::collections::BTreeSet;
@@ -58,4 +59,17 @@ fn a_shared_group_moves_when_its_leader_stops_and_every_member_gets_a_share() {
         served.len() == members.len() && owed.is_empty()
     });
     println!("handover took {:?}", stopped.elapsed());
+}
+
+#[test]
+fn consumers_leave_a_core_before_it_stops() {
+    let mut cluster = Cluster::start();
+    let mut reader = Connect::v5("reader").lasting().open(&cluster.edges[0]);
+    reader.subscribe("t", 1);
+    for core in &mut cluster.cores {
+        core.restart();
+    }
+    assert!(cluster.edges.iter().all(|edge| edge.log().contains("the consumer moves")));
+    assert_eq!(cluster.edges[1].client("writer").publish("t", "after", 1), 0);
+    assert_eq!(reader.message().text(), "after");
 }

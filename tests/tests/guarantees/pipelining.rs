@@ -151,3 +151,32 @@ fn qos_0_messages_that_a_takeover_discards_are_counted() {
     let _second = broker.client("c");
     broker.until("the drop counter", || broker.dropped("connection_closed") > 100.0);
 }
+
+#[test]
+fn a_reconnect_does_not_overtake_the_previous_connection() {
+    let broker = Broker::with("[node]\nshards = 8");
+    let mut reader = broker.client("reader");
+    reader.subscribe("#", 0);
+    for _ in 0..1000 {
+        let mut device = Connect::v5("device").will("will", "will", 0, false).open(&broker);
+        device.send_bytes(&[&raw::publish5(0x30, b"data", None, &[], b"x"), DISCONNECT].concat());
+    }
+    assert!(reader.messages(1000).iter().all(|message| message.topic == "data"));
+}
+
+#[test]
+fn messages_behind_a_superseded_connect_are_delivered_or_counted() {
+    for broker in node_and_cluster("") {
+        let mut reader = broker.client("reader");
+        reader.subscribe("data", 0);
+        let connect = Connect::v5("device").will("will", "will", 0, false).bytes();
+        let bytes = [&connect, &raw::publish5(0x30, b"data", None, &[], b"x"), DISCONNECT].concat();
+        (0..100).for_each(|_| broker.tcp().write_all(&bytes).expect("write"));
+        let mut delivered = 0;
+        broker.until("every message to be accounted for", || {
+            reader.ping();
+            delivered += reader.waiting().len();
+            delivered as f64 + broker.dropped("connection_closed") == 100.0
+        });
+    }
+}

@@ -94,6 +94,11 @@ pub fn logins(args: LoginsArgs) -> Result<(), Failure> {
     if job.json {
         return job.show(&list["items"]);
     }
+    if of.is_empty() {
+        eprintln!(
+            "Showing logins with no known tenant. For a tenant's logins, add --tenant (such as `default`)."
+        );
+    }
     let silent = list["missing"].as_array().into_iter().flatten();
     say_missing(&silent.filter_map(Value::as_str).map(str::to_owned).collect());
     let Value::Array(mut items) = list["items"].take() else { return Ok(()) };

@@ -11,6 +11,7 @@ mod show;
 
 use super::{ConfigArgs, Failure, print};
 use crate::admin::recovery::{self, DirectoryKey};
+use crate::admin::rules::RuleSpec;
 use crate::user_file::{self, pki::Pem};
 pub use args::{
     Access, AuditArgs, DropsArgs, ListenerArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs,
@@ -387,13 +388,9 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
                 user_file::read_text(&file)
             };
             let text = read.map_err(|e| Failure::new(format!("{}: {e}", file.display())))?;
-            let mut body: Value = serde_json::from_str(&text)
+            let parsed: RulesFile = serde_json::from_str(&text)
                 .map_err(|e| Failure::new(format!("{}: {e}; write {{\"rules\": [...]}}", file.display())))?;
-            // `rule list --json` adds it.
-            if let Some(fields) = body.as_object_mut() {
-                fields.remove("revision");
-            }
-            job.send("PUT", &rules, Some(&body))
+            job.send("PUT", &rules, Some(&json!({ "rules": parsed.rules })))
         }
         RuleCommand::Delete => job.send("DELETE", &rules, None),
         RuleCommand::Denied if tenant.is_none() => {
@@ -405,6 +402,16 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             u64::MAX,
         ),
     }
+}
+
+/// The input of `mast rule set`. It is parsed here so that errors name the line in the user's file.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RulesFile {
+    rules: Vec<RuleSpec>,
+    /// `rule list --json` adds it.
+    #[serde(default, rename = "revision")]
+    _revision: serde::de::IgnoredAny,
 }
 
 pub fn listener(args: ListenerArgs) -> Result<(), Failure> {
