@@ -1,7 +1,7 @@
 //! An application message as it travels inside the broker: immutable, shared behind an `Arc`.
 
+use crate::field::{Field, Sink, Source};
 use crate::ids::{SessionUid, TenantId};
-use crate::recording::field::{Field, Sink, Source};
 use crate::time::Wall;
 use alloc::sync::Arc;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Integers, strings and positions as bytes, big-endian: what stored records and mail between nodes are made of.
 
-use crate::conn::identity::{Attributes, Claims};
+use crate::identity::{Attributes, Claims};
 use crate::store::position::{Partition, Position, Seq};
 use alloc::boxed::Box;
 use alloc::sync::Arc;

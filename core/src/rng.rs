@@ -4,7 +4,7 @@
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
-crate::recording::field::newtypes!(Rng);
+crate::field::newtypes!(Rng);
 
 impl Rng {
     /// A generator that repeats exactly for an equal `seed`.

@@ -3,7 +3,7 @@
 //! Timers are lazy: there is no handle and no cancelling. The owner looks, when one fires, whether it is
 //! still due and arms another if not, so that a keep-alive costs nothing per packet.
 
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use crate::time::Mono;
 use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
@@ -25,7 +25,7 @@ struct Entry<T> {
     item: T,
 }
 
-crate::recording::field::fields! { Entry<T> where T { at, nth, item } }
+crate::field::fields! { Entry<T> where T { at, nth, item } }
 
 impl<T> Entry<T> {
     fn order(&self) -> (u64, u64) {

@@ -7,7 +7,7 @@ use super::ordered::{Action, Effect, QosSet};
 use super::policy::Who;
 use super::principal::{Layer, ResolvedRule};
 use super::template::Template;
-use crate::conn::identity::Claims;
+use crate::identity::Claims;
 use crate::message::QoS;
 use alloc::format;
 use alloc::string::String;

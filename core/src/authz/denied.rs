@@ -2,7 +2,7 @@
 //! same thing a million times is one entry.
 
 use super::principal::{Access, Verdict};
-use crate::sys::kinds::{Kinds, beginning};
+use crate::recent_events::{RecentEvents, beginning};
 use crate::time::Wall;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -35,13 +35,13 @@ struct Entry {
     denied: Denied,
 }
 
-crate::recording::field::fields! { Entry { rules, denied } }
+crate::field::fields! { Entry { rules, denied } }
 
 /// The record of one tenant on one shard.
 #[derive(Clone, Debug)]
-pub struct Denials(Kinds<Entry>);
+pub struct Denials(RecentEvents<Entry>);
 
-crate::recording::field::newtypes!(Denials);
+crate::field::newtypes!(Denials);
 
 /// An attempt that was denied.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,7 @@ impl Denials {
     /// Empty; `seed` places the entries.
     #[must_use]
     pub fn new(seed: u64) -> Denials {
-        Denials(Kinds::new(seed))
+        Denials(RecentEvents::new(seed))
     }
 
     /// Counts an attempt. `most` = entries that may be kept; `rules` = which rules are in use; `why` is asked

@@ -4,15 +4,24 @@ use alloc::string::String;
 
 /// Whether `text` fits a pattern that was cut at its stars: `["a", "b", ""]` is `a*b*`, `["a"]` is `a` alone.
 pub(super) fn fits<S: AsRef<str>>(pieces: &[S], text: &str) -> bool {
-    let Some((first, rest)) = pieces.split_first() else { return false };
-    let Some((last, middle)) = rest.split_last() else { return first.as_ref() == text };
-    let Some(mut left) = text.strip_prefix(first.as_ref()) else { return false };
-    for piece in middle {
-        // The leftmost place leaves most to the pieces behind it.
-        let Some(at) = left.find(piece.as_ref()) else { return false };
-        left = &left[at + piece.as_ref().len()..];
+    fits_pieces(pieces.iter().map(AsRef::as_ref), text)
+}
+
+/// Whether `text` matches a pattern in which `*` is the only special character.
+#[must_use]
+pub fn glob_matches(pattern: &str, text: &str) -> bool {
+    fits_pieces(pattern.split('*'), text)
+}
+
+fn fits_pieces<'a>(mut pieces: impl DoubleEndedIterator<Item = &'a str>, text: &str) -> bool {
+    let Some(mut left) = pieces.next().and_then(|first| text.strip_prefix(first)) else { return false };
+    let Some(last) = pieces.next_back() else { return left.is_empty() };
+    for piece in pieces {
+        // The leftmost match leaves the most text for the remaining pieces.
+        let Some(at) = left.find(piece) else { return false };
+        left = &left[at + piece.len()..];
     }
-    left.ends_with(last.as_ref())
+    left.ends_with(last)
 }
 
 /// Puts literal text at the end of the pattern's last piece.

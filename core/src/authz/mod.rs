@@ -23,6 +23,7 @@ pub mod template;
 
 pub use credential::CredentialRule;
 pub use denied::{Denials, Denied};
+pub use glob::glob_matches;
 pub use mosquitto::{Acl, Grant, Rule, Subject};
 pub use network::Network;
 pub use ordered::{Action, Conditions, Effect, OrderedRule, QosSet, RuleList};

@@ -16,7 +16,7 @@ use alloc::{
 use super::ordered::{Action, QosSet};
 use super::policy::{Policy, Who};
 use super::principal::{Access, Layer, Principal, Request, ResolvedRule, Verdict};
-use crate::conn::identity::Claims;
+use crate::identity::Claims;
 use crate::message::QoS;
 
 /// What a rule says about the topics that it matches.

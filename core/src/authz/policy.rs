@@ -3,7 +3,7 @@
 use super::mosquitto::Acl;
 use super::ordered::RuleList;
 use super::principal::{Layer, Principal, Verdict};
-use crate::conn::identity::Claims;
+use crate::identity::Claims;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write as _;

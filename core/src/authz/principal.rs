@@ -120,7 +120,7 @@ pub struct Principal {
     otherwise: Verdict,
 }
 
-crate::recording::field::fields! { Principal { rules, reads_all, by_quality, otherwise } }
+crate::field::fields! { Principal { rules, reads_all, by_quality, otherwise } }
 
 /// A rule whose conditions hold for the client, with its names put in.
 #[derive(Debug, Clone)]
@@ -137,7 +137,7 @@ pub(super) struct ResolvedRule {
     pub index: u32,
 }
 
-crate::recording::field::fields! { ResolvedRule { filter, exact, allow, action, qos, retain, layer, index } }
+crate::field::fields! { ResolvedRule { filter, exact, allow, action, qos, retain, layer, index } }
 
 impl ResolvedRule {
     fn matches(&self, request: &Request<'_>) -> bool {

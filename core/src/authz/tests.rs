@@ -1,7 +1,7 @@
 //! The evaluator against one that takes every rule by its word; and the meanings that are easy to get wrong.
 
 use super::*;
-use crate::conn::identity::Claims;
+use crate::identity::Claims;
 use crate::message::QoS;
 use crate::rng::Rng;
 use crate::topic::naive::naive_matches;

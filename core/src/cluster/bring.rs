@@ -35,7 +35,7 @@ pub(crate) struct Bringing {
     moves: bool,
 }
 
-crate::recording::field::fields! { Bringing { waiting, claimed, asked, moves } }
+crate::field::fields! { Bringing { waiting, claimed, asked, moves } }
 
 /// Time that nodes take to tell each other how many connections a tenant has, ms.
 const JUST_MS: u64 = 500;

@@ -40,7 +40,7 @@ pub(crate) struct Candidacy {
     asked: bool,
 }
 
-crate::recording::field::fields! { Candidacy { joins, asked } }
+crate::field::fields! { Candidacy { joins, asked } }
 
 impl Cluster {
     /// Where a group is led, if its leader's node is there.

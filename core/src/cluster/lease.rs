@@ -36,7 +36,7 @@ pub(crate) struct Neighbour {
     pub leaving: bool,
 }
 
-crate::recording::field::fields! { Neighbour { revision, heard, leaving } }
+crate::field::fields! { Neighbour { revision, heard, leaving } }
 
 /// A node that is gone.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ pub(crate) struct Departure {
     peers: Peers,
 }
 
-crate::recording::field::fields! { Departure { at, peers } }
+crate::field::fields! { Departure { at, peers } }
 
 /// What the other shards of this node say of a node that is gone: each follows the clients that would be its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ enum Peers {
     Bare(Mono),
 }
 
-crate::recording::field::variants! { Peers { 0 Unknown, 1 Asked(left), 2 Bare(since) } }
+crate::field::variants! { Peers { 0 Unknown, 1 Asked(left), 2 Bare(since) } }
 
 impl Shard {
     /// The shard that speaks for the node.

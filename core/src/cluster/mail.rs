@@ -55,7 +55,7 @@ pub(crate) struct Link {
     closed: bool,
 }
 
-crate::recording::field::fields! { Link { node, shard, run, out, repeated, sent, heard, owes, closed } }
+crate::field::fields! { Link { node, shard, run, out, repeated, sent, heard, owes, closed } }
 
 impl Link {
     /// The other side took this one for gone and knows nothing of what was said, if a letter of a new run of its does not

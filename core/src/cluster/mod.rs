@@ -107,7 +107,7 @@ pub(crate) struct Cluster {
     pub moving: Moving,
 }
 
-crate::recording::field::fields! {
+crate::field::fields! {
     Cluster {
         config, elsewhere, marks, nodes, hears_since, woke, departed, bringing, looking, led, candidacies, unleading, joins,
         joining, strays, links, resending, moving,

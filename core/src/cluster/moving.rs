@@ -38,7 +38,7 @@ pub(crate) struct Moving {
     told: usize,
 }
 
-crate::recording::field::fields! { Moving { order, begun, moved, armed, told } }
+crate::field::fields! { Moving { order, begun, moved, armed, told } }
 
 impl Moving {
     /// Whether clients go elsewhere.

@@ -24,7 +24,7 @@ struct Stray {
     left: Mono,
 }
 
-crate::recording::field::fields! { Stray { token, uid, session, group, left } }
+crate::field::fields! { Stray { token, uid, session, group, left } }
 
 /// All of a shard. Looked up for each session that moves, and when many move there are many.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub(crate) struct Strays {
     left: VecDeque<(Mono, ClientKey)>,
 }
 
-crate::recording::field::fields! { Strays { of, joins, left } }
+crate::field::fields! { Strays { of, joins, left } }
 
 impl Strays {
     pub fn forget_tenant(&mut self, tenant: TenantId) {

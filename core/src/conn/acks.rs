@@ -35,7 +35,7 @@ pub(crate) struct AckQueue {
     next: u64,
 }
 
-crate::recording::field::fields! { AckQueue { waiting, next } }
+crate::field::fields! { AckQueue { waiting, next } }
 
 impl AckQueue {
     pub fn len(&self) -> usize {

@@ -11,7 +11,7 @@ pub(crate) struct AliasesIn {
     topics: Vec<Option<Box<str>>>,
 }
 
-crate::recording::field::fields! { AliasesIn { max, topics } }
+crate::field::fields! { AliasesIn { max, topics } }
 
 /// Why an alias was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub(crate) struct AliasesOut {
     topics: HashMap<Box<str>, u16, foldhash::fast::FixedState>,
 }
 
-crate::recording::field::fields! { AliasesOut { max, topics } }
+crate::field::fields! { AliasesOut { max, topics } }
 
 /// How a topic goes out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use crate::authz::{Request, Verdict};
 use crate::codec::{
     self, Auth, ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version, Violation,
 };
-pub use crate::conn::identity::{Attributes, Claims, Identity};
+pub use crate::identity::{Attributes, Claims, Identity};
 use crate::ids::TenantId;
 use crate::rng::Rng;
 use crate::settings::Settings;
@@ -107,6 +107,15 @@ impl Admission {
     /// Never for bytes that the handshake accepted.
     pub fn packet(&self) -> Result<Connect<'_>, Violation> {
         decode_connect(&self.connect)
+    }
+
+    /// The CONNACK that refuses this client, within its Maximum Packet Size.
+    #[must_use]
+    pub fn refusal(&self, reason: Reason) -> Vec<u8> {
+        let max = self.packet().ok().and_then(|c| c.props.maximum_packet_size()).unwrap_or(u32::MAX);
+        let mut out = Vec::new();
+        put_refusal(reason, Props::EMPTY, self.version, max, &mut out);
+        out
     }
 }
 

@@ -1,7 +1,6 @@
 //! A client connection inside its shard: what lives as long as the socket.
 
 pub mod handshake;
-pub mod identity;
 pub mod outbuf;
 
 pub(crate) mod acks;
@@ -11,6 +10,8 @@ pub(crate) mod close;
 pub(crate) mod pipeline;
 pub(crate) mod receive;
 pub(crate) mod timing;
+
+pub use crate::identity;
 
 use crate::codec::Version;
 use crate::conn::acks::AckQueue;

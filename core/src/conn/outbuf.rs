@@ -3,7 +3,7 @@
 //! Copying wins below about 2 KiB, sharing above (measured: 432 against 524 ns per delivery at 1 KiB,
 //! 1103 against 620 ns at 4 KiB).
 
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -18,7 +18,7 @@ pub(crate) struct Pipeline {
     blocked: bool,
 }
 
-crate::recording::field::fields! { Pipeline { subscriptions, releases, blocked } }
+crate::field::fields! { Pipeline { subscriptions, releases, blocked } }
 
 impl Pipeline {
     pub fn begin_subscription(&mut self) {

@@ -2,8 +2,8 @@
 
 use crate::codec::{self, Packet, PacketType, Property, PropsBuf, Reason, Version, Violation};
 use crate::conn::handshake::AuthQuestion;
-use crate::conn::identity::Claims;
 use crate::conn::{Conn, Phase, Reauth};
+use crate::identity::Claims;
 use crate::ids::{ConnId, SessionId};
 use crate::session::plane::Plane;
 use crate::shard::Shard;

@@ -1,9 +1,9 @@
 //! Small unlogged messages on their way to another shard: copied behind each other, so that many messages
 //! cross with the few allocations of one batch instead of two for each that the other thread must free.
 
+use crate::field::{Field, Sink, Source};
 use crate::ids::{SessionUid, TenantId};
 use crate::message::{MessageParts, QoS};
-use crate::recording::field::{Field, Sink, Source};
 use crate::time::Wall;
 use alloc::string::String;
 use alloc::vec::Vec;

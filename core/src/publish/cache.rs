@@ -3,8 +3,8 @@
 //! of a shard, which lists match what comes from other shards and from the log.
 
 use crate::authz::Verdict;
+use crate::field::{Field, Sink, Source};
 use crate::ids::TenantId;
-use crate::recording::field::{Field, Sink, Source};
 use crate::topic::ListId;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -33,7 +33,7 @@ pub(crate) struct RouteCache {
     durable: Option<(u64, bool)>,
 }
 
-crate::recording::field::fields! { RouteCache { topic, rules, denied, by_quality, live, durable } }
+crate::field::fields! { RouteCache { topic, rules, denied, by_quality, live, durable } }
 
 impl RouteCache {
     /// True if `topic` is well-formed and what is known holds for it.
@@ -104,7 +104,7 @@ struct Route {
     lists: SmallVec<[ListId; 4]>,
 }
 
-crate::recording::field::fields! { Route { tenant, topic, generation, lists } }
+crate::field::fields! { Route { tenant, topic, generation, lists } }
 
 /// The shard's table: one place for each topic, the last to come stays.
 #[derive(Debug)]

@@ -26,7 +26,7 @@ pub(crate) struct Deliveries {
     hits: [[u64; 2]; 2],
 }
 
-crate::recording::field::fields! { Deliveries { tenant, messages, bytes, waiting, hits } }
+crate::field::fields! { Deliveries { tenant, messages, bytes, waiting, hits } }
 
 /// By the tenant's number; `None` = no limit.
 pub(crate) type DeliveryRates = Vec<Option<Box<Deliveries>>>;

@@ -181,7 +181,7 @@ pub(crate) struct Ledger {
     early: Vec<(ShardIx, QuotaMsg)>,
 }
 
-crate::recording::field::fields! { Ledger { held, masters, leases, early } }
+crate::field::fields! { Ledger { held, masters, leases, early } }
 
 impl Ledger {
     /// What all shards have.

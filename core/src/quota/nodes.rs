@@ -45,7 +45,7 @@ pub(crate) struct Nodes {
     told_at: Mono,
 }
 
-crate::recording::field::fields! { Nodes { others, told, told_at } }
+crate::field::fields! { Nodes { others, told, told_at } }
 
 impl Quota {
     /// How much of a counted row there is on the other nodes.

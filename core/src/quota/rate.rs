@@ -26,7 +26,7 @@ pub(crate) struct Rate {
     counted: Mono,
 }
 
-crate::recording::field::fields! { Rate { limit, observe, level, at, leased, asked, want, taken, counted } }
+crate::field::fields! { Rate { limit, observe, level, at, leased, asked, want, taken, counted } }
 
 impl Rate {
     /// Full, filled by time.

@@ -5,7 +5,6 @@
 //! Secrets are in no recording: passwords, user names as they stand in a CONNECT, authentication data, what administration
 //! keeps in the store. Payloads of messages are in one that is to have them; in others an equally long text stands for each.
 
-pub(crate) mod field;
 mod player;
 mod state;
 mod steps;
@@ -13,12 +12,13 @@ pub(crate) mod stream;
 mod types;
 mod witness;
 
+pub use crate::field::Payloads;
 pub use player::{Difference, Played, Player, Present, Seen};
 
 use crate::conn::Phase;
 use crate::conn::outbuf::OutBuf;
-use crate::ids::{ConnId, TenantId};
-use crate::recording::field::{Field, Sink, Source, variants};
+use crate::field::{Field, Sink, Source, variants};
+use crate::ids::ConnId;
 use crate::recording::steps::{kind, kind_of, put_input, put_kind};
 use crate::recording::stream::{Stream, Streams};
 use crate::recording::witness::Witness;
@@ -49,28 +49,6 @@ pub enum End {
 }
 
 variants! { End { 0 Drained, 1 Full, 2 Slow, 3 Next, 4 Stopped } }
-
-/// Whose payloads a recording has. In place of others an equally long text stands.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Payloads {
-    /// Nobody's.
-    #[default]
-    None,
-    /// Everybody's.
-    All,
-    /// Those that a tenant's clients send and get. Wills are blank.
-    Of(TenantId),
-}
-
-impl Payloads {
-    fn has(self, of: Option<TenantId>) -> bool {
-        match self {
-            Payloads::None => false,
-            Payloads::All => true,
-            Payloads::Of(tenant) => of == Some(tenant),
-        }
-    }
-}
 
 /// Why a shard was not written down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

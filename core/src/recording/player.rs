@@ -1,11 +1,11 @@
 //! Repeating a recorded life.
 
 use super::End;
-use super::field::{Field, Source};
 use super::steps::{kind, take_conn, take_input, take_kind};
 use super::witness::Witness;
 use crate::codec::Version;
 use crate::conn::outbuf::OutBuf;
+use crate::field::{Field, Source};
 use crate::ids::ConnId;
 use crate::shard::input::{Effect, Input, Outbox};
 use crate::shard::{Shard, ShardConfig};

@@ -1,7 +1,6 @@
 //! What a shard consists of between two inputs, beyond what goes into it ([`super::types`]). Types with private fields say it
 //! beside their definition. Only the build that wrote it reads it, so anything may change here without another format.
 
-use super::field::{Field, Sink, Source, fields, newtypes, put_none, take_new, variants};
 use super::steps::{put_admission, put_stream, take_admission, take_stream};
 use super::stream::Stream;
 use crate::ask::Asked;
@@ -12,6 +11,7 @@ use crate::codec::{AckKind, SubOptions};
 use crate::conn::acks::{AckState, PendingAck};
 use crate::conn::handshake::Admission;
 use crate::conn::{Conn, Phase, Reauth};
+use crate::field::{Field, Sink, Source, fields, newtypes, put_none, take_new, variants};
 use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting};
 use crate::publish::fanout::Work;
 use crate::quota::retained::{Answered, Retaining};

@@ -1,9 +1,9 @@
 //! Steps of a shard as bytes: one byte for the kind, its highest bit set if the clocks moved; then the clocks, as
 //! differences; then what the kind has.
 
-use super::field::{BLANK, Field, Sink, Source};
 use super::stream::{Part, Stream};
 use crate::conn::handshake::{Admission, AuthAnswer};
+use crate::field::{BLANK, Field, Sink, Source};
 use crate::ids::ConnId;
 use crate::shard::input::Input;
 use crate::time::{Mono, Now, Wall};

@@ -2,7 +2,6 @@
 //!
 //! A change here, other than a new variant with a new number, is another format: see [`super::FORMAT`].
 
-use super::field::{Field, Sink, Source, fields, named_fields, newtypes, variants};
 use crate::ask::{Ask, SessionFilter};
 use crate::authz::{
     Acl, Action, Conditions, Effect as RuleEffect, Grant, Network, OrderedRule, QosSet, Rule, RuleList,
@@ -13,7 +12,8 @@ use crate::cluster::cast::Cast;
 use crate::cluster::mail::Letter;
 use crate::cluster::moving::MoveOrder;
 use crate::codec::{Reason, Version};
-use crate::conn::identity::{Claims, Identity};
+use crate::field::{Field, Sink, Source, fields, named_fields, newtypes, variants};
+use crate::identity::{Claims, Identity};
 use crate::ids::{ConnId, NodeId, OpId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
 use crate::quota::ledger::{Answer as QuotaAnswer, Ask as QuotaAsk, QuotaMsg, Wants};
@@ -303,7 +303,7 @@ pub(super) fn put_value(key: &Key, value: &Bytes, out: &mut Sink) {
         Some(Space::Session) if !out.payloads.has(None) => match SessionRecord::decode(value) {
             Some(mut record) => {
                 if let Some(will) = &mut record.will {
-                    will.payload.fill(super::field::BLANK);
+                    will.payload.fill(crate::field::BLANK);
                 }
                 out.u8(1);
                 out.raw(&record.encode());

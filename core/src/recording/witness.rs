@@ -1,12 +1,12 @@
 //! A sum over all that comes out of a shard: the recorded run and its replay must have the same after each step.
 //! Payloads do not count, since a recording may be without them; their lengths do.
 
-use super::field::{Field, Sink};
 use super::stream::{Part, Stream, Streams};
 use super::types::put_value;
 use crate::ask::Answer;
 use crate::conn::handshake::AuthQuestion;
 use crate::conn::outbuf::OutBuf;
+use crate::field::{Field, Sink};
 use crate::ids::ConnId;
 use crate::shard::Shard;
 use crate::shard::input::{Effect, Input, Outbox, Step};

@@ -1,8 +1,8 @@
 //! What comes to absent sessions: the end of their interval, and of the delay of their wills. It may be weeks away while
 //! clients come and go, so it is taken back, unlike the timers of the wheel: each session has one of each at most.
 
+use crate::field::{Field, Sink, Source};
 use crate::ids::SessionId;
-use crate::recording::field::{Field, Sink, Source};
 use crate::time::Mono;
 use crate::timer;
 use alloc::collections::{BTreeMap, BTreeSet};

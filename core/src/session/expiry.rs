@@ -30,7 +30,7 @@ pub(crate) struct ExpirySweep {
     reading: bool,
 }
 
-crate::recording::field::fields! { ExpirySweep { pending, tenants, slot, reads_left, reading } }
+crate::field::fields! { ExpirySweep { pending, tenants, slot, reads_left, reading } }
 
 impl ExpirySweep {
     /// Notes the expiry of a message in the log.

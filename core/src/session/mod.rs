@@ -160,7 +160,7 @@ pub(crate) struct Away {
     before: u64,
 }
 
-crate::recording::field::fields! { Away { since, at, before } }
+crate::field::fields! { Away { since, at, before } }
 
 impl Away {
     /// Begins now.
@@ -298,7 +298,7 @@ pub(crate) struct Sub {
     bits: u8,
 }
 
-crate::recording::field::fields! { Sub { key, id, bits } }
+crate::field::fields! { Sub { key, id, bits } }
 
 impl Sub {
     pub fn new(key: SubKey, options: SubOptions, id: u32) -> Sub {

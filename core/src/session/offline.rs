@@ -41,7 +41,7 @@ pub(crate) struct Backlog {
     look: Option<(OpId, u64, u64)>,
 }
 
-crate::recording::field::fields! { Backlog { messages, bytes, upto, full, again, look } }
+crate::field::fields! { Backlog { messages, bytes, upto, full, again, look } }
 
 impl Backlog {
     fn is_over(&self, limits: &OfflineLimits) -> bool {

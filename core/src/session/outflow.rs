@@ -63,7 +63,7 @@ pub(crate) struct Outflow {
     pub left_over: usize,
 }
 
-crate::recording::field::fields! { Outflow { inflight, quota, next_id, serial, left_over } }
+crate::field::fields! { Outflow { inflight, quota, next_id, serial, left_over } }
 
 /// Ids that may be given before one can be met again: a little less than there are.
 const TURN: u64 = 65_000;

@@ -2,7 +2,7 @@
 //! version does not know is reported and left alone, never guessed at.
 
 use crate::codec::SubOptions;
-use crate::conn::identity::Claims;
+use crate::identity::Claims;
 use crate::ids::{NodeId, SessionUid, ShardIx};
 use crate::message::QoS;
 use crate::raw::{In, Out};
@@ -401,7 +401,7 @@ pub(crate) fn decode_watermark(raw: &[u8]) -> Option<(u64, Position)> {
 mod tests {
     use super::{CursorRecord, FilterRecord, SessionRecord, StoredInflight, StoredReplay};
     use crate::codec::SubOptions;
-    use crate::conn::identity::Claims;
+    use crate::identity::Claims;
     use crate::ids::{NodeId, SessionUid};
     use crate::message::QoS;
     use crate::session::will::Will;

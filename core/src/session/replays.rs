@@ -47,7 +47,7 @@ pub(crate) struct Replays {
     pub names: BTreeMap<u16, Box<str>>,
 }
 
-crate::recording::field::fields! { Replays { all, of, filter_bytes, last, names } }
+crate::field::fields! { Replays { all, of, filter_bytes, last, names } }
 
 impl Replays {
     fn begin(&mut self, filter: &str, number: u64, fence: Option<(Partition, Seq)>, after: String) {

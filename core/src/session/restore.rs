@@ -41,7 +41,7 @@ struct Parts {
     keys: Vec<Key>,
 }
 
-crate::recording::field::fields! { Parts { record, cursor, filters, inbound, keys } }
+crate::field::fields! { Parts { record, cursor, filters, inbound, keys } }
 
 impl Parts {
     /// Takes a record in; `None` if it makes no sense. `tail` = what its key has behind the client id.
@@ -67,7 +67,7 @@ pub(crate) struct Restoring {
     watermarks: BTreeMap<(TenantId, u16), (u64, Position)>,
 }
 
-crate::recording::field::fields! { Restoring { sessions, watermarks } }
+crate::field::fields! { Restoring { sessions, watermarks } }
 
 impl Shard {
     pub(crate) fn restore(&mut self, record: Restored) {

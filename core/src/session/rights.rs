@@ -3,7 +3,7 @@
 
 use crate::authz::{Access, Denials, Policy, Principal, Request, Verdict, Who, denied::Attempt};
 use crate::codec::{Property, PropsBuf};
-use crate::conn::identity::Claims;
+use crate::identity::Claims;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{Message, QoS};
 use crate::session::Session;

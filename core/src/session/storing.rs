@@ -40,7 +40,7 @@ pub(crate) struct Flushing {
     todo: Vec<(SessionId, u64)>,
 }
 
-crate::recording::field::fields! { Flushing { position, pending, failed, deferred, todo } }
+crate::field::fields! { Flushing { position, pending, failed, deferred, todo } }
 
 impl Flushing {
     /// True while sessions wait for their turn.

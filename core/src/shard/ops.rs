@@ -120,7 +120,7 @@ pub(crate) struct Ops {
     slab: Slab<(Mono, Op)>,
 }
 
-crate::recording::field::fields! { Ops { slab } }
+crate::field::fields! { Ops { slab } }
 
 impl Ops {
     pub fn begin(&mut self, deadline: Mono, op: Op) -> OpId {

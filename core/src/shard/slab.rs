@@ -1,6 +1,6 @@
 //! A slab with generations: dense slots, reused, each handle good for one occupant.
 
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
 
 /// Slots of `T`. Handles are (index, generation) pairs; the caller wraps them in its own id type.

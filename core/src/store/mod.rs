@@ -8,4 +8,5 @@ pub mod key;
 pub mod port;
 pub mod position;
 
+// Released path.
 pub use crate::session::record::rewritten;

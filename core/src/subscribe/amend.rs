@@ -21,7 +21,7 @@ pub(crate) struct Owed {
     writing: bool,
 }
 
-crate::recording::field::fields! { Owed { filters, writing } }
+crate::field::fields! { Owed { filters, writing } }
 
 impl Shard {
     /// The records of some filters are in doubt.

@@ -55,7 +55,7 @@ pub(crate) struct Commits {
     pub asked: Vec<(u64, u64, TenantId)>,
 }
 
-crate::recording::field::fields! { Commits { announced, delivered, waiting, arrivals, asked } }
+crate::field::fields! { Commits { announced, delivered, waiting, arrivals, asked } }
 
 /// A CONNECT for which the store has said that everything written before it was announced.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ struct Arrival {
     at: Seq,
 }
 
-crate::recording::field::fields! { Arrival { until, conn, admission, at } }
+crate::field::fields! { Arrival { until, conn, admission, at } }
 
 impl Shard {
     /// True if a SUBSCRIBE may be handled now. Otherwise it is asked for again later.

@@ -49,7 +49,7 @@ struct Scan {
     fence: (Partition, Seq),
 }
 
-crate::recording::field::fields! { Scan { session, request, cursor, fence } }
+crate::field::fields! { Scan { session, request, cursor, fence } }
 
 /// A page asked of this shard before its index had come as far as the asker.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ struct Early {
     token: u64,
 }
 
-crate::recording::field::fields! { Early { from, tenant, cursor, fence, max, token } }
+crate::field::fields! { Early { from, tenant, cursor, fence, max, token } }
 
 /// A [`PeerMsg::RetainedGet`] that came early.
 type EarlyGet = (ShardIx, TenantId, SessionId, (Partition, Seq), Vec<Box<str>>);
@@ -84,7 +84,7 @@ pub(crate) struct Scans {
     racing: RacingUpdates,
 }
 
-crate::recording::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing } }
+crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing } }
 
 impl Scans {
     pub fn has_ready(&self) -> bool {

@@ -19,7 +19,7 @@ pub(crate) struct RacingUpdates {
     updates: VecDeque<(Seq, Arc<Message>)>,
 }
 
-crate::recording::field::fields! { RacingUpdates { requests, by_position, updates } }
+crate::field::fields! { RacingUpdates { requests, by_position, updates } }
 
 impl RacingUpdates {
     /// Registers a request for a page that reflects the log at least up to `head`.

@@ -2,10 +2,10 @@
 //! are exact; who lost what is kept by reason, client and topic in bounded memory, and in a flood of drops a sample of
 //! it. So a drop costs little, and a loud topic cannot hide a rare one.
 
-use super::kinds::{Kinds, beginning};
 use super::{Counters, DROPS, Drop};
 use crate::ids::TenantId;
 use crate::message::{Message, MessageParts, QoS};
+use crate::recent_events::{RecentEvents, beginning};
 use crate::rng::Rng;
 use crate::time::{Now, Wall};
 use alloc::boxed::Box;
@@ -110,7 +110,7 @@ pub struct Dropped {
     pub last: Wall,
 }
 
-crate::recording::field::fields! { Dropped { reason, role, client, topic, qos, count, bytes, first, last } }
+crate::field::fields! { Dropped { reason, role, client, topic, qos, count, bytes, first, last } }
 
 /// Columns of [`DropTotals`]: QoS 0, 1, 2, and not known.
 pub const QOS_COLUMNS: usize = 4;
@@ -119,7 +119,7 @@ pub const QOS_COLUMNS: usize = 4;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DropTotals(pub [[u64; QOS_COLUMNS]; DROPS.len()]);
 
-crate::recording::field::newtypes!(DropTotals);
+crate::field::newtypes!(DropTotals);
 
 impl DropTotals {
     /// For one reason.
@@ -154,25 +154,25 @@ struct Flood {
     bytes: u64,
 }
 
-crate::recording::field::fields! { Flood { second, seen, skip, count, bytes } }
+crate::field::fields! { Flood { second, seen, skip, count, bytes } }
 
 /// What the clients of one tenant lost on one shard.
 #[derive(Clone, Debug)]
 pub struct TenantDrops {
     totals: DropTotals,
     floods: [Flood; DROPS.len()],
-    kinds: Kinds<Dropped>,
+    kinds: RecentEvents<Dropped>,
     rng: Rng,
 }
 
-crate::recording::field::fields! { TenantDrops { totals, floods, kinds, rng } }
+crate::field::fields! { TenantDrops { totals, floods, kinds, rng } }
 
 impl TenantDrops {
     fn new(seed: u64) -> TenantDrops {
         TenantDrops {
             totals: DropTotals::default(),
             floods: Default::default(),
-            kinds: Kinds::new(seed),
+            kinds: RecentEvents::new(seed),
             rng: Rng::new(seed),
         }
     }
@@ -242,7 +242,7 @@ pub(crate) struct DropLedger {
     tenants: Vec<Option<Box<TenantDrops>>>,
 }
 
-crate::recording::field::fields! { DropLedger { seed, tenants } }
+crate::field::fields! { DropLedger { seed, tenants } }
 
 impl DropLedger {
     pub fn new(seed: u64) -> DropLedger {

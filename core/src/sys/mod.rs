@@ -1,7 +1,6 @@
 //! Counters of a shard and of its tenants; what `$SYS` and the metrics are made from.
 
 pub mod drops;
-pub(crate) mod kinds;
 pub(crate) mod topics;
 pub(crate) mod traffic;
 pub(crate) mod tree;

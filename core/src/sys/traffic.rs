@@ -12,7 +12,7 @@ pub(crate) struct Traffic {
     bytes_out: u64,
 }
 
-crate::recording::field::fields! { Traffic { packets_in, bytes_in, responses_out, payload_out, bytes_out } }
+crate::field::fields! { Traffic { packets_in, bytes_in, responses_out, payload_out, bytes_out } }
 
 impl Traffic {
     pub const fn received(&mut self, packet_len: usize) {

@@ -78,7 +78,7 @@ pub(crate) struct SysTree {
     uptime_ms: u64,
 }
 
-crate::recording::field::fields! {
+crate::field::fields! {
     Load { total, averages }
     SysTree { reports, loads, most_clients, uptime_ms }
 }

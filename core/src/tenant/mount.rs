@@ -12,7 +12,7 @@ pub struct Mount {
     tenant: TenantId,
 }
 
-crate::recording::field::fields! { Mount { tenant } }
+crate::field::fields! { Mount { tenant } }
 
 /// A topic name or filter under its tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -53,7 +53,7 @@ struct Inner {
     by_name: BTreeMap<Box<str>, TenantId>,
 }
 
-crate::recording::field::fields! {
+crate::field::fields! {
     Registry { inner }
     Inner { names, spread, by_name }
 }

@@ -16,7 +16,7 @@ pub struct Rules {
     allow_otherwise: bool,
 }
 
-crate::recording::field::fields! { Rules { node, shared, own, ordered, allow_otherwise } }
+crate::field::fields! { Rules { node, shared, own, ordered, allow_otherwise } }
 
 impl Rules {
     /// A list for every tenant that has none of its own; `None` = everything is allowed there.

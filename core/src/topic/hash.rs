@@ -10,7 +10,7 @@ pub(super) struct Keyed {
     key: [u64; 4],
 }
 
-crate::recording::field::fields! { Keyed { key } }
+crate::field::fields! { Keyed { key } }
 
 impl Keyed {
     pub(super) fn new(seed: u64) -> Keyed {

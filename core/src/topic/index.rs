@@ -11,7 +11,7 @@ use super::list::{SubList, Subscriber};
 use super::slab::Slab;
 use super::text_table::TextTable;
 use super::trie::{NONE, Trie};
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListId(u32);
 
-crate::recording::field::newtypes!(ListId);
+crate::field::newtypes!(ListId);
 
 const WILD: u32 = 1;
 

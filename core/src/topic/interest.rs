@@ -4,7 +4,7 @@
 use super::filter::{is_dollar, next_level};
 use super::hash::Keyed;
 use super::slab::is_sparse;
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use hashbrown::HashTable;
 
 /// What a filter counts under: its first two levels as far as they are literal. Equal on all shards of
@@ -12,7 +12,7 @@ use hashbrown::HashTable;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoarseKey(u64);
 
-crate::recording::field::newtypes!(CoarseKey);
+crate::field::newtypes!(CoarseKey);
 
 impl CoarseKey {
     /// For filters that begin with a wildcard: any topic but the `$` ones.

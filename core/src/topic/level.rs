@@ -16,7 +16,7 @@ struct Level {
     edges: u32,
 }
 
-crate::recording::field::fields! { Level { text, edges } }
+crate::field::fields! { Level { text, edges } }
 
 /// The level names of one index.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Levels {
     by_text: TextTable,
 }
 
-crate::recording::field::fields! { Levels { names, by_text } }
+crate::field::fields! { Levels { names, by_text } }
 
 impl Levels {
     pub(super) const fn new() -> Levels {

@@ -1,6 +1,6 @@
 //! The subscribers of one filter: one inline, some in a sorted vector, many in a vector with an index.
 
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::hash::{BuildHasher, Hash};

@@ -9,7 +9,7 @@ use super::filter::{has_wildcard, is_dollar};
 use super::hash::Keyed;
 use super::slab::Slab;
 use super::text_table::TextTable;
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -74,7 +74,7 @@ pub struct RetainedCursor {
     done: bool,
 }
 
-crate::recording::field::fields! { RetainedCursor { filter, wild, at, inclusive, done } }
+crate::field::fields! { RetainedCursor { filter, wild, at, inclusive, done } }
 
 impl RetainedCursor {
     /// A scan for the topics that the checked `filter` matches, not yet begun.

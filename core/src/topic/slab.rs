@@ -1,6 +1,6 @@
 //! Numbered slots that are reused last-freed first, so that equal histories give equal numbers.
 
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
 
 /// A vector whose vacant places are listed. A vacant place holds `T::default()`.

@@ -2,7 +2,7 @@
 //! hash, so that it can grow without touching them: 10^6 texts would be 10^6 cache misses in one insert.
 
 use super::slab::is_sparse;
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use hashbrown::HashTable;
 
 #[derive(Clone, Copy, Debug)]
@@ -11,7 +11,7 @@ struct Entry {
     at: u32,
 }
 
-crate::recording::field::fields! { Entry { tag, at } }
+crate::field::fields! { Entry { tag, at } }
 
 /// The 64 bits the table works with. Multiplying by an odd number keeps the low bits as good as the tag's
 /// and makes the high ones depend on all of it.

@@ -6,8 +6,8 @@
 use super::hash::Keyed;
 use super::level::Levels;
 use super::slab::{Slab, is_sparse, table_bytes};
+use crate::field::{Field, Sink, Source};
 use crate::planted::{Planted, is_planted};
-use crate::recording::field::{Field, Sink, Source};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
@@ -27,7 +27,7 @@ struct Node {
     kids: u32,
 }
 
-crate::recording::field::fields! { Node { plus, list, hash, kids } }
+crate::field::fields! { Node { plus, list, hash, kids } }
 
 impl Default for Node {
     fn default() -> Node {
@@ -48,7 +48,7 @@ struct Edge {
     child: u32,
 }
 
-crate::recording::field::fields! { Edge { parent, level, child } }
+crate::field::fields! { Edge { parent, level, child } }
 
 /// How a node was reached from its parent.
 #[derive(Clone, Copy, Debug)]

@@ -1,5 +1,6 @@
 //! Access control lists in mosquitto's format, read as they are. A line that is not understood refuses the file.
 
+use mast_core::topic;
 use std::path::{Path, PathBuf};
 
 use mast_core::authz::{Acl, Grant, Rule, Subject};
@@ -91,19 +92,8 @@ fn parse_rule<'a>(rest: &'a str, word: &'static str) -> Result<(Grant, &'a str),
 
 /// Whether wildcards stand where they may.
 pub fn is_filter(filter: &str) -> bool {
-    let mut levels = filter.split('/').peekable();
-    while let Some(level) = levels.next() {
-        let last = levels.peek().is_none();
-        let good = match level {
-            "#" => last,
-            "+" => true,
-            other => !other.contains(['#', '+', '\0']),
-        };
-        if !good {
-            return false;
-        }
-    }
-    filter.len() <= 65_535
+    let limits = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
+    filter.is_empty() || topic::check_filter(filter, &limits).is_ok()
 }
 
 fn shorten(text: &str) -> String {

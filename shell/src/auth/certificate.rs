@@ -5,6 +5,8 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude
 use super::gate::{Denial, User};
 use crate::config::{CertificateKeys, UsernameFrom};
 
+pub use mast_core::authz::glob_matches as matches;
+
 /// Parts of a subject that a rule may name, with their object identifiers.
 const PARTS: [(&str, &str); 10] = [
     ("CN", "2.5.4.3"),
@@ -212,20 +214,6 @@ fn fill(template: &str, values: &[(&str, Option<&str>)]) -> Option<String> {
     }
     out.push_str(rest);
     (!out.is_empty() && out.len() <= MAX_NAME).then_some(out)
-}
-
-/// Whether `text` matches a pattern in which `*` stands for any text, also none. Linear in the worst case of one star,
-/// and never worse than the product of the lengths.
-pub fn matches(pattern: &str, text: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = text.strip_prefix(first) else { return false };
-    let Some(last) = parts.next_back() else { return rest.is_empty() };
-    for part in parts {
-        let Some(at) = rest.find(part) else { return false };
-        rest = &rest[at + part.len()..];
-    }
-    rest.ends_with(last)
 }
 
 #[cfg(test)]

@@ -6,8 +6,7 @@ use crate::driver::mailbox::{Arrival, Permit};
 use crate::driver::socket::{Got, Registered};
 use crate::driver::transport::{Flow, Transport};
 use crate::driver::{Driver, EARLY_FLUSH, READ_BLOCK};
-use mast_core::codec::{Props, Reason};
-use mast_core::conn::handshake::put_refusal;
+use mast_core::codec::Reason;
 use mast_core::ids::{ConnId, TenantId};
 use mast_core::shard::input::Input;
 use std::task::{Context, Poll, Waker};
@@ -71,10 +70,8 @@ impl Driver {
     pub(super) fn arrive(&mut self, arrival: Arrival) -> Option<ConnId> {
         let Arrival { socket, mut transport, admission, unwritten, peer, permit, last_look } = arrival;
         if !(last_look.0)(&admission) {
-            let max = admission.packet().ok().and_then(|c| c.props.maximum_packet_size()).unwrap_or(u32::MAX);
-            let (mut refusal, mut raw) = (Vec::new(), unwritten);
-            put_refusal(Reason::BANNED, Props::EMPTY, admission.version, max, &mut refusal);
-            if transport.send(&refusal, &mut raw).is_ok() {
+            let mut raw = unwritten;
+            if transport.send(&admission.refusal(Reason::BANNED), &mut raw).is_ok() {
                 // Nothing waits in front of it, so a socket that does not take it has lost its client.
                 socket.say(&raw).unwrap_or_default();
             }

@@ -134,7 +134,7 @@ pub struct Limits {
     own: BTreeMap<TenantId, Arc<TenantLimits>>,
 }
 
-crate::recording::field::fields! { Limits { all, own } }
+crate::field::fields! { Limits { all, own } }
 
 impl Limits {
     /// Limits that hold for every tenant, where it has none of its own.

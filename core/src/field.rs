@@ -4,7 +4,6 @@
 //! Written by hand, and not by a derive, because what may not be in a recording (payloads, secrets) is left out where it is
 //! written: whoever writes a message cannot forget it.
 
-use super::Payloads;
 use crate::ids::TenantId;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,6 +19,28 @@ use smallvec::SmallVec;
 
 /// Stands in a recording for each byte that was left out.
 pub(crate) const BLANK: u8 = b'x';
+
+/// Whose payloads a recording has. In place of others an equally long text stands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Payloads {
+    /// Nobody's.
+    #[default]
+    None,
+    /// Everybody's.
+    All,
+    /// Those that a tenant's clients send and get. Wills are blank.
+    Of(TenantId),
+}
+
+impl Payloads {
+    pub(crate) fn has(self, of: Option<TenantId>) -> bool {
+        match self {
+            Payloads::None => false,
+            Payloads::All => true,
+            Payloads::Of(tenant) => of == Some(tenant),
+        }
+    }
+}
 
 /// Where values are written to.
 #[derive(Debug, Default)]
@@ -195,15 +216,15 @@ macro_rules! fields {
     ($($name:ty $(where $($any:ident),+)? {
         $($field:ident),* $(,)? $(; $($odd:ident($put:ident, $take:ident)),+ $(,)?)?
     })*) => { $(
-        impl$(<$($any: $crate::recording::field::Field),+>)? $crate::recording::field::Field for $name {
-            fn put(&self, out: &mut $crate::recording::field::Sink) {
+        impl$(<$($any: $crate::field::Field),+>)? $crate::field::Field for $name {
+            fn put(&self, out: &mut $crate::field::Sink) {
                 let Self { $($field,)* $($($odd: _),+)? } = self;
-                $($crate::recording::field::Field::put($field, out);)*
+                $($crate::field::Field::put($field, out);)*
                 $($($put(self, out);)+)?
             }
-            fn take(from: &mut $crate::recording::field::Source<'_>) -> Option<Self> {
+            fn take(from: &mut $crate::field::Source<'_>) -> Option<Self> {
                 Some(Self {
-                    $($field: $crate::recording::field::Field::take(from)?,)*
+                    $($field: $crate::field::Field::take(from)?,)*
                     $($($odd: $take(from)?),+)?
                 })
             }
@@ -223,23 +244,23 @@ pub(crate) fn take_new<T: Default>(_: &mut Source<'_>) -> Option<T> {
 /// that is missing has its default.
 macro_rules! named_fields {
     ($($name:ty { $($field:ident),* $(,)? })*) => { $(
-        impl $crate::recording::field::Field for $name {
-            fn put(&self, out: &mut $crate::recording::field::Sink) {
+        impl $crate::field::Field for $name {
+            fn put(&self, out: &mut $crate::field::Sink) {
                 let Self { $($field),* } = self;
-                let all = [$((stringify!($field), $crate::recording::field::encoded($field))),*];
+                let all = [$((stringify!($field), $crate::field::encoded($field))),*];
                 out.number(all.len() as u64);
                 for (name, value) in all {
                     out.raw(name.as_bytes());
                     out.raw(&value);
                 }
             }
-            fn take(from: &mut $crate::recording::field::Source<'_>) -> Option<Self> {
+            fn take(from: &mut $crate::field::Source<'_>) -> Option<Self> {
                 let mut all = Self::default();
                 for _ in 0..from.number()? {
                     let (name, value) = (from.raw()?, from.raw()?);
-                    let mut value = $crate::recording::field::Source::new(value);
+                    let mut value = $crate::field::Source::new(value);
                     $(if name == stringify!($field).as_bytes() {
-                        all.$field = $crate::recording::field::Field::take(&mut value)?;
+                        all.$field = $crate::field::Field::take(&mut value)?;
                     })*
                 }
                 Some(all)
@@ -251,12 +272,12 @@ macro_rules! named_fields {
 /// Structs around one value.
 macro_rules! newtypes {
     ($($name:ty),* $(,)?) => { $(
-        impl $crate::recording::field::Field for $name {
-            fn put(&self, out: &mut $crate::recording::field::Sink) {
-                $crate::recording::field::Field::put(&self.0, out);
+        impl $crate::field::Field for $name {
+            fn put(&self, out: &mut $crate::field::Sink) {
+                $crate::field::Field::put(&self.0, out);
             }
-            fn take(from: &mut $crate::recording::field::Source<'_>) -> Option<Self> {
-                $crate::recording::field::Field::take(from).map(Self)
+            fn take(from: &mut $crate::field::Source<'_>) -> Option<Self> {
+                $crate::field::Field::take(from).map(Self)
             }
         }
     )* };
@@ -265,21 +286,21 @@ macro_rules! newtypes {
 /// Enums, each variant with its number: `variants! { Name { 0 A, 1 B(x), 2 C { y, z } } }`. A number is never given anew.
 macro_rules! variants {
     ($($name:ty { $($number:literal $variant:ident $(($($part:ident),*))? $({$($field:ident),*})?),* $(,)? })*) => { $(
-        impl $crate::recording::field::Field for $name {
-            fn put(&self, out: &mut $crate::recording::field::Sink) {
+        impl $crate::field::Field for $name {
+            fn put(&self, out: &mut $crate::field::Sink) {
                 match self {
                     $(Self::$variant $(($($part),*))? $({$($field),*})? => {
                         out.u8($number);
-                        $($($crate::recording::field::Field::put($part, out);)*)?
-                        $($($crate::recording::field::Field::put($field, out);)*)?
+                        $($($crate::field::Field::put($part, out);)*)?
+                        $($($crate::field::Field::put($field, out);)*)?
                     })*
                 }
             }
-            fn take(from: &mut $crate::recording::field::Source<'_>) -> Option<Self> {
+            fn take(from: &mut $crate::field::Source<'_>) -> Option<Self> {
                 Some(match from.u8()? {
                     $($number => {
-                        $($(let $part = $crate::recording::field::Field::take(from)?;)*)?
-                        $($(let $field = $crate::recording::field::Field::take(from)?;)*)?
+                        $($(let $part = $crate::field::Field::take(from)?;)*)?
+                        $($(let $field = $crate::field::Field::take(from)?;)*)?
                         Self::$variant $(($($part),*))? $({$($field),*})?
                     })*
                     _ => return None,

@@ -1,7 +1,7 @@
 //! Events of which many are equal: one entry for each kind, in bounded memory. When all places are taken, those who
 //! have many give way first, so one noisy client or topic cannot push out what is rare.
 
-use crate::recording::field::{Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
 use core::hash::{BuildHasher, Hash};
 use foldhash::fast::FixedState;
@@ -23,7 +23,7 @@ pub(crate) struct Mark {
     topic: u64,
 }
 
-crate::recording::field::fields! { Mark { whole, class, client, topic } }
+crate::field::fields! { Mark { whole, class, client, topic } }
 
 #[derive(Clone, Debug)]
 struct Place<T> {
@@ -33,11 +33,11 @@ struct Place<T> {
     value: T,
 }
 
-crate::recording::field::fields! { Place<T> where T { mark, touched, value } }
+crate::field::fields! { Place<T> where T { mark, touched, value } }
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Kinds<T> {
+pub(crate) struct RecentEvents<T> {
     seed: u64,
     hasher: FixedState,
     places: Vec<Place<T>>,
@@ -48,28 +48,28 @@ pub(crate) struct Kinds<T> {
     forgotten: u64,
 }
 
-impl<T: Field> Field for Kinds<T> {
+impl<T: Field> Field for RecentEvents<T> {
     fn put(&self, out: &mut Sink) {
-        let Kinds { seed, hasher: _, places, by_mark: _, turn, forgotten } = self;
+        let RecentEvents { seed, hasher: _, places, by_mark: _, turn, forgotten } = self;
         seed.put(out);
         places.put(out);
         turn.put(out);
         forgotten.put(out);
     }
-    fn take(from: &mut Source<'_>) -> Option<Kinds<T>> {
-        let mut kinds = Kinds::new(from.number()?);
+    fn take(from: &mut Source<'_>) -> Option<RecentEvents<T>> {
+        let mut kinds = RecentEvents::new(from.number()?);
         (kinds.places, kinds.turn, kinds.forgotten) = Field::take(from)?;
         kinds.by_mark.extend(kinds.places.iter().enumerate().map(|(at, place)| (place.mark.whole, at)));
         Some(kinds)
     }
 }
 
-impl<T> Kinds<T> {
+impl<T> RecentEvents<T> {
     /// Empty; `seed` places the entries.
-    pub fn new(seed: u64) -> Kinds<T> {
+    pub fn new(seed: u64) -> RecentEvents<T> {
         let hasher = FixedState::with_seed(seed);
         let by_mark = HashMap::with_hasher(hasher.clone());
-        Kinds { seed, hasher, places: Vec::new(), by_mark, turn: 0, forgotten: 0 }
+        RecentEvents { seed, hasher, places: Vec::new(), by_mark, turn: 0, forgotten: 0 }
     }
 
     /// The mark of an event; `class` is below [`CLASSES`].
@@ -160,18 +160,18 @@ pub(crate) fn beginning(text: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::Kinds;
+    use super::RecentEvents;
     use alloc::format;
     use alloc::vec::Vec;
 
-    fn note(kinds: &mut Kinds<(u8, u32)>, class: u8, client: &str, topic: &str, number: u32) {
+    fn note(kinds: &mut RecentEvents<(u8, u32)>, class: u8, client: &str, topic: &str, number: u32) {
         let mark = kinds.mark(class, client, topic);
         if kinds.again(&mark).is_none() {
             kinds.add(16, mark, (class, number));
         }
     }
 
-    fn of_class(kinds: &Kinds<(u8, u32)>, class: u8) -> Vec<u32> {
+    fn of_class(kinds: &RecentEvents<(u8, u32)>, class: u8) -> Vec<u32> {
         let mut all: Vec<u32> = kinds.iter().filter(|k| k.0 == class).map(|k| k.1).collect();
         all.sort_unstable();
         all
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn neither_a_client_nor_a_topic_nor_a_class_with_much_pushes_out_what_is_rare() {
-        let mut kinds = Kinds::new(1);
+        let mut kinds = RecentEvents::new(1);
         for n in 0..3 {
             note(&mut kinds, 1, &format!("rare{n}"), &format!("t{n}"), n);
         }
