@@ -2,7 +2,7 @@
 
 use crate::{
     config::{Config, Durability},
-    serve::OpenListener,
+    listen::OpenListener,
 };
 
 /// Logs one line for the broker, and what a newcomer should know.

@@ -1,6 +1,6 @@
 //! Examines what the broker needs: configuration, files it names, limits of the system, ports, the store.
 
-pub(crate) mod holder;
+pub(crate) use crate::listen::holder;
 
 use crate::user_file::pki::Pem;
 use std::{

@@ -5,13 +5,12 @@ use crate::accept::{Acceptor, InForce};
 use crate::admin::Admin;
 use crate::admin::api::wire::Door;
 use crate::admin::control::Control;
-use crate::admin::desk::Silent;
 use crate::admin::desk::{Desk, Questions};
 use crate::admin::drops;
 use crate::admin::edge;
-use crate::admin::eviction::evict;
 use crate::admin::follow::Told;
 use crate::admin::handover;
+use crate::admin::reconcile::Cause;
 use crate::admin::write::{AnswerSink, Waiting, Writer};
 use crate::config::Config;
 use crate::driver::TenantLogins;
@@ -46,6 +45,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
+pub(crate) mod core_role;
+pub mod edge_role;
 mod logins;
 mod opening;
 
@@ -82,7 +83,6 @@ pub struct Clustered {
 /// What reload and health need.
 struct Shared {
     admin: Arc<Admin>,
-    auth: Arc<crate::auth::AuthState>,
     door: Door,
     store: StoreHandle,
     store_health: Component,
@@ -224,7 +224,6 @@ impl AllInOne {
         let admin = Arc::new(Admin::new((records, told), writer, desk, control, recordings, common.clock));
         let context = Shared {
             admin,
-            auth: Arc::clone(&acceptor.authenticator.state),
             door,
             store: client,
             store_health,
@@ -437,7 +436,7 @@ impl Engine for AllInOne {
         for listener in self.closed_doors.drain(..) {
             self.loops.extend(self.acceptor.listen(listener).map_err(|e| e.to_string())?);
         }
-        self.context.admin.open_doors();
+        self.context.admin.reconcile(Cause::Ready).await.map_err(|problem| problem.what)?;
         let acceptor = Arc::clone(&self.acceptor);
         let limits = move || acceptor.in_force.load().config.limits.clone();
         let shards = self.mailboxes.clone();
@@ -462,15 +461,13 @@ impl Engine for AllInOne {
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
         self.context.admin.control.reload(config, in_force(config));
         self.context.admin.reload_certificates();
-        let (admin, auth) = (Arc::clone(&self.context.admin), Arc::clone(&self.context.auth));
+        let admin = Arc::clone(&self.context.admin);
         tokio::spawn(async move {
-            admin.apply_authenticators().await;
-            match evict(&admin, &auth.bans, None).await {
-                Ok(0) => {}
-                Ok(count) => tracing::info!(count, "banned clients were disconnected"),
-                Err(Silent) => {
-                    tracing::error!("a shard gave no answer; clients that are banned may stay connected")
-                }
+            if let Err(problem) = admin.reconcile(Cause::Reload).await {
+                tracing::error!(
+                    problem = problem.what,
+                    "reload incomplete; banned clients may stay connected"
+                );
             }
         });
         Vec::new()

@@ -15,6 +15,7 @@ pub mod driver;
 pub mod engine;
 pub(crate) mod entropy;
 pub mod listen;
+pub(crate) mod model;
 pub mod nats;
 pub mod obs;
 pub mod platform;

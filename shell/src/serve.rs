@@ -1,5 +1,7 @@
 //! The life of the broker process: start-up, signals, reload, drain. What speaks MQTT is an [`Engine`].
 
+pub mod http;
+
 use std::{
     collections::BTreeMap,
     future::Future,
@@ -7,19 +9,19 @@ use std::{
     sync::Arc,
 };
 
+use self::http::{HttpBindError, HttpState};
 use crate::{
     admin::api::wire::Door,
     auth::{AuthError, AuthState, Checked},
     banner,
     config::{Config, ConfigErrors, EXIT_CONFIG, Listener, Sources},
     listen::{
-        bind::{self, BindError, Bound},
+        bind::{self, BindError},
         tls::{PreparedTls, TlsError, TlsListener},
     },
     obs::{
         Health, Metrics,
         health::Component,
-        http::{self, HttpBindError, HttpState},
         http_door::HttpDoor,
         log::{self, LogError, LogHandle},
         notify, process,
@@ -27,13 +29,7 @@ use crate::{
     },
 };
 
-/// A listener whose sockets are bound, to be served.
-pub struct OpenListener {
-    pub settings: Listener,
-    pub sockets: Bound,
-    /// Reloaded in place: ask it at every handshake.
-    pub tls: Option<Arc<TlsListener>>,
-}
+pub use crate::listen::OpenListener;
 
 /// All that an engine is given.
 pub struct Context {

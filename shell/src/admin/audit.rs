@@ -3,49 +3,14 @@
 
 use super::records::AuditObject;
 use super::state::Table;
-use serde::de::Deserialize;
-use serde::ser::{Error as _, Serialize};
-use serde_json::{Value, json};
+use crate::model::excerpt::TEXT_MAX;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
+pub use crate::model::excerpt::Excerpt as Shown;
+
 /// Changes that are remembered.
 const RECORDS_MAX: usize = 10_000;
-/// Bytes that a record keeps of each of its texts: the object's name, and what it was before and after.
-const TEXT_MAX: usize = 2048;
-
-/// An object as the audit shows it: all of it, or the beginning of a large one. It is held as JSON text, since a tree takes
-/// many times as much memory.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Shown(Box<str>);
-
-impl Shown {
-    /// Takes the beginning of what is too large, and says so.
-    #[must_use]
-    pub fn new(value: &Value) -> Shown {
-        let text = value.to_string();
-        if text.len() <= TEXT_MAX {
-            return Shown(text.into());
-        }
-        let beginning = &text[..text.floor_char_boundary(TEXT_MAX)];
-        let short = json!({ "shortened_from_bytes": text.len(), "beginning": beginning });
-        Shown(short.to_string().into())
-    }
-}
-
-impl Serialize for Shown {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let value: Value = serde_json::from_str(&self.0).map_err(S::Error::custom)?;
-        value.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Shown {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Shown, D::Error> {
-        Ok(Shown(Value::deserialize(deserializer)?.to_string().into()))
-    }
-}
-
 /// The name of an object, or the beginning of a long one: client ids and topics may have 64 KiB.
 #[must_use]
 pub fn short_name(mut name: String) -> String {
@@ -95,16 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_is_shortened_and_says_so() {
-        let small = json!({ "rules": ["a", { "b": 1 }] });
-        assert_eq!(serde_json::to_value(Shown::new(&small)).expect("JSON"), small);
-        let large = json!({ "rules": "é".repeat(TEXT_MAX) });
-        let shown = Shown::new(&large);
-        assert!(shown.0.len() < 2 * TEXT_MAX);
-        let told = serde_json::to_value(&shown).expect("JSON");
-        assert_eq!(told["shortened_from_bytes"], large.to_string().len());
-        assert!(told["beginning"].as_str().is_some_and(|text| text.starts_with("{\"rules\":\"éé")));
-        assert_eq!(serde_json::from_value::<Shown>(told).expect("a record"), shown);
+    fn a_long_name_is_shortened() {
         assert!(short_name("é".repeat(TEXT_MAX)).ends_with("é... (4096 bytes)"));
     }
 

@@ -4,6 +4,7 @@
 use super::Admin;
 use super::doors::{DoorObject, chain_of};
 use super::problem::Problem;
+use super::reconcile::{Cause, Resource};
 use super::records::Object;
 use crate::auth::http::HttpAuthenticator;
 use crate::auth::jwt::JwtVerifier;
@@ -132,6 +133,26 @@ pub fn turn_off(admin: &Admin, name: &str) {
         auth.set_tokens(None);
     } else if name == Authenticator::Http.as_str() && config.http_auth.url.is_none() {
         auth.set_http(None);
+    }
+}
+
+impl Resource for AuthenticatorObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        cause.deleted::<Self>(admin).concat().iter().for_each(|name| turn_off(admin, name));
+        // A local request installs the authenticator that it validated before the commit.
+        if matches!(cause, Cause::Startup | Cause::Reload | Cause::Remote(_)) {
+            admin.apply_authenticators().await;
+        }
+        Ok(())
+    }
+}
+
+impl Resource for ChainObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        if cause.changes_state() {
+            admin.apply_chains();
+        }
+        Ok(())
     }
 }
 

@@ -2,7 +2,9 @@
 
 use super::Admin;
 use super::SELF;
+use super::eviction::evict;
 use super::problem::Problem;
+use super::reconcile::{Cause, Resource};
 use super::records::Object;
 use crate::auth::{Ban, BanSource, Banned};
 use mast_core::time::Wall;
@@ -66,6 +68,22 @@ impl BanObject {
     }
 }
 
+impl Resource for BanObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        if cause.changes_state() {
+            admin.apply_bans();
+        }
+        // A local request disconnects the clients itself, because its response reports how many.
+        if matches!(cause, Cause::Remote(_) | Cause::Reload) {
+            let count = evict(admin, &admin.control.auth.bans, None).await.map_err(|_| Problem::slow())?;
+            if count > 0 {
+                tracing::info!(count, "banned clients were disconnected");
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Admin {
     /// Puts the bans in force as they are now.
     pub fn apply_bans(&self) {
@@ -91,9 +109,7 @@ pub async fn let_ended_go(admin: Arc<Admin>) {
         let removed = admin.change(|admin| async move {
             let mut batch = admin.batch(SELF);
             ended(&admin).iter().for_each(|ban| batch.delete(ban));
-            admin.commit(batch).await?;
-            admin.apply_bans();
-            Ok(())
+            admin.commit(batch).await
         });
         if let Err(problem) = removed.await {
             tracing::warn!(problem = problem.what, "bans that have ended stay in the store for now");

@@ -2,11 +2,12 @@
 
 use super::Admin;
 use super::problem::Problem;
+use super::reconcile::{Cause, Resource};
 use super::records::Object;
 use crate::config::{Authenticator, Endpoint, Listener, TlsFiles, UsernameFrom, WsSettings};
+use crate::listen::OpenListener;
 use crate::listen::bind;
 use crate::listen::tls::{PemPair, PreparedTls, TlsListener};
-use crate::serve::OpenListener;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -262,6 +263,30 @@ impl NewCertificates {
     }
 }
 
+impl Resource for DoorObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        match cause {
+            Cause::Ready => admin.open_doors(),
+            // A local request opens the sockets that it bound before the commit.
+            Cause::Local(_) => {
+                for name in cause.deleted::<Self>(admin).concat() {
+                    admin.doors.close(&name).await;
+                }
+            }
+            Cause::Remote(_) => {
+                for name in cause.changed::<Self>().concat() {
+                    admin.follow_door(&name).await;
+                }
+            }
+            Cause::Startup | Cause::Reload | Cause::TenantDeleted(_) => {}
+        }
+        if cause.changes_state() {
+            admin.apply_chains();
+        }
+        Ok(())
+    }
+}
+
 impl Admin {
     /// Binds a listener and reads its certificates; nobody is let in yet.
     pub fn prepare_door(&self, door: &DoorObject) -> Result<OpenListener, Problem> {
@@ -335,7 +360,7 @@ impl Admin {
     }
 
     /// Does with a listener what another node did with it: opens it, changes it in place, or closes it.
-    pub(super) async fn follow_door(&self, name: &str) {
+    async fn follow_door(&self, name: &str) {
         let door = self.state().get::<DoorObject>(&[name]).map(|kept| kept.value.clone());
         match door {
             Some(door) if door.settings().is_ok_and(|wanted| self.doors.has(&wanted)) => {

@@ -4,13 +4,10 @@
 
 pub mod cluster;
 
-use super::bans::BanObject;
 use super::doors::DoorObject;
-use super::drops::DropsObject;
-use super::records::{LimitObject, Object, TenantObject, TokenObject, UserObject};
-use super::rules::RulesObject;
-use super::state::Kind;
-use super::{Admin, Batch, SELF};
+use super::reconcile::Cause;
+use super::records::TenantObject;
+use super::{Admin, SELF};
 use crate::admin::problem::Problem;
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::{ShardIx, TenantId};
@@ -89,28 +86,21 @@ async fn remove_records(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
                 let mut batch = admin.batch(SELF);
                 {
                     let state = admin.state();
-                    all_of::<UserObject>(&mut batch, &state, &name);
-                    all_of::<LimitObject>(&mut batch, &state, &name);
-                    all_of::<RulesObject>(&mut batch, &state, &name);
-                    all_of::<DropsObject>(&mut batch, &state, &name);
-                    all_of::<BanObject>(&mut batch, &state, &name);
-                    all_of::<DoorObject>(&mut batch, &state, &name);
-                    all_of::<TokenObject>(&mut batch, &state, &name);
-                    if batch.pieces.len() <= RECORDS {
-                        all_of::<TenantObject>(&mut batch, &state, &name);
+                    batch.delete_owned(&state, &name);
+                    if batch.pieces.len() <= RECORDS
+                        && let Some(tenant) = state.get::<TenantObject>(&[&name])
+                    {
+                        batch.delete(&tenant.value);
                     }
                     batch.pieces.truncate(RECORDS + 1);
                 }
-                admin.commit(batch).await?;
+                // Reconciled once below: a large tenant takes many batches.
+                admin.store(batch).await?;
             }
             if let Some(id) = admin.control.id_of(&name).filter(|_| !admin.is_shared()) {
                 admin.control.drop_tenant(id);
             }
-            admin.apply_bans();
-            admin.apply_users().await?;
-            admin.forget_traces(&name);
-            admin.apply_rules().await?;
-            admin.apply_limits().await
+            admin.reconcile(Cause::TenantDeleted(&name)).await
         })
         .await
 }
@@ -122,17 +112,6 @@ impl Admin {
         self.drops.forget(tenant);
         self.control.auth.bans.lift(|ban| ban.tenant.as_deref() == Some(tenant));
         self.control.auth.refused.forget(tenant);
-    }
-}
-
-fn all_of<T: Kind + Send + 'static>(batch: &mut Batch, state: &super::state::State, tenant: &str) {
-    for kept in state.of_tenant::<T>(tenant) {
-        if T::KIND == TenantObject::KIND {
-            batch.delete(&kept.value);
-        } else {
-            // The record of the tenant's end tells of them.
-            batch.delete_unseen::<T>(kept.value.name());
-        }
     }
 }
 

@@ -5,14 +5,9 @@
 //! if another node was faster, nothing of the change is stored.
 
 use super::Admin;
-use super::authenticators::{AuthenticatorObject, ChainObject, turn_off};
-use super::bans::BanObject;
-use super::doors::DoorObject;
 use super::ending::{self, cluster::end_late};
-use super::eviction::evict;
-use super::problem::Problem;
-use super::records::{LimitObject, Object, TenantObject, UserObject, parts_of, tenant_of};
-use super::rules::RulesObject;
+use super::reconcile::Cause;
+use super::records::{TenantObject, tenant_of};
 use mast_core::ids::TenantId;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Committed, CommittedRecord};
@@ -90,44 +85,6 @@ impl Admin {
             self.told.to_apply.notify_one();
         }
     }
-
-    async fn put_in_force(self: &Arc<Admin>, changed: &BTreeMap<Key, u64>) -> Result<(), Problem> {
-        let parts: Vec<(&str, Vec<String>)> = changed.keys().filter_map(parts_of).collect();
-        let any = |kind: &str| parts.iter().any(|(of, _)| *of == kind);
-        if any(UserObject::KIND) {
-            self.apply_users().await?;
-        }
-        if any(RulesObject::KIND) {
-            self.apply_rules().await?;
-        }
-        if any(LimitObject::KIND) {
-            self.apply_limits().await?;
-        }
-        if any(AuthenticatorObject::KIND) {
-            for (_, name) in parts.iter().filter(|(kind, _)| *kind == AuthenticatorObject::KIND) {
-                if !self.state().authenticators.contains_key(name) {
-                    name.iter().for_each(|name| turn_off(self, name));
-                }
-            }
-            self.apply_authenticators().await;
-        }
-        for name in parts.iter().filter(|(kind, _)| *kind == DoorObject::KIND).flat_map(|(_, name)| name) {
-            self.follow_door(name).await;
-        }
-        for (_, name) in parts.iter().filter(|(kind, _)| *kind == TenantObject::KIND) {
-            if !self.state().tenants.contains_key(name) {
-                name.iter().for_each(|name| self.forget_traces(name));
-            }
-        }
-        if any(DoorObject::KIND) || any(ChainObject::KIND) {
-            self.apply_chains();
-        }
-        if any(BanObject::KIND) {
-            self.apply_bans();
-            evict(self, &self.control.auth.bans, None).await.map_err(|_| Problem::slow())?;
-        }
-        Ok(())
-    }
 }
 
 /// Takes in what comes. New tenants are there at once: the store waits for them with their messages, and whoever makes a
@@ -163,7 +120,8 @@ pub async fn apply_all(admin: Arc<Admin>) {
         if changed.is_empty() {
             continue;
         }
-        if let Err(problem) = admin.put_in_force(&changed).await {
+        let keys: Vec<Key> = changed.keys().cloned().collect();
+        if let Err(problem) = admin.reconcile(Cause::Remote(&keys)).await {
             tracing::warn!(problem = problem.what, "a change by another node is put in force later");
             admin.told.put_back(changed);
             tokio::time::sleep(PAUSE).await;

@@ -18,13 +18,14 @@ pub mod ending;
 pub mod eviction;
 pub mod follow;
 pub(crate) mod handover;
-pub mod problem;
-pub mod records;
+pub(crate) mod reconcile;
 pub(crate) mod recovery;
 pub mod rules;
 pub mod state;
 pub mod tokens;
 pub mod write;
+
+pub use crate::model::{problem, records};
 
 use self::audit::Shown;
 use self::control::Control;
@@ -35,6 +36,7 @@ use self::edge::Edge;
 use self::ending::cluster::Endings;
 use self::follow::Told;
 use self::problem::Problem;
+use self::reconcile::Cause;
 use self::records::{
     AuditObject, LimitObject, MarkObject, Object, TokenObject, UserObject, encode, key, key_of,
 };
@@ -44,10 +46,11 @@ use crate::driver::clock::Clock;
 use crate::recording::shelf::Shelf;
 use mast_core::ask::Ask;
 use mast_core::ids::TenantId;
+use mast_core::store::key::Key;
 use mast_core::store::port::{CommitResult, Expect, Write};
 use serde_json::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
 /// How long a request waits for its change.
@@ -75,6 +78,8 @@ pub struct Admin {
     next: AtomicU64,
     /// Held by the task that makes a change.
     changing: tokio::sync::Mutex<()>,
+    /// Set by [`Admin::change`], so that a commit can hand the reconcilers an `Arc`.
+    this: OnceLock<Weak<Admin>>,
 }
 
 /// A change, made ready piece by piece.
@@ -92,6 +97,7 @@ pub struct Batch {
 type Install = Box<dyn FnOnce(&mut State, u64) + Send>;
 
 struct Piece {
+    key: Key,
     write: Write,
     install: Install,
     audit: Option<AuditObject>,
@@ -114,11 +120,12 @@ impl Batch {
     fn put_unseen<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
         let encoded = encode(&value)
             .map_err(|e| Problem::invalid(format!("it cannot be kept: {e}"), "send other values"))?;
-        let write = Write::Put { key: key(&value), value: encoded, expect: Expect::Any };
+        let key = key(&value);
+        let write = Write::Put { key: key.clone(), value: encoded, expect: Expect::Any };
         let install = Box::new(move |state: &mut State, revision| {
             T::table_mut(state).insert(value.name(), Kept { value, revision });
         });
-        self.pieces.push(Piece { write, install, audit: None });
+        self.pieces.push(Piece { key, write, install, audit: None });
         Ok(())
     }
 
@@ -132,11 +139,12 @@ impl Batch {
     }
 
     fn delete_unseen<T: Kind + Send + 'static>(&mut self, name: Vec<String>) {
-        let write = Write::Delete { key: key_of(T::KIND, &name), expect: Expect::Any };
+        let key = key_of(T::KIND, &name);
+        let write = Write::Delete { key: key.clone(), expect: Expect::Any };
         let install = Box::new(move |state: &mut State, _| {
             T::table_mut(state).remove(&name);
         });
-        self.pieces.push(Piece { write, install, audit: None });
+        self.pieces.push(Piece { key, write, install, audit: None });
     }
 
     /// A record of something that was done and is no object, such as a client disconnected.
@@ -224,6 +232,7 @@ impl Admin {
             endings: Endings::default(),
             clock,
             changing: tokio::sync::Mutex::new(()),
+            this: OnceLock::new(),
         }
     }
 
@@ -252,6 +261,7 @@ impl Admin {
         F: Future<Output = Result<R, Problem>> + Send + 'static,
         R: Send + 'static,
     {
+        self.this.get_or_init(|| Arc::downgrade(self));
         let admin = Arc::clone(self);
         let work = what(Arc::clone(self));
         let task = tokio::spawn(async move {
@@ -271,8 +281,19 @@ impl Admin {
         Batch { who: who.to_owned(), at: self.now(), next, shared, pieces: Vec::new() }
     }
 
-    /// Stores a change and takes it over; gives the revision of its first piece. Only within [`Admin::change`].
-    pub async fn commit(&self, mut batch: Batch) -> Result<u64, Problem> {
+    /// Stores a change, applies it to this node and returns the revision of its first piece. Only within
+    /// [`Admin::change`].
+    pub async fn commit(&self, batch: Batch) -> Result<u64, Problem> {
+        let keys: Vec<Key> = batch.pieces.iter().map(|piece| piece.key.clone()).collect();
+        let revision = self.store(batch).await?;
+        if let Some(admin) = self.this.get().and_then(Weak::upgrade) {
+            admin.reconcile(Cause::Local(&keys)).await?;
+        }
+        Ok(revision)
+    }
+
+    /// Stores a change and updates the state. The caller must reconcile.
+    async fn store(&self, mut batch: Batch) -> Result<u64, Problem> {
         batch.close(&self.state())?;
         let next = batch.next;
         let count = batch.pieces.len() as u64;
@@ -352,12 +373,7 @@ impl Admin {
 
     /// What has to be done once the shards run: the first token, and what a crash interrupted.
     pub async fn begin(self: &Arc<Admin>) -> Result<(), Problem> {
-        self.apply_users().await?;
-        self.apply_rules().await?;
-        self.apply_limits().await?;
-        self.apply_bans();
-        self.apply_authenticators().await;
-        self.apply_chains();
+        self.reconcile(Cause::Startup).await?;
         tokio::spawn(bans::let_ended_go(Arc::clone(self)));
         if self.is_shared() {
             tokio::spawn(follow::take_all(Arc::clone(self)));

@@ -1,6 +1,8 @@
 //! Ordered rules as the API takes them, and their way to those that shards judge by.
 
+use super::Admin;
 use super::problem::Problem;
+use super::reconcile::{Cause, Resource};
 use super::records::Object;
 use mast_core::authz::{Action, Conditions, Effect, Network, OrderedRule, QosSet, RuleList, Template};
 use mast_core::message::QoS;
@@ -78,6 +80,12 @@ pub struct RulesObject {
     /// The tenant, or [`NODE`].
     pub of: String,
     pub rules: Vec<RuleSpec>,
+}
+
+impl Resource for RulesObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        if cause.changes_state() { admin.apply_rules().await } else { Ok(()) }
+    }
 }
 
 impl Object for RulesObject {

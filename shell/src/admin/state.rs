@@ -1,18 +1,22 @@
-//! All objects of administration in memory, as the store holds them.
+//! The registry of admin resources, and the in-memory copy of their stored objects.
 
 use super::authenticators::{AuthenticatorObject, ChainObject};
 use super::bans::BanObject;
 use super::doors::DoorObject;
 use super::drops::DropsObject;
+use super::problem::Problem;
+use super::reconcile::{Cause, Resource};
 use super::records::{
     AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, UserObject, decode, kind_of,
     parts_of,
 };
 use super::rules::RulesObject;
+use super::{Admin, Batch};
 use crate::store::AdminRecord;
 use mast_core::store::key::Key;
 use mast_core::store::port::CommittedRecord;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// An object and the revision of its record.
 #[derive(Clone, Debug)]
@@ -25,23 +29,6 @@ pub struct Kept<T> {
 /// Objects of one kind by name.
 pub type Table<T> = BTreeMap<Vec<String>, Kept<T>>;
 
-/// See the module.
-#[derive(Debug, Default)]
-pub struct State {
-    pub tenants: Table<TenantObject>,
-    pub users: Table<UserObject>,
-    pub rules: Table<RulesObject>,
-    pub listeners: Table<DoorObject>,
-    pub limits: Table<LimitObject>,
-    pub bans: Table<BanObject>,
-    pub authenticators: Table<AuthenticatorObject>,
-    pub chains: Table<ChainObject>,
-    pub tokens: Table<TokenObject>,
-    pub marks: Table<MarkObject>,
-    pub audit: Table<AuditObject>,
-    pub drops: Table<DropsObject>,
-}
-
 /// A kind of object that the state has a table of.
 pub trait Kind: Object {
     fn table(state: &State) -> &Table<Self>;
@@ -50,6 +37,37 @@ pub trait Kind: Object {
 
 macro_rules! kinds {
     ($($kind:ty => $table:ident),* $(,)?) => {
+        /// The stored objects, one table per kind.
+        #[derive(Debug, Default)]
+        pub struct State {
+            $(pub $table: Table<$kind>,)*
+        }
+
+        /// The name of each kind, in reconcile order.
+        pub const KINDS: &[&str] = &[$(<$kind>::KIND),*];
+
+        impl Admin {
+            /// Reconciles every affected kind, even after one fails, and returns the first error.
+            pub(crate) async fn reconcile(self: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+                let mut result = Ok(());
+                $(if cause.affects::<$kind>() {
+                    result = result.and(<$kind>::reconcile(self, cause).await);
+                })*
+                result
+            }
+        }
+
+        impl Batch {
+            /// Deletes every object that a tenant owns. The audit record of the tenant's deletion covers them.
+            pub(super) fn delete_owned(&mut self, state: &State, tenant: &str) {
+                $(if <$kind>::KIND != TenantObject::KIND {
+                    for kept in state.of_tenant::<$kind>(tenant) {
+                        self.delete_unseen::<$kind>(kept.value.name());
+                    }
+                })*
+            }
+        }
+
         $(impl Kind for $kind {
             fn table(state: &State) -> &Table<Self> {
                 &state.$table
@@ -82,14 +100,16 @@ macro_rules! kinds {
     };
 }
 
+// In reconcile order. Access control precedes listeners. Users precede tenants, or a failed login could be recorded for
+// a tenant that was already cleared.
 kinds! {
-    TenantObject => tenants,
-    UserObject => users,
-    RulesObject => rules,
-    DoorObject => listeners,
-    LimitObject => limits,
     BanObject => bans,
+    UserObject => users,
+    TenantObject => tenants,
+    RulesObject => rules,
+    LimitObject => limits,
     AuthenticatorObject => authenticators,
+    DoorObject => listeners,
     ChainObject => chains,
     TokenObject => tokens,
     MarkObject => marks,

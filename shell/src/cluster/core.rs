@@ -4,24 +4,25 @@ use super::conf::{self, Home};
 use super::credentials::{Credentials, User};
 use super::members::{Answerer, Member, Members, Part, Question, Reply};
 use super::process::Server;
+use super::status::{NodeState, NodeView};
 use super::watch::Watch;
 use super::{Login, PATIENCE, binary, connect};
-use crate::admin::api::cluster::{NodeState, NodeView};
 use crate::config::Config;
-use crate::doctor::holder::holder_of;
 use crate::listen::bind;
+use crate::listen::holder::holder_of;
 use crate::nats::api::{Api, Pause};
 use crate::nats::ordered;
 use crate::nats::patience::Patience;
 use crate::obs::{Health, Metrics};
-use crate::serve::{Context, Engine};
 use async_nats::Client;
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+
+// Released path.
+pub use crate::engine::core_role::Core;
 
 /// How long others may take to become leaders before the server ends all the same.
 const HAND_OVER: Duration = Duration::from_secs(3);
@@ -217,33 +218,5 @@ impl Drop for CoreServer {
     fn drop(&mut self) {
         // They hold the server, which ends when nobody does.
         self.tasks.iter().for_each(JoinHandle::abort);
-    }
-}
-
-/// The engine of the role core.
-pub struct Core(CoreServer);
-
-impl Core {
-    /// Starts the server. It blocks until that answers.
-    ///
-    /// # Errors
-    /// What is in the way, and the way out.
-    pub fn start(context: Context) -> Result<Core, String> {
-        let start = CoreServer::start(&context.config, &context.metrics, &context.health);
-        Handle::current().block_on(start).map(Core)
-    }
-}
-
-impl Engine for Core {
-    fn reload(&mut self, _config: &Arc<Config>) -> Vec<String> {
-        Vec::new()
-    }
-
-    async fn drain(&mut self) {
-        self.0.drain().await;
-    }
-
-    async fn failed(&mut self) -> String {
-        self.0.gone().await
     }
 }

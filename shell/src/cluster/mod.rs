@@ -9,12 +9,15 @@ pub mod child;
 pub mod conf;
 pub mod core;
 pub mod credentials;
-pub mod edge;
 pub mod lines;
 pub mod link;
 pub mod members;
 pub mod process;
+pub(crate) mod status;
 pub mod watch;
+
+// Released path.
+pub use crate::engine::edge_role as edge;
 
 pub use core::Core;
 pub use edge::Edge;

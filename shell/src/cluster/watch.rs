@@ -2,8 +2,8 @@
 
 use super::process::Server;
 use super::{INFO, PATIENCE};
-use crate::admin::problem::Problem;
 use crate::config::Cluster;
+use crate::model::problem::Problem;
 use crate::nats::api::{Api, ApiError};
 use crate::nats::patience::Patience;
 use crate::obs::Metrics;

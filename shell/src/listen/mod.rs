@@ -3,6 +3,8 @@
 pub mod admission;
 pub mod bind;
 mod client_hello;
+pub mod holder;
+mod open;
 pub mod proxy;
 mod rotation;
 pub mod tls;
@@ -13,3 +15,5 @@ pub mod ws_codec;
 #[cfg(test)]
 mod ws_tests;
 mod x509_v1;
+
+pub use open::OpenListener;

@@ -7,7 +7,7 @@ use super::ring::Held;
 use super::shared::{Shared, lock, nothing_upto};
 use super::subjects::{Kind, Subjects};
 use super::wire::{Entry, Stored, read};
-use crate::admin::records::{TenantObject, decode, tenant_of};
+use crate::model::records::{TenantObject, decode, tenant_of};
 use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::ids::TenantId;

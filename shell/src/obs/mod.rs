@@ -2,7 +2,6 @@
 
 pub mod broker;
 pub mod health;
-pub mod http;
 pub mod http_door;
 pub mod log;
 pub mod memory;
@@ -10,6 +9,9 @@ pub mod metrics;
 pub mod notify;
 pub mod process;
 pub mod signals;
+
+// Released path.
+pub use crate::serve::http;
 
 pub use health::Health;
 pub use metrics::{Metrics, Samples};

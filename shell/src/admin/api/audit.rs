@@ -1,9 +1,15 @@
 //! The audit: who changed what, and when.
 
+use super::Routes;
 use super::wire::{Caller, Page, Params, Part, answer, bad_cursor, page_size};
 use crate::admin::problem::Problem;
 use crate::admin::records::{AuditObject, TenantObject};
 use axum::response::Response;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list))
+}
 
 /// The changes, newest first; a caller for one tenant sees that tenant's.
 #[utoipa::path(get, path = "/api/v1/audit", tag = "audit", params(Part),

@@ -1,9 +1,10 @@
 //! Authenticators: who says who a client is, and in which order listeners ask them.
 
+use super::Routes;
 use super::listeners::{ListenerView, all};
 use super::wire::{Body, Caller, Names, Page, answer, answer_of};
 use crate::admin::Admin;
-use crate::admin::authenticators::{AuthenticatorObject, ChainObject, turn_off};
+use crate::admin::authenticators::{AuthenticatorObject, ChainObject};
 use crate::admin::doors::{DoorObject, chain_of};
 use crate::admin::problem::Problem;
 use crate::config::{Authenticator, Listener};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use utoipa_axum::routes;
 
 /// An authenticator, and the listeners that ask it.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -91,6 +93,10 @@ fn view(
     }
 }
 
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(chain)).routes(routes!(list)).routes(routes!(write, delete))
+}
+
 /// The authenticators: whether each is configured, and which listeners ask it.
 #[utoipa::path(get, path = "/api/v1/authenticators", tag = "authenticators",
     responses((status = 200, body = Page<AuthenticatorView>), (status = "4XX", body = Problem)))]
@@ -162,14 +168,10 @@ pub async fn write(
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     caller.is_global()?;
-    let authenticator = settable(&caller.admin, &name)?;
+    settable(&caller.admin, &name)?;
     let of = name.clone();
     let may = move |admin: &Admin, _: Option<&AuthenticatorObject>| settable(admin, &of).map(|_| ());
-    let apply = move |admin: Arc<Admin>| async move {
-        turn_off(&admin, authenticator.as_str());
-        Ok(())
-    };
-    caller.delete("setting of this authenticator", &[&name], may, apply).await
+    caller.remove("setting of this authenticator", &[&name], may).await
 }
 
 /// Says whom a listener asks, in order. It holds for clients that come from now on.
@@ -205,7 +207,6 @@ pub async fn chain(
                 }
                 (None, None) => return Err(Problem::missing("listener")),
             }
-            admin.apply_chains();
             all(&admin).remove(&name).ok_or_else(|| Problem::missing("listener"))
         })
         .await?;

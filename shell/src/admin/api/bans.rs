@@ -1,5 +1,6 @@
 //! Bans: clients that are not let in.
 
+use super::Routes;
 use super::wire::{
     Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, check_label, page_of,
 };
@@ -13,6 +14,7 @@ use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use utoipa_axum::routes;
 
 /// Bans that a tenant can have, and those of all tenants.
 const BANS_MAX: usize = 10_000;
@@ -108,6 +110,10 @@ fn all(caller: &Caller) -> BTreeMap<String, BanView> {
     .collect()
 }
 
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list, create)).routes(routes!(read, delete))
+}
+
 /// The bans in force, from every source.
 #[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(Part),
     responses((status = 200, body = Page<BanView>), (status = "4XX", body = Problem)))]
@@ -172,7 +178,6 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
             let mut batch = admin.batch(&caller.who);
             batch.put(&admin.state(), object)?;
             let revision = admin.commit(batch).await?;
-            admin.apply_bans();
             Ok(view(BanSource::Administration, wanted, revision))
         })
         .await?;
@@ -231,11 +236,7 @@ pub async fn delete(caller: Caller, Names(id): Names<String>) -> Result<Response
         "flapping" => lift(caller, view).await,
         _ => {
             let name = id.clone();
-            let apply = |admin: Arc<Admin>| async move {
-                admin.apply_bans();
-                Ok(())
-            };
-            caller.delete::<BanObject, _>("ban", &[&name], |_, _| Ok(()), apply).await
+            caller.remove::<BanObject>("ban", &[&name], |_, _| Ok(())).await
         }
     }
 }

@@ -23,7 +23,7 @@ impl Caller {
     }
 
     /// Keeps an object in place of its former state, if `If-Match` names that; gives its revision. Only within
-    /// [`Admin::change`], and not in force yet.
+    /// [`Admin::change`].
     ///
     /// # Errors
     /// The object was changed meanwhile, or the store does not take it.
@@ -35,7 +35,17 @@ impl Caller {
         admin.commit(batch).await
     }
 
-    /// Deletes the object of this name, if `If-Match` names its state, and lets `apply` put that in force. `may` refuses
+    /// [`Caller::delete`] with no further step.
+    pub(super) async fn remove<T: Kind + Send + 'static>(
+        self,
+        what: &'static str,
+        name: &[&str],
+        may: impl FnOnce(&Admin, Option<&T>) -> Result<(), Problem> + Send + 'static,
+    ) -> Result<Response, Problem> {
+        self.delete(what, name, may, |_| async { Ok(()) }).await
+    }
+
+    /// Deletes the object of this name, if `If-Match` names its state, and then runs `apply`. `may` refuses
     /// what is not to be deleted; `what` is the word for it where there is none.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! The cluster as a whole: its members, its stream, what is wrong; and sending an edge's clients to others.
 
+use super::Routes;
 use super::nodes::{pass_on, respond};
 use super::wire::{Body, Caller, Names, answer, done};
 use crate::admin::edge::Edge;
@@ -11,6 +12,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use utoipa_axum::routes;
+
+pub use crate::cluster::status::{NodeState, NodeView};
 
 /// How long members may take to say how they are.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -30,56 +34,6 @@ pub struct ClusterView {
     pub stream: Option<StreamView>,
     /// What is wrong, in words.
     pub problems: Vec<String>,
-}
-
-/// How a member is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum NodeState {
-    Ready,
-    /// It runs, and `problems` tell what it waits for or suffers from.
-    NotReady,
-    /// It sends its clients to other edges.
-    Draining,
-    /// It does not answer: it died, or cannot be reached.
-    CutOff,
-    /// It said that it stops.
-    Stopped,
-}
-
-/// A member of the cluster.
-#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct NodeView {
-    pub name: String,
-    pub role: Part,
-    pub state: NodeState,
-    /// Absent, as all that follows, where it does not answer.
-    pub version: Option<String>,
-    /// Of an edge: connected clients.
-    pub clients: Option<u64>,
-    /// Of an edge: where clients find it (`cluster.public_address`).
-    pub address: Option<String>,
-    /// Of a core: bytes kept on its disk, and how many may be.
-    pub disk_used: Option<u64>,
-    pub disk_limit: Option<u64>,
-    pub problems: Vec<String>,
-}
-
-impl NodeView {
-    /// One with a name and nothing else.
-    pub fn new(name: &str, role: Part, state: NodeState) -> NodeView {
-        NodeView {
-            name: name.to_owned(),
-            role,
-            state,
-            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-            clients: None,
-            address: None,
-            disk_used: None,
-            disk_limit: None,
-            problems: Vec::new(),
-        }
-    }
 }
 
 /// The stream of messages and sessions.
@@ -195,6 +149,10 @@ async fn nodes(edge: &Edge) -> Vec<NodeView> {
     let own = edge.view().await;
     nodes.insert((own.role, own.name.clone()), own);
     nodes.into_values().collect()
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(status)).routes(routes!(remove)).routes(routes!(drain, undo_drain))
 }
 
 /// The cluster: members, the stream with its leader and copies, and what is wrong.

@@ -1,5 +1,6 @@
 //! Messages that were not delivered.
 
+use super::Routes;
 use super::retained::ANY;
 use super::wire::{Caller, Names, Page, Params, Part, answer, page_of};
 use crate::admin::drops::{self, DropEntry};
@@ -9,6 +10,7 @@ use mast_core::sys::DROPS;
 use mast_core::topic::{check_filter, matches};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use utoipa_axum::routes;
 
 /// What comes first.
 #[derive(Clone, Copy, Debug, Default, Deserialize, utoipa::ToSchema)]
@@ -63,6 +65,10 @@ fn check(query: &DropsQuery) -> Result<(), Problem> {
         return Err(Problem::invalid("there is no such reason", format!("use one of {}", words.join(", "))));
     }
     Ok(())
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list))
 }
 
 /// Messages that somebody may have expected and did not get, by reason, client and topic. The totals are exact; the

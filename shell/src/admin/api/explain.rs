@@ -1,5 +1,6 @@
 //! Whether a client may do something, and which rule says so.
 
+use super::Routes;
 use super::wire::{Body, Caller, Names, answer};
 use crate::admin::problem::Problem;
 use crate::auth::rights::question;
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use utoipa_axum::routes;
 
 /// What is to be done.
 #[derive(Debug, Clone, Copy, Deserialize, utoipa::ToSchema)]
@@ -57,6 +59,10 @@ pub struct Explanation {
     pub allowed: bool,
     /// The rule that decided, or why none did.
     pub why: String,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(explain))
 }
 
 /// Judges as the shards do, by the rules in force.

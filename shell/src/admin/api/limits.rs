@@ -1,5 +1,6 @@
 //! Limits of a tenant, by the names of the table that docs/limits.md lists.
 
+use super::Routes;
 use super::wire::{Body, Caller, Names, Page, answer, answer_of};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
@@ -11,7 +12,7 @@ use mast_core::ids::TenantId;
 use mast_core::sys::TenantUsage;
 use mast_core::tenant::limits::{LIMITS, Limit, Row, TenantLimits};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use utoipa_axum::routes;
 
 /// A limit of a tenant.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -125,6 +126,10 @@ fn row_of(name: &str) -> Result<Row, Problem> {
     Row::named(name).ok_or_else(|| Problem::missing("limit"))
 }
 
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list)).routes(routes!(read, write, delete))
+}
+
 /// All limits that a tenant can have: what is in force, who set it, and what there is.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/limits", tag = "limits",
     params(("tenant" = String, Path, description = "The tenant")),
@@ -179,7 +184,6 @@ pub async fn write(
                 observe: new.observe,
             };
             caller.keep(&admin, object).await?;
-            admin.apply_limits().await?;
             one(&admin, &tenant, id, row).await
         })
         .await?;
@@ -198,7 +202,7 @@ pub async fn delete(
     caller.is_global()?;
     caller.may_write()?;
     let row = row_of(&name)?;
-    let (of, apply) = (tenant.clone(), |admin: Arc<Admin>| async move { admin.apply_limits().await });
+    let of = tenant.clone();
     let may = move |admin: &Admin, _: Option<&LimitObject>| admin.control.limit_owned_by_file(&of, row);
-    caller.delete("limit", &[&tenant, &name], may, apply).await
+    caller.remove("limit", &[&tenant, &name], may).await
 }

@@ -1,5 +1,6 @@
 //! Listeners.
 
+use super::Routes;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
 use crate::admin::Admin;
 use crate::admin::doors::{DoorObject, DoorTls};
@@ -9,6 +10,7 @@ use axum::response::Response;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use utoipa_axum::routes;
 
 /// A listener.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -60,6 +62,10 @@ pub fn all(admin: &Admin) -> BTreeMap<String, ListenerView> {
     all
 }
 
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list, create)).routes(routes!(delete)).routes(routes!(certificate))
+}
+
 /// All listeners.
 #[utoipa::path(get, path = "/api/v1/listeners", tag = "listeners", params(Part),
     responses((status = 200, body = Page<ListenerView>), (status = "4XX", body = Problem)))]
@@ -92,7 +98,6 @@ pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Resp
             let mut batch = admin.batch(&caller.who);
             batch.put(&admin.state(), door)?;
             admin.commit(batch).await?;
-            admin.apply_chains();
             admin.open_door(open)?;
             all(&admin).remove(&name).ok_or_else(|| Problem::missing("listener"))
         })
@@ -108,13 +113,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     caller.is_global()?;
     let of = name.clone();
     let may = move |admin: &Admin, _: Option<&DoorObject>| owned_by_file(admin, &of);
-    let of = name.clone();
-    let apply = |admin: Arc<Admin>| async move {
-        admin.doors.close(&of).await;
-        admin.apply_chains();
-        Ok(())
-    };
-    caller.delete("listener", &[&name], may, apply).await
+    caller.remove("listener", &[&name], may).await
 }
 
 fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {

@@ -1,10 +1,16 @@
 //! Logins that were refused: what each authenticator said of a client.
 
+use super::Routes;
+use super::nodes;
+use super::wire::Door;
 use super::wire::{Caller, Names, Page, answer};
 use crate::admin::problem::Problem;
 use crate::auth::Attempts;
+use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use serde::Serialize;
+use utoipa_axum::router::UtoipaMethodRouterExt;
+use utoipa_axum::routes;
 
 /// A login that was refused, once or more often.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -51,6 +57,12 @@ fn list(caller: &Caller, tenant: Option<&str>) -> Response {
     let (control, all) = (&caller.admin.control, caller.admin.control.auth.refused.list(tenant));
     let items = all.into_iter().map(|attempts| view(attempts, control.node())).collect();
     answer(200, &Page::<RefusedLogin> { items, next: None })
+}
+
+pub(super) fn routes(handle: &Door) -> Routes {
+    Routes::new()
+        .routes(routes!(refused).layer(from_fn_with_state(handle.clone(), nodes::merged)))
+        .routes(routes!(refused_without_tenant).layer(from_fn_with_state(handle.clone(), nodes::merged)))
 }
 
 /// Logins of a tenant that were refused since the start: the last 100 that differ, the latest first. The tenant is that of

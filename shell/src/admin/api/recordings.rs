@@ -1,5 +1,6 @@
 //! Recordings of what goes into the core of this node, for `mast replay`.
 
+use super::Routes;
 use super::wire::{Body, Caller, answer, done};
 use crate::admin::problem::Problem;
 use crate::driver::mailbox::Mail;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use utoipa_axum::routes;
 
 /// How long a shard may take to write down what it holds.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -70,6 +72,10 @@ fn view(caller: &Caller) -> Result<RecordingsView, Problem> {
         directory: caller.admin.recordings.dir().display().to_string(),
         items: items.collect(),
     })
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list, begin, end))
 }
 
 /// The recordings of this node, those of earlier starts included.

@@ -1,5 +1,6 @@
 //! Retained messages of a tenant.
 
+use super::Routes;
 use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
@@ -12,6 +13,7 @@ use mast_core::message::Message;
 use mast_core::topic::{Limits, RetainedCursor, check_filter, check_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use utoipa_axum::routes;
 
 /// Questions after which a request is content with what it has found.
 const QUESTIONS: usize = 64;
@@ -80,6 +82,10 @@ async fn scan(
         Answer::Retained { messages, next } => Ok((messages, next)),
         _ => Err(Problem::missing("tenant")),
     }
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list)).routes(routes!(read, delete))
 }
 
 /// The retained messages of a tenant whose topics match a filter, in the order of their topics.

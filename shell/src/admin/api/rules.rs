@@ -1,6 +1,7 @@
 //! Ordered rules: those of the node, which are asked first, and those of each tenant. A list is read and written whole,
 //! because its order is its meaning.
 
+use super::Routes;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
@@ -9,7 +10,7 @@ use axum::response::Response;
 use mast_core::ask::{Answer, Ask};
 use mast_core::authz::{Access, Denied};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use utoipa_axum::routes;
 
 /// A list of rules.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -59,7 +60,6 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
             }
             admin.control.rules_owned_by_file(&of, caller.reader())?;
             let revision = caller.keep(&admin, RulesObject { of, rules: rules.clone() }).await?;
-            admin.apply_rules().await?;
             Ok(RulesView { rules, revision })
         })
         .await?;
@@ -69,8 +69,14 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
 async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {
     let (list, reader) = (of.clone(), caller.reader());
     let may = move |admin: &Admin, _: Option<&RulesObject>| admin.control.rules_owned_by_file(&list, reader);
-    let apply = |admin: Arc<Admin>| async move { admin.apply_rules().await };
-    caller.delete("list of rules", &[&of], may, apply).await
+    caller.remove("list of rules", &[&of], may).await
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(read_node, write_node, delete_node))
+        .routes(routes!(read, write, delete))
+        .routes(routes!(denied))
 }
 
 /// The rules of the node.

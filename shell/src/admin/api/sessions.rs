@@ -1,8 +1,12 @@
 //! Sessions and subscriptions of a tenant, as its shards have them now.
 
+use super::Routes;
+use super::nodes;
+use super::wire::Door;
 use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
+use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo, SubscriptionInfo};
@@ -10,6 +14,8 @@ use mast_core::codec::{Reason, Version};
 use mast_core::ids::{ShardIx, TenantId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use utoipa_axum::router::UtoipaMethodRouterExt;
+use utoipa_axum::routes;
 
 /// Questions that one request asks at most: a filter that hardly anything passes is looked through in several requests.
 const QUESTIONS: usize = 64;
@@ -203,6 +209,15 @@ async fn page(
         }
     }
     Ok((items, (place.shard < admin.desk.shards()).then_some(place)))
+}
+
+pub(super) fn routes(handle: &Door) -> Routes {
+    Routes::new()
+        .routes(routes!(list).layer(from_fn_with_state(handle.clone(), nodes::listed)))
+        .routes(routes!(read, delete).layer(from_fn_with_state(handle.clone(), nodes::wherever)))
+        .routes(routes!(disconnect).layer(from_fn_with_state(handle.clone(), nodes::wherever)))
+        .routes(routes!(subscriptions).layer(from_fn_with_state(handle.clone(), nodes::wherever)))
+        .routes(routes!(all_subscriptions).layer(from_fn_with_state(handle.clone(), nodes::listed)))
 }
 
 /// The sessions of a tenant, with and without a connection. A page may be shorter than asked for, or empty, and yet have

@@ -1,11 +1,15 @@
 //! Tenants.
 
+use super::Routes;
+use super::nodes;
+use super::wire::Door;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, page_of};
 use crate::admin::problem::Problem;
 use crate::admin::records::{TenantObject, UserObject};
 use crate::admin::{Admin, ending};
 use crate::obs::Metrics;
 use crate::obs::broker::{add_tenant, drop_samples, tenant_samples};
+use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_core::ask::{Answer, Ask};
 use mast_core::sys::TenantCounters;
@@ -13,6 +17,8 @@ use mast_core::sys::drops::DropTotals;
 use mast_core::tenant::registry::{NameError, check_name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use utoipa_axum::router::UtoipaMethodRouterExt;
+use utoipa_axum::routes;
 
 /// A tenant.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -82,6 +88,13 @@ fn look(admin: &Admin, name: &str) -> Option<TenantView> {
     let state = admin.state();
     let made = state.get::<TenantObject>(&[name]).map(|kept| (&kept.value, kept.revision));
     (of_file || made.is_some()).then(|| view(name, made, of_file))
+}
+
+pub(super) fn routes(handle: &Door) -> Routes {
+    Routes::new()
+        .routes(routes!(list, create))
+        .routes(routes!(read, change, delete))
+        .routes(routes!(usage).layer(from_fn_with_state(handle.clone(), nodes::summed)))
 }
 
 /// The tenants that the caller may see.

@@ -1,5 +1,6 @@
 //! Tokens of this API.
 
+use super::Routes;
 use super::wire::Door;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, check_description, done, page_of};
 use crate::admin::problem::Problem;
@@ -10,6 +11,7 @@ use axum::extract::State;
 use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use utoipa_axum::routes;
 
 /// A token, without its secret.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -64,6 +66,14 @@ fn view(token: &TokenObject) -> TokenView {
 /// A caller for one tenant sees that tenant's tokens.
 fn sees(caller: &Caller, token: &TokenObject) -> bool {
     caller.tenant.is_none() || caller.tenant == token.tenant
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(scope))
+        .routes(routes!(reset))
+        .routes(routes!(list, create))
+        .routes(routes!(revoke))
 }
 
 /// The tokens that the caller may see.

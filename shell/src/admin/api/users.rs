@@ -1,5 +1,6 @@
 //! Users of a tenant and what they prove themselves with.
 
+use super::Routes;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, check_label, page_of};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
@@ -11,6 +12,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use utoipa_axum::routes;
 use zeroize::Zeroizing;
 
 /// Longest user name and password, bytes.
@@ -79,6 +81,10 @@ fn view(kept: &Kept<UserObject>) -> UserView {
         created: user.created,
         revision: kept.revision,
     }
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(list, create)).routes(routes!(read, change, delete))
 }
 
 /// The users of a tenant that are kept in the store.
@@ -235,7 +241,6 @@ pub async fn create(
 /// Stores a user and puts it in force.
 async fn keep(caller: &Caller, admin: &Arc<Admin>, user: UserObject) -> Result<UserView, Problem> {
     let revision = caller.keep(admin, user.clone()).await?;
-    admin.apply_users().await?;
     Ok(view(&Kept { value: user, revision }))
 }
 
@@ -306,6 +311,5 @@ pub async fn delete(
     caller.tenant(&tenant)?;
     let (of, reader) = (tenant.clone(), caller.reader());
     let may = move |admin: &Admin, _: Option<&UserObject>| owned_by_file(admin, &of, reader);
-    let apply = |admin: Arc<Admin>| async move { admin.apply_users().await };
-    caller.delete("user", &[&tenant, &name], may, apply).await
+    caller.remove("user", &[&tenant, &name], may).await
 }

@@ -14,7 +14,7 @@ use subtle::ConstantTimeEq;
 
 use crate::admin::api::{self, wire, wire::Door};
 
-use super::{
+use crate::obs::{
     health::Health,
     metrics::{CONTENT_TYPE, Metrics},
 };

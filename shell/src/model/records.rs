@@ -1,7 +1,7 @@
 //! The objects that administration keeps in the store: one record each, under a key of their kind and name. In front of
 //! a value stands the number of its format, so that a later version can read what an earlier one wrote.
 
-use super::audit::Shown;
+use super::excerpt::Excerpt;
 use bytes::Bytes;
 use mast_core::store::key::{Key, Space};
 use mast_core::tenant::registry::OWN;
@@ -192,10 +192,10 @@ pub struct AuditObject {
     pub tenant: Option<String>,
     /// Before, without secrets; of a large one `shortened_from_bytes` and its `beginning`.
     #[schema(value_type = Option<Value>)]
-    pub before: Option<Shown>,
+    pub before: Option<Excerpt>,
     /// After, without secrets; of a large one the same.
     #[schema(value_type = Option<Value>)]
-    pub after: Option<Shown>,
+    pub after: Option<Excerpt>,
 }
 
 impl Object for AuditObject {

@@ -1,7 +1,7 @@
 //! The role edge, alone or with a core in the same process: the broker on the cluster's store.
 
-use super::conf::server_name;
-use super::{Guard, start_link};
+use crate::cluster::conf::server_name;
+use crate::cluster::{Guard, start_link};
 use crate::config::{Cluster, Config, kind::Value, table::is_default};
 use crate::driver::clock::Clock;
 use crate::engine::{AllInOne, Clustered};

@@ -1,0 +1,35 @@
+//! The core role: a supervised nats-server and no MQTT listeners.
+
+use crate::cluster::core::CoreServer;
+use crate::config::Config;
+use crate::serve::{Context, Engine};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// The engine of the role core.
+pub struct Core(CoreServer);
+
+impl Core {
+    /// Starts the server. It blocks until that answers.
+    ///
+    /// # Errors
+    /// What is in the way, and the way out.
+    pub fn start(context: Context) -> Result<Core, String> {
+        let start = CoreServer::start(&context.config, &context.metrics, &context.health);
+        Handle::current().block_on(start).map(Core)
+    }
+}
+
+impl Engine for Core {
+    fn reload(&mut self, _config: &Arc<Config>) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn drain(&mut self) {
+        self.0.drain().await;
+    }
+
+    async fn failed(&mut self) -> String {
+        self.0.gone().await
+    }
+}

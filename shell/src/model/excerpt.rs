@@ -1,0 +1,58 @@
+//! The size-limited copy of an object in an audit record.
+
+use serde::de::Deserialize;
+use serde::ser::{Error as _, Serialize};
+use serde_json::{Value, json};
+
+/// Bytes that a record keeps of each of its texts: the object's name, and what it was before and after.
+pub(crate) const TEXT_MAX: usize = 2048;
+
+/// An object as the audit shows it: all of it, or the beginning of a large one. It is held as JSON text, since a tree takes
+/// many times as much memory.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Excerpt(Box<str>);
+
+impl Excerpt {
+    /// Takes the beginning of what is too large, and says so.
+    #[must_use]
+    pub fn new(value: &Value) -> Excerpt {
+        let text = value.to_string();
+        if text.len() <= TEXT_MAX {
+            return Excerpt(text.into());
+        }
+        let beginning = &text[..text.floor_char_boundary(TEXT_MAX)];
+        let short = json!({ "shortened_from_bytes": text.len(), "beginning": beginning });
+        Excerpt(short.to_string().into())
+    }
+}
+
+impl Serialize for Excerpt {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let value: Value = serde_json::from_str(&self.0).map_err(S::Error::custom)?;
+        value.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Excerpt {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Excerpt, D::Error> {
+        Ok(Excerpt(Value::deserialize(deserializer)?.to_string().into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_value_is_shortened_and_says_so() {
+        let small = json!({ "rules": ["a", { "b": 1 }] });
+        assert_eq!(serde_json::to_value(Excerpt::new(&small)).expect("JSON"), small);
+        let large = json!({ "rules": "é".repeat(TEXT_MAX) });
+        let shown = Excerpt::new(&large);
+        assert!(shown.0.len() < 2 * TEXT_MAX);
+        let told = serde_json::to_value(&shown).expect("JSON");
+        assert_eq!(told["shortened_from_bytes"], large.to_string().len());
+        assert!(told["beginning"].as_str().is_some_and(|text| text.starts_with("{\"rules\":\"éé")));
+        assert_eq!(serde_json::from_value::<Excerpt>(told).expect("a record"), shown);
+    }
+}

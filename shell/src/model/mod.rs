@@ -1,0 +1,5 @@
+//! Stored admin records and API errors: the data types that the store, the cluster and the admin API share.
+
+pub(crate) mod excerpt;
+pub mod problem;
+pub mod records;

@@ -1,0 +1,109 @@
+//! Imports follow the layer tables in docs/architecture.md.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// Upward imports that predate this check, as `importer>imported`. Remove entries; never add any.
+const CORE_EXCEPTIONS: &str = "
+    ask>shard cluster>shard group>shard publish>shard subscribe>shard quota>shard session>shard conn>shard sys>shard
+    publish>cluster quota>cluster session>cluster session>quota session>subscribe
+    conn>publish conn>quota conn>session conn>subscribe sys>session";
+const SHELL_EXCEPTIONS: &str = "
+    nats>driver platform>driver recording>driver listen>driver obs>driver store>nats obs>store
+    listen>auth obs>auth config>auth config>listen";
+
+/// The modules in the first column of the table under `heading`, highest first.
+fn documented_order(heading: &str) -> Vec<String> {
+    let page = std::fs::read_to_string(format!("{ROOT}/docs/architecture.md")).expect("the page");
+    let section =
+        page.lines().skip_while(|line| *line != heading).skip(1).take_while(|line| !line.starts_with('#'));
+    let cells = section.filter_map(|row| row.split('|').nth(1));
+    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
+}
+
+fn sources(path: PathBuf) -> Vec<PathBuf> {
+    if path.file_stem().is_some_and(|name| name.to_string_lossy().ends_with("tests")) {
+        Vec::new()
+    } else if let Ok(entries) = path.read_dir() {
+        entries.flat_map(|entry| sources(entry.expect("an entry").path())).collect()
+    } else {
+        path.extension().is_some_and(|extension| extension == "rs").then_some(path).into_iter().collect()
+    }
+}
+
+/// The text without comments, unit tests and the re-exports that keep released paths working.
+fn code_of(source: &str) -> String {
+    let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let source = source.replace("// Released path.\npub use", "//");
+    source.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join(" ")
+}
+
+/// The first segment of a path, or of each path in a `{...}` group.
+fn first_segments(path: &str) -> Vec<&str> {
+    fn word(text: &str) -> Option<&str> {
+        text.trim_start()
+            .split(|c: char| !c.is_alphanumeric() && c != '_')
+            .next()
+            .filter(|word| !word.is_empty())
+    }
+    let (mut depth, mut segments) = (0, Vec::from_iter(word(path)));
+    for (at, c) in path.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (0, _) => break,
+            (1, '{' | ',') => segments.extend(word(&path[at + 1..])),
+            _ => {}
+        }
+    }
+    segments
+}
+
+/// The top-level modules named by a file that is `depth` modules below the crate root.
+fn imports(source: &str, depth: usize) -> BTreeSet<String> {
+    let code = code_of(source).replace(&"super::".repeat(depth), "crate::");
+    code.split("crate::").skip(1).flat_map(first_segments).map(str::to_owned).collect()
+}
+
+fn check(directory: &str, heading: &str, exceptions: &str) {
+    let (root, order) = (Path::new(ROOT).join(directory), documented_order(heading));
+    let allowed: BTreeSet<&str> = exceptions.split_whitespace().collect();
+    let (mut unused, mut forbidden) = (allowed.clone(), Vec::new());
+    for file in sources(root.clone()) {
+        let path = file.strip_prefix(&root).expect("below the root").with_extension("");
+        let modules: Vec<&str> =
+            path.iter().filter_map(|part| part.to_str()).filter(|part| *part != "mod").collect();
+        if matches!(modules[0], "lib" | "main") {
+            continue;
+        }
+        let rank = order.iter().position(|name| name == modules[0]);
+        let above = &order[..rank.unwrap_or_else(|| panic!("add {} to docs/architecture.md", modules[0]))];
+        for imported in imports(&std::fs::read_to_string(&file).expect("a source file"), modules.len()) {
+            let pair = format!("{}>{imported}", modules[0]);
+            unused.remove(pair.as_str());
+            if above.contains(&imported) && !allowed.contains(pair.as_str()) {
+                forbidden.push(format!("{pair} in {}.rs", path.display()));
+            }
+        }
+    }
+    assert!(forbidden.is_empty(), "imports of a higher layer: {forbidden:?}");
+    assert!(unused.is_empty(), "remove these exceptions: {unused:?}");
+}
+
+#[test]
+fn core_modules_import_only_lower_layers() {
+    check("core/src", "### Core layers", CORE_EXCEPTIONS);
+}
+
+#[test]
+fn shell_modules_import_only_lower_layers() {
+    check("shell/src", "### Shell layers", SHELL_EXCEPTIONS);
+}
+
+#[test]
+fn grouped_inline_and_relative_imports_are_found() {
+    let source = "use crate::{\n a::{x, y},\n b,\n};\nuse super::super::c;\nuse super::sibling;\n\
+                  fn f() { crate::d::g() }\n// crate::comment\n// Released path.\npub use crate::moved;\npub use crate::e;";
+    assert_eq!(Vec::from_iter(imports(source, 2)), ["a", "b", "c", "d", "e"]);
+}

@@ -1,0 +1,124 @@
+//! Every kind in the admin registry takes effect on all edges, survives a restart and ends with its tenant.
+
+use crate::support::{JWT_SECRET, edge, jwt, login, sh};
+use mast::admin::state::KINDS;
+use mast_tests::nats::Servers;
+use mast_tests::{Api, Broker, Client, Connect};
+use serde_json::json;
+use std::net::TcpStream;
+
+const TENANT: &str = "mast tenant create acme; echo pw | mast user create probe -t acme";
+
+fn probe(broker: &Broker) -> Client {
+    Connect::v5("").login("probe", "pw").open(broker)
+}
+
+struct Case {
+    /// A shell command.
+    create: &'static str,
+    ends_with_tenant: bool,
+    /// Given the node to test, and the first node, which holds the files and the listener's address.
+    in_effect: fn(&Broker, &Broker) -> bool,
+}
+
+fn api(node: &Broker, first: &Broker) -> Api {
+    Api::at(node, Api::first(first).token())
+}
+
+fn case(kind: &str) -> Case {
+    let owned = |create, in_effect| Case { create, in_effect, ends_with_tenant: true };
+    let global = |create, in_effect| Case { create, in_effect, ends_with_tenant: false };
+    match kind {
+        "ban" => owned("mast ban add --client-id lost -t acme", |node, _| {
+            Connect::v5("lost").login("probe", "pw").attempt(node).1.reason() == 0x8A
+        }),
+        "user" => owned("echo pw | mast user create ann -t acme", |node, _| login(node, "ann", "pw") == 0),
+        "tenant" => global("mast tenant create globex", |node, first| {
+            api(node, first).get("/api/v1/tenants/globex/usage").status == 200
+        }),
+        "rules" => owned("mast rule set rules -t acme", |node, _| probe(node).subscribe("secret", 0) == 0x87),
+        "limit" => owned("mast limit set max_qos 1 -t acme", |node, _| probe(node).subscribe("t", 2) == 1),
+        "authenticator" => {
+            global("mast authenticator set jwt secret_file=$PWD/secret algorithms=HS256", |node, _| {
+                login(node, "", &jwt(JWT_SECRET.as_bytes(), &json!({}))) == 0
+            })
+        }
+        // Edges on one machine share the address, so the second one gets the port when it restarts alone.
+        "listener" => owned("mast listener create extra --bind $HOST --port 1999 -t acme", |_, first| {
+            TcpStream::connect((first.admin().ip(), 1999)).is_ok()
+        }),
+        "chain" => global("mast authenticator chain side jwt", |node, _| {
+            let socket = TcpStream::connect((node.admin().ip(), 1884)).expect("the listener");
+            Connect::v5("").login("probe", "pw").attempt_on(socket).1.reason() != 0
+        }),
+        "token" => owned("mast token create -t acme --json > token", |node, first| {
+            let file = std::fs::read(first.dir().join("token")).expect("the file");
+            let created: serde_json::Value = serde_json::from_slice(&file).expect("JSON");
+            Api::at(node, created["token"].as_str().expect("a token")).get("/api/v1/scope").status == 200
+        }),
+        "mark" => global("true", |node, first| {
+            let descriptions = api(node, first).get("/api/v1/tokens").items("description");
+            descriptions.iter().filter(|text| *text == "bootstrap").count() == 1
+        }),
+        "audit" => global("true", |node, first| {
+            api(node, first).get("/api/v1/audit").items("object").contains(&"tenant/globex".to_owned())
+        }),
+        "drops" => owned("mast pub -h $HOST -u probe -P pw -t secret -m x", |node, first| {
+            api(node, first).get("/api/v1/tenants/acme/drops").ok().to_string().contains("secret")
+        }),
+        _ => panic!("add a case for the resource {kind}"),
+    }
+}
+
+const LISTENERS: &str = "[listener.main]\nbind = ['{ip}']\n[listener.side]\nbind = ['{ip}']\nport = 1884";
+
+fn create_all(first: &Broker) {
+    let rules = json!({ "rules": [
+        { "name": "secret", "effect": "deny", "action": "all", "topics": ["secret"] },
+        { "name": "rest", "effect": "allow", "action": "all" },
+    ]});
+    first.write("rules", &rules.to_string());
+    first.write("secret", JWT_SECRET);
+    sh(first, TENANT);
+    for kind in KINDS {
+        sh(first, case(kind).create);
+    }
+}
+
+fn expect_all(node: &Broker, first: &Broker, tenant_deleted: bool) {
+    node.until("the probe user", || login(node, "probe", "pw") == 0);
+    for kind in KINDS {
+        let Case { ends_with_tenant, in_effect, .. } = case(kind);
+        let expected = !(tenant_deleted && ends_with_tenant);
+        node.until(&format!("{kind} in effect: {expected}"), || in_effect(node, first) == expected);
+    }
+}
+
+fn replace_tenant(first: &Broker) {
+    sh(first, &format!("mast tenant delete acme --wait; {TENANT}"));
+}
+
+#[test]
+fn every_resource_survives_a_restart_and_ends_with_its_tenant() {
+    let mut node = Broker::with(LISTENERS);
+    create_all(&node);
+    expect_all(&node, &node, false);
+    node.restart();
+    expect_all(&node, &node, false);
+    replace_tenant(&node);
+    expect_all(&node, &node, true);
+}
+
+#[test]
+fn every_resource_takes_effect_on_another_edge() {
+    let servers = Servers::start(1);
+    let [mut first, mut second] = ["a", "b"].map(|name| edge(&servers, name, 8, LISTENERS));
+    create_all(&first);
+    expect_all(&second, &first, false);
+    assert!(first.terminate().success());
+    second.restart();
+    first.launch();
+    expect_all(&second, &first, false);
+    replace_tenant(&first);
+    expect_all(&second, &first, true);
+}
