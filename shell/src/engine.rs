@@ -202,13 +202,13 @@ impl AllInOne {
         acceptor.failures.register(&metrics);
         let log_limit = Arc::clone(&acceptor.log_limit);
         metrics.register(move |out| {
-            let help = "Log lines about clients that were held back.";
+            let help = "Suppressed log lines about clients.";
             out.counter("mast_log_held_back_total", help, &[], log_limit.held_back());
         });
         pressure.register(&metrics);
         if let Some(bus) = bus {
-            let help = "Pieces of mail between nodes that were not sent, not understood, or came faster than they were taken: \
-                        QoS 0 messages were lost.";
+            let help = "Inter-node messages that were not sent, could not be decoded, or arrived too fast to \
+                 process: QoS 0 messages were lost.";
             metrics.register(move |out| out.counter("mast_node_mail_lost_total", help, &[], bus.lost()));
         }
         let control = Control::new(
@@ -248,11 +248,11 @@ impl AllInOne {
     fn look_at_store(&mut self) {
         let store = self.context.store.health();
         let well = store.writable && !store.full;
-        let reason = store.reason.as_deref().unwrap_or("it does not take writes");
+        let reason = store.reason.as_deref().unwrap_or("not accepting writes");
         // Where edges share the store none of them is better off.
         let serves = store.writable && self.context.admin.edge.get().is_some();
         if let (true, Some(damaged)) = (well, &store.damaged) {
-            let text = format!("{damaged}; what is damaged is left out (mast_store_damage_total)");
+            let text = format!("{damaged}; damaged data is skipped (mast_store_damage_total)");
             self.context.store_health.not_ready(&text);
         } else if well {
             self.context.store_health.ready();
@@ -262,8 +262,10 @@ impl AllInOne {
             self.context.store_health.not_ready(reason);
         }
         match (self.context.was_well, well) {
-            (true, false) => tracing::error!(reason, "the store takes no messages; QoS 0 goes on"),
-            (false, true) => tracing::info!("the store takes messages again"),
+            (true, false) => {
+                tracing::error!(reason, "the store is not accepting messages; QoS 0 delivery continues")
+            }
+            (false, true) => tracing::info!("the store is accepting messages again"),
             (true, true) | (false, false) => {}
         }
         self.context.was_well = well;
@@ -339,18 +341,19 @@ fn tapes(config: &Config, shelf: &Shelf, shards: u16) -> Result<Vec<Tape>, Strin
         Ok(tapes) => {
             tracing::info!(
                 dir = %dir.display(), max_bytes = record.max_bytes, ?payloads, ring = record.ring,
-                "recording what goes into the core; `mast replay FILE` plays it again"
+                "recording shard inputs; replay them with `mast replay FILE`"
             );
             Ok(tapes)
         }
         Err(Refused::NoRoom(there)) => {
             tracing::warn!(
                 dir = %dir.display(), there, max_bytes = record.max_bytes,
-                "nothing is recorded: the recordings there take all the room; move them away or raise record.max_bytes"
+                "not recording: existing recordings use all the space; move them elsewhere or raise \
+                 record.max_bytes"
             );
             Ok(Vec::new())
         }
-        Err(Refused::Runs) => Err("recording: one runs already".to_owned()),
+        Err(Refused::Runs) => Err("a recording is already running".to_owned()),
         Err(Refused::Io(e)) => Err(format!("recording to {}: {e}; see record.dir", dir.display())),
     }
 }
@@ -404,7 +407,7 @@ fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
             let now = Duration::from_micros(clock.mono().0);
             if let Some(held_back) = limit.permit(cause, now) {
                 if held_back > 0 {
-                    tracing::info!(cause, held_back, "log lines were held back");
+                    tracing::info!(cause, held_back, "log lines were suppressed");
                 }
                 write();
             }
@@ -492,7 +495,7 @@ impl Engine for AllInOne {
         }
         handover::leave(&self.context.admin).await;
         if let Err(problem) = drops::save(&self.context.admin).await {
-            tracing::warn!(problem = problem.what, "the ledger of drops was not written");
+            tracing::warn!(problem = problem.what, "failed to store the drop statistics");
         }
         if let Some(edge) = edge {
             edge.members.say_goodbye().await;

@@ -251,7 +251,7 @@ fn reload_all<E: Engine>(engine: &mut E, reloader: &mut Reloader<'_>) {
             remark(engine.reload(&config));
             tracing::info!("the configuration was reloaded");
         }
-        Err(error) => tracing::error!(%error, "the reload failed; everything stays as it was"),
+        Err(error) => tracing::error!(%error, "the reload failed; keeping the previous configuration"),
     }
     notify::tell(notify::Phase::Ready);
 }
@@ -340,9 +340,9 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
         ("store", old.store != new.store),
         ("record", old.record != new.record),
         ("cluster", old.cluster != new.cluster),
-        ("tenants that are gone", old.tenants.iter().any(|name| !new.tenants.contains(name))),
+        ("the tenant list (removals)", old.tenants.iter().any(|name| !new.tenants.contains(name))),
         ("tenant.*.spread", old.tenants == new.tenants && old.placed_tenants() != new.placed_tenants()),
     ];
-    let message = |key: &str| format!("changes of {key} are put in place by a restart");
+    let message = |key: &str| format!("changes to {key} require a restart");
     changed.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| message(key)).collect()
 }

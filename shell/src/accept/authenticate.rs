@@ -180,7 +180,7 @@ impl Authenticator {
         let certified = match certified() {
             Ok(user) => user,
             Err(denial) => {
-                trail.say(Link::Certificate.as_str(), "it lacks a name that its rule needs");
+                trail.say(Link::Certificate.as_str(), "the certificate lacks a name that its rule requires");
                 return refuse(reason(denial));
             }
         };
@@ -209,7 +209,7 @@ impl Authenticator {
         trail: &mut Trail,
     ) -> AuthAnswer {
         if method != JWT || !self.state.chain(listener).contains(&Link::Jwt) {
-            trail.say("method", "this listener does not offer it");
+            trail.say("method", "not supported by this listener");
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
         if self.is_banned(listener.tenant.as_deref(), client_id, None, ip, now) {
@@ -313,7 +313,7 @@ impl Authenticator {
             ),
         };
         let client = ClientText::new(client_id, config.limits.max_log_text);
-        tracing::warn!(tenant, %client, length = ?config.flapping.ban, "a client that connects too often is banned");
+        tracing::warn!(tenant, %client, length = ?config.flapping.ban, "client banned for connecting too often");
         self.state.bans.flapping(ban, now.wall);
         // Counts it as well.
         self.is_banned(Some(tenant), client_id, None, None, now);
@@ -337,14 +337,14 @@ impl Authenticator {
             (Some(proven), Some(fixed)) if proven != fixed => {
                 // For the tenant of the proof to know, not for that of the door.
                 trail.owner = Some(Owner::Tenant(proven.to_owned()));
-                trail.say("listener", "it is for another tenant");
+                trail.say("listener", "the credential belongs to another tenant");
                 return refuse(Reason::NOT_AUTHORIZED);
             }
             (Some(name), _) | (None, Some(name)) => Some(name),
             (None, None) => self.default_tenant.as_deref(),
         };
         let Some(tenant) = name.and_then(|name| self.registry.load().id(name)) else {
-            trail.say("tenant", if name.is_some() { "there is none of this name" } else { "none is named" });
+            trail.say("tenant", if name.is_some() { "no such tenant" } else { "no tenant was specified" });
             return refuse(Reason::NOT_AUTHORIZED);
         };
         trail.owner = name.map(|name| Owner::Tenant(name.to_owned()));
@@ -393,7 +393,7 @@ const fn reason(denial: Denial) -> Reason {
 }
 
 fn banned(trail: &mut Trail) -> AuthAnswer {
-    trail.say("ban", "it is banned");
+    trail.say("ban", "the client is banned");
     refuse(reason(Denial::Banned))
 }
 

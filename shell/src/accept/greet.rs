@@ -62,9 +62,9 @@ fn refused_certificate(error: io::Error) -> Ended {
 enum Ended {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("{0} took too long")]
+    #[error("{0} timed out")]
     Late(&'static str),
-    #[error("the peer left")]
+    #[error("the peer closed the connection")]
     Left,
     #[error("{0}")]
     Refused(String),

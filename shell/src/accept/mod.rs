@@ -126,7 +126,7 @@ impl Acceptor {
                             };
                             self.admit(&greeter, accepted);
                         }
-                        Err(error) => tracing::debug!(%error, "a connection was gone before it was greeted"),
+                        Err(error) => tracing::debug!(%error, "connection closed before the handshake"),
                     }
                 }
                 Err(error) => self.accept_failed(&greeter.name, &error).await,
@@ -142,7 +142,7 @@ impl Acceptor {
                         let peer = unix_peer(&greeter.opened);
                         self.admit(&greeter, Accepted { socket: Socket::Unix(stream), ip: None, peer });
                     }
-                    Err(error) => tracing::debug!(%error, "a connection was gone before it was greeted"),
+                    Err(error) => tracing::debug!(%error, "connection closed before the handshake"),
                 },
                 Err(error) => self.accept_failed(&greeter.name, &error).await,
             }
@@ -182,7 +182,7 @@ impl Acceptor {
     async fn accept_failed(&self, listener: &str, error: &io::Error) {
         let now = Duration::from_micros(self.clock.mono().0);
         if let Some(held_back) = self.log_limit.permit("accept", now) {
-            tracing::error!(listener, %error, held_back, "accepting failed");
+            tracing::error!(listener, %error, held_back, "failed to accept a connection");
         }
         tokio::time::sleep(EXHAUSTED_PAUSE).await;
     }

@@ -118,7 +118,7 @@ impl AuthenticatorObject {
         let why = match tokio::time::timeout(PATIENCE, tokio::net::TcpStream::connect((host, port))).await {
             Ok(Ok(_)) => return None,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "there was no answer in time".to_owned(),
+            Err(_) => "timed out".to_owned(),
         };
         Some(format!(
             "{host}:{port} cannot be reached now ({why}); clients that need it are refused until it can"
@@ -174,9 +174,19 @@ impl Admin {
             match tokio::task::spawn_blocking(move || object.prepare()).await {
                 Ok(Ok(prepared)) => self.use_authenticator(prepared),
                 Ok(Err(problem)) => {
-                    tracing::error!(authenticator = name, "it stays as it was: {}", problem.what)
+                    tracing::error!(
+                        authenticator = name,
+                        "failed to update authenticator; keeping the previous settings: {}",
+                        problem.what
+                    )
                 }
-                Err(error) => tracing::error!(authenticator = name, %error, "it stays as it was"),
+                Err(error) => {
+                    tracing::error!(
+                        authenticator = name,
+                        %error,
+                        "failed to update authenticator; keeping the previous settings"
+                    )
+                }
             }
         }
     }
@@ -197,7 +207,11 @@ impl Admin {
                     chains.insert(listener.clone(), chain);
                 }
                 // It was checked when it was kept.
-                Err(problem) => tracing::error!(listener, "its chain is not in force: {}", problem.what),
+                Err(problem) => tracing::error!(
+                    listener,
+                    "failed to apply the listener's authenticator chain: {}",
+                    problem.what
+                ),
             }
         }
         self.control.auth.set_chains(chains);

@@ -92,7 +92,7 @@ impl Admin {
             match kept.value.ban() {
                 Ok(ban) => bans.push(ban),
                 // It was checked when it was kept.
-                Err(problem) => tracing::error!(ban = kept.value.id, "not in force: {}", problem.what),
+                Err(problem) => tracing::error!(ban = kept.value.id, "failed to apply ban: {}", problem.what),
             }
         }
         self.control.auth.bans.replace(BanSource::Administration, bans);
@@ -112,7 +112,7 @@ pub async fn let_ended_go(admin: Arc<Admin>) {
             admin.commit(batch).await
         });
         if let Err(problem) = removed.await {
-            tracing::warn!(problem = problem.what, "bans that have ended stay in the store for now");
+            tracing::warn!(problem = problem.what, "failed to remove expired bans from the store");
             tokio::time::sleep(LONG_PAUSE).await;
         }
     }

@@ -177,7 +177,7 @@ impl Control {
             let limit = Limit { value: kept.value, observe: kept.observe };
             let own = tenants.entry(kept.tenant.clone()).or_default();
             if let Err(bad) = own.set(&kept.name, Some(limit)) {
-                tracing::error!(tenant = kept.tenant, limit = kept.name, "not in force: {}", bad.0);
+                tracing::error!(tenant = kept.tenant, limit = kept.name, "failed to apply limit: {}", bad.0);
             }
         }
         self.limits.store(Arc::new(tenants));
@@ -247,7 +247,7 @@ impl Control {
                 self.served.store(Arc::new(all.clone()));
                 tenants.all = all;
             }
-            Err((name, error)) => tracing::error!(%name, ?error, "new tenants are not served"),
+            Err((name, error)) => tracing::error!(%name, ?error, "failed to start serving new tenants"),
         }
     }
 
@@ -337,7 +337,7 @@ impl Control {
     pub async fn stream_info(&self) -> Result<serde_json::Value, String> {
         match &self.store {
             StoreHandle::Shared(store) => store.stream_info().await.map_err(|e| e.to_string()),
-            StoreHandle::Own(_) => Err("this broker has a store of its own".to_owned()),
+            StoreHandle::Own(_) => Err("this broker uses a local store".to_owned()),
         }
     }
 
@@ -357,7 +357,7 @@ impl Control {
         for user in users.into_iter().filter(|user| user.enabled) {
             // It was checked when it was kept.
             let Ok(hash) = StoredHash::parse(&user.hash) else {
-                tracing::error!(tenant = user.tenant, user = user.name, "the stored hash makes no sense");
+                tracing::error!(tenant = user.tenant, user = user.name, "the stored hash is invalid");
                 continue;
             };
             list.push(StoredUser {

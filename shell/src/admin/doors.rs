@@ -182,7 +182,7 @@ impl DoorTls {
             }
         };
         if self.client_ca.is_none() && self.crl.is_some() {
-            return Err(Problem::invalid("crl has no meaning without client_ca", "send both"));
+            return Err(Problem::invalid("crl requires client_ca", "send both"));
         }
         Ok(TlsFiles {
             cert,
@@ -207,8 +207,8 @@ pub fn chain_of(words: &[String]) -> Result<Vec<Authenticator>, Problem> {
         match found.filter(|a| !chain.contains(a)) {
             Some(authenticator) => chain.push(authenticator),
             None => {
-                let what = "authenticators are certificate, jwt, password and http, each once";
-                return Err(Problem::invalid(what, "leave them out to ask all"));
+                let what = "valid authenticators are certificate, jwt, password and http, each at most once";
+                return Err(Problem::invalid(what, "omit authenticators to use all of them"));
             }
         }
     }
@@ -221,18 +221,18 @@ impl DoorObject {
         let good = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
         if self.name.is_empty() || self.name.len() > 64 || !self.name.bytes().all(good) {
             return Err(Problem::invalid(
-                "a listener's name is 1 to 64 of A-Z, a-z, 0-9, _ and -",
-                "choose another",
+                "a listener's name must be 1 to 64 characters from A-Z, a-z, 0-9, _ and -",
+                "choose another name",
             ));
         }
         if self.bind.is_empty() || self.bind.len() > 16 || self.port == 0 {
-            let what = "a listener has 1 to 16 addresses in bind, and a port";
-            return Err(Problem::invalid(what, "name them, such as \"0.0.0.0\" and 1884"));
+            let what = "a listener requires 1 to 16 addresses in bind, and a port";
+            return Err(Problem::invalid(what, "set both, for example \"0.0.0.0\" and 1884"));
         }
         let mut addresses = Vec::new();
         for text in &self.bind {
             let ip: IpAddr = text.parse().map_err(|_| {
-                Problem::invalid("bind holds what is no IP address", "write addresses without a port")
+                Problem::invalid("bind contains an invalid IP address", "write addresses without a port")
             })?;
             addresses.push(SocketAddr::new(ip, self.port));
         }
@@ -294,10 +294,11 @@ impl Admin {
         let config = self.control.config();
         let max_chain = usize::try_from(config.limits.max_cert_chain).unwrap_or(usize::MAX);
         let tls = match &settings.tls {
-            Some(files) => Some(Arc::new(
-                TlsListener::load(files, settings.ws.is_some(), max_chain)
-                    .map_err(|e| Problem::invalid(e.to_string(), "correct the files, or name others"))?,
-            )),
+            Some(files) => {
+                Some(Arc::new(TlsListener::load(files, settings.ws.is_some(), max_chain).map_err(|e| {
+                    Problem::invalid(e.to_string(), "correct the files, or use different ones")
+                })?))
+            }
             None => None,
         };
         let opened = bind::open(&settings).and_then(|sockets| {
@@ -314,12 +315,7 @@ impl Admin {
     pub fn open_door(&self, open: OpenListener) -> Result<(), Problem> {
         let (settings, tls) = (open.settings.clone(), open.tls.clone());
         let loops = self.control.listen(open).map_err(|e| {
-            Problem::new(
-                503,
-                "cannot_listen",
-                e.to_string(),
-                "look at the limit of open files, and try again",
-            )
+            Problem::new(503, "cannot_listen", e.to_string(), "check the open file limit, and try again")
         })?;
         self.doors.open().insert(settings.name.clone(), Open { settings, loops, tls });
         Ok(())
@@ -331,12 +327,14 @@ impl Admin {
     /// They cannot be used; or the listener speaks no TLS, or could not be opened.
     pub fn prepare_certificates(&self, door: &DoorObject) -> Result<NewCertificates, Problem> {
         let Some(tls) = self.doors.tls(&door.name) else {
-            let what = "this listener is not open, or speaks no TLS";
-            return Err(Problem::invalid(what, "delete it, and make it again with tls"));
+            let what = "this listener is not open, or does not use TLS";
+            return Err(Problem::invalid(what, "delete it and create it again with tls"));
         };
         let files = door.tls.as_ref().map(DoorTls::files).transpose()?;
         let files = files.ok_or_else(|| Problem::missing("certificate"))?;
-        let prepared = tls.prepare(&files).map_err(|e| Problem::invalid(e.to_string(), "send others"))?;
+        let prepared = tls
+            .prepare(&files)
+            .map_err(|e| Problem::invalid(e.to_string(), "send valid certificates and keys"))?;
         Ok(NewCertificates(tls, prepared))
     }
 
@@ -354,7 +352,11 @@ impl Admin {
         match self.prepare_certificates(door) {
             Ok(new) => new.apply(),
             Err(problem) => {
-                tracing::error!(listener = door.name, "its certificates stay as they were: {}", problem.what)
+                tracing::error!(
+                    listener = door.name,
+                    "failed to update the listener's certificates; keeping the previous ones: {}",
+                    problem.what
+                )
             }
         }
     }
@@ -385,14 +387,14 @@ impl Admin {
         if self.control.config().listeners.iter().any(|l| l.name == door.name) {
             tracing::error!(
                 listener = door.name,
-                "the configuration has a listener of this name too; its own is used"
+                "the configuration defines a listener with the same name, which takes precedence"
             );
             return;
         }
         match self.prepare_door(door).and_then(|open| self.open_door(open)) {
             Ok(()) => tracing::info!(listener = door.name, port = door.port, "listening, by the API"),
             Err(problem) => {
-                tracing::error!(listener = door.name, problem = problem.what, "a listener stays closed")
+                tracing::error!(listener = door.name, problem = problem.what, "failed to open listener")
             }
         }
     }

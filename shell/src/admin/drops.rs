@@ -251,7 +251,7 @@ pub async fn keep(admin: Arc<Admin>) {
     loop {
         tokio::time::sleep(WRITTEN_EVERY).await;
         if let Err(problem) = save(&admin).await {
-            tracing::warn!(problem = problem.what, "the ledger of drops was not written; it is tried again");
+            tracing::warn!(problem = problem.what, "failed to store the drop statistics; will retry");
         }
     }
 }

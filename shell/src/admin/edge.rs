@@ -61,7 +61,7 @@ pub async fn join(
         })
     };
     let joined = Members::join(store.connection(), store.root(), me, gone_after, answerer).await;
-    let (members, _) = joined.map_err(|e| format!("other members cannot be heard: {e}"))?;
+    let (members, _) = joined.map_err(|e| format!("cannot subscribe to messages from other members: {e}"))?;
     super::handover::recover(admin, &members).await;
     Ok(())
 }
@@ -125,10 +125,11 @@ impl Edge {
     /// Lets no clients in any more and sends those that are here to other edges, `rate` in a second, or more if it would
     /// take longer than `at_most`.
     pub async fn drain(self: &Arc<Edge>, rate: u32, at_most: Duration) {
-        self.clients.not_ready("they are sent to other edges, until a restart or `mast drain NODE --undo`");
+        self.clients
+            .not_ready("clients are redirected to other edges until a restart or `mast drain NODE --undo`");
         let mut references = self.references().await;
         let clients = self.send_away(rate, at_most, &references).await;
-        tracing::info!(clients, rate, ?references, "clients are sent to other edges");
+        tracing::info!(clients, rate, ?references, "redirecting clients to other edges");
         let edge = Arc::clone(self);
         let task = tokio::spawn(async move {
             loop {
@@ -149,7 +150,7 @@ impl Edge {
     pub fn undo_drain(&self) {
         if let Some(task) = self.sending().take() {
             task.abort();
-            tracing::info!("clients may stay here again");
+            tracing::info!("drain cancelled; accepting clients again");
         }
         self.order(None);
         self.clients.ready();
@@ -166,7 +167,7 @@ impl Edge {
             }
         };
         if tokio::time::timeout(time / 2, gone).await.is_err() {
-            tracing::warn!("not all clients went to other edges in time");
+            tracing::warn!("timed out before all clients moved to other edges");
         }
     }
 }

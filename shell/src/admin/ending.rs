@@ -33,10 +33,10 @@ pub fn start(admin: &Arc<Admin>, name: String) {
     let admin = Arc::clone(admin);
     tokio::spawn(async move {
         while let Err(problem) = end(&admin, &name).await {
-            tracing::warn!(tenant = name, problem = problem.what, "deleting a tenant waits");
+            tracing::warn!(tenant = name, problem = problem.what, "tenant deletion delayed");
             tokio::time::sleep(LONG_PAUSE).await;
         }
-        tracing::info!(tenant = name, "the tenant is deleted");
+        tracing::info!(tenant = name, "tenant deleted");
     });
 }
 

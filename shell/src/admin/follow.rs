@@ -68,7 +68,7 @@ impl Admin {
         let mut changed = lock(&self.told.changed);
         for record in records.drain(..) {
             if let Err(error) = state.follow(&record) {
-                tracing::error!(error, "a change by another node is not in force here");
+                tracing::error!(error, "failed to apply a change from another node");
             } else {
                 if let (None, Some(tenant)) = (&record.value, tenant_of(&record.key)) {
                     let late = self.control.free_name(&tenant);
@@ -122,7 +122,7 @@ pub async fn apply_all(admin: Arc<Admin>) {
         }
         let keys: Vec<Key> = changed.keys().cloned().collect();
         if let Err(problem) = admin.reconcile(Cause::Remote(&keys)).await {
-            tracing::warn!(problem = problem.what, "a change by another node is put in force later");
+            tracing::warn!(problem = problem.what, "failed to apply a change from another node; will retry");
             admin.told.put_back(changed);
             tokio::time::sleep(PAUSE).await;
             admin.told.to_apply.notify_one();

@@ -119,7 +119,7 @@ impl Batch {
     /// The same without a word in the audit.
     fn put_unseen<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
         let encoded = encode(&value)
-            .map_err(|e| Problem::invalid(format!("it cannot be kept: {e}"), "send other values"))?;
+            .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;
         let key = key(&value);
         let write = Write::Put { key: key.clone(), value: encoded, expect: Expect::Any };
         let install = Box::new(move |state: &mut State, revision| {
@@ -397,7 +397,8 @@ impl Admin {
         if config.admin_addresses.is_empty() || !self.state().marks.is_empty() {
             return Ok(());
         }
-        let random = |_| Problem::new(503, "no_random", "the system has no random bytes", "try again");
+        let random =
+            |_| Problem::new(503, "no_random", "failed to get random bytes from the system", "try again");
         let (token, digest) = tokens::make().map_err(random)?;
         let id = tokens::make_id().map_err(random)?;
         // First the file: a token that nobody can read would be of no use to anybody.
@@ -429,7 +430,7 @@ impl Admin {
         if let Err(problem) = made.await {
             if problem.is_overtaken() {
                 tokens::take_away(&config.data_dir);
-                tracing::info!("another node made the first token for administration: its log has it");
+                tracing::info!("another node created the bootstrap token: see that node's log");
                 // Whoever has read it there may come here at once.
                 let known = async {
                     while self.state().marks.is_empty() {
@@ -438,7 +439,8 @@ impl Admin {
                 };
                 if tokio::time::timeout(PATIENCE, known).await.is_err() {
                     tracing::warn!(
-                        "that token is not known here yet: requests with it are refused until it is"
+                        "the bootstrap token has not reached this node yet: requests that use it are \
+                         refused until it does"
                     );
                 }
                 return Ok(());
@@ -448,8 +450,9 @@ impl Admin {
         let file = config.data_dir.join(tokens::BOOTSTRAP_FILE);
         tracing::warn!(
             file = %file.display(),
-            "first start: the token for administration is {token} (also in the file). Use it as MAST_TOKEN with \
-             `mast token create`, or as `Authorization: Bearer` at /api/v1; it ends when another global token is made"
+            "first start: the token for administration is {token} (also in the file). Use it as \
+             MAST_TOKEN with `mast token create`, or as `Authorization: Bearer` at /api/v1; it is \
+             revoked when a permanent global token replaces it"
         );
         Ok(())
     }

@@ -106,11 +106,11 @@ fn refused(rule: &str, what: impl std::fmt::Display) -> Problem {
 
 fn templates(rule: &str, texts: &[String]) -> Result<Vec<Template>, Problem> {
     if texts.len() > ENTRIES_MAX {
-        return Err(refused(rule, format_args!("a condition has at most {ENTRIES_MAX} entries")));
+        return Err(refused(rule, format_args!("a condition can have at most {ENTRIES_MAX} entries")));
     }
     let parse = |text: &String| match Template::parse(text) {
         Ok(template) if text.len() <= 65_535 => Ok(template),
-        Ok(_) => Err(refused(rule, "a text is longer than 65535 bytes")),
+        Ok(_) => Err(refused(rule, "a string is longer than 65535 bytes")),
         Err(error) => Err(refused(rule, error)),
     };
     texts.iter().map(parse).collect()
@@ -120,21 +120,21 @@ fn build_one(spec: &RuleSpec, number: usize, of: &str) -> Result<OrderedRule, Pr
     let name = spec.name.as_str();
     if name.is_empty() || name.len() > 128 || name.chars().any(char::is_control) {
         let what = format!("rule {} needs a name of 1 to 128 bytes without control characters", number + 1);
-        return Err(Problem::invalid(what, "name it: denials name the rule that denied"));
+        return Err(Problem::invalid(what, "add a name: denials are reported by rule name"));
     }
     if of != NODE && !spec.tenants.is_empty() {
-        return Err(refused(name, "only rules of the node have patterns of tenants"));
+        return Err(refused(name, "only node rules can have tenant patterns"));
     }
     let topics = templates(name, &spec.topics)?;
     for topic in &topics {
         let limits = Limits { max_bytes: 65_535, max_levels: 65_535, max_plus: u16::MAX };
         check_filter(&topic.sample(), &limits)
-            .map_err(|_| refused(name, format_args!("\"{}\" is no topic filter", topic.sample())))?;
+            .map_err(|_| refused(name, format_args!("\"{}\" is not a valid topic filter", topic.sample())))?;
     }
     let network =
         |text: &String| Network::parse(text).map_err(|e| refused(name, format_args!("{text}: {e}")));
     let level =
-        |n: &u8| QoS::from_bits(*n).filter(|_| *n < 3).ok_or_else(|| refused(name, "qos is 0, 1 or 2"));
+        |n: &u8| QoS::from_bits(*n).filter(|_| *n < 3).ok_or_else(|| refused(name, "qos must be 0, 1 or 2"));
     let levels = spec.qos.iter().map(level).collect::<Result<Vec<QoS>, Problem>>()?;
     let mut attributes = Vec::new();
     for (attribute, text) in &spec.attributes {
@@ -172,19 +172,16 @@ fn build_one(spec: &RuleSpec, number: usize, of: &str) -> Result<OrderedRule, Pr
 /// something else.
 pub fn build(of: &str, specs: &[RuleSpec]) -> Result<Arc<RuleList>, Problem> {
     if specs.len() > RULES_MAX {
-        let what = format!("a list has at most {RULES_MAX} rules");
-        return Err(Problem::invalid(what, "placeholders and patterns make one rule of many"));
+        let what = format!("a list can have at most {RULES_MAX} rules");
+        return Err(Problem::invalid(what, "combine rules with placeholders and patterns"));
     }
     let rules = specs.iter().enumerate().map(|(n, spec)| build_one(spec, n, of));
     let list = RuleList::new(rules.collect::<Result<Vec<_>, _>>()?);
     if let Some((hidden, by)) = list.hidden().first() {
         let name = |n: &u32| specs.get(*n as usize).map_or("", |spec| spec.name.as_str());
-        let what = format!(
-            "rule \"{}\" is never asked: rule \"{}\" before it decides in its place",
-            name(hidden),
-            name(by)
-        );
-        return Err(Problem::invalid(what, "put the narrower rule first, or leave it out"));
+        let what =
+            format!("rule \"{}\" is unreachable: the earlier rule \"{}\" shadows it", name(hidden), name(by));
+        return Err(Problem::invalid(what, "put the narrower rule first, or remove it"));
     }
     Ok(Arc::new(list))
 }

@@ -86,7 +86,7 @@ macro_rules! kinds {
                 state.$table.insert(value.name(), Kept { value, revision: record.revision.0 });
                 return Ok(());
             })*
-            Err(format!("this version knows no records of kind \"{kind}\"; use the version that wrote it"))
+            Err(format!("unknown record kind \"{kind}\"; use the version that wrote it"))
         }
 
         impl State {

@@ -74,7 +74,7 @@ pub fn take_away(data_dir: &Path) {
     if let Err(error) = std::fs::remove_file(data_dir.join(BOOTSTRAP_FILE))
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, "the file of the bootstrap token could not be removed; remove it by hand");
+        tracing::warn!(%error, "failed to remove the bootstrap token file; remove it manually");
     }
 }
 

@@ -19,11 +19,11 @@ pub enum AclFileError {
 pub enum AclProblem {
     #[error("expected `user`, `topic` or `pattern`, not `{0}`")]
     UnknownWord(String),
-    #[error("`{0}` is followed by nothing")]
+    #[error("missing value after `{0}`")]
     Missing(&'static str),
-    #[error("`{0}` is no access; there are read, write, readwrite and deny")]
+    #[error("invalid access type `{0}`: expected read, write, readwrite or deny")]
     UnknownAccess(String),
-    #[error("`{0}` is no valid topic filter")]
+    #[error("`{0}` is not a valid topic filter")]
     BadFilter(String),
 }
 

@@ -52,7 +52,7 @@ impl Banned {
             (None, None, Some(text)) => {
                 Network::parse(text).map(Banned::Address).map_err(|e| ("address", format!("\"{text}\": {e}")))
             }
-            _ => Err(("client_id", "name one of client_id, user and address, and no more".to_owned())),
+            _ => Err(("client_id", "specify exactly one of client_id, user and address".to_owned())),
         }
     }
 }
@@ -265,7 +265,7 @@ impl Bans {
         let bans = Arc::clone(self);
         metrics.register(move |out| {
             for kind in BanKind::ALL {
-                let help = "Clients that were not let in because of a ban, by what it is about.";
+                let help = "Clients refused because of a ban, by kind of ban.";
                 let n = bans.refused[kind as usize].load(Ordering::Relaxed);
                 out.counter("mast_banned_total", help, &[("kind", kind.as_str())], n);
             }

@@ -123,7 +123,10 @@ pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, St
         let problem = || {
             (
                 "subject",
-                format!("\"{text}\" is not a part and a pattern, such as \"O=acme\"; parts: {}", words()),
+                format!(
+                    "\"{text}\" is not an attribute and a pattern, such as \"O=acme\"; attributes: {}",
+                    words()
+                ),
             )
         };
         subject.push(part.ok_or_else(problem)?);
@@ -131,7 +134,7 @@ pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, St
     if keys.cn.is_none() && keys.san.is_none() && subject.is_empty() {
         return Err((
             "cn",
-            "a rule needs a condition: cn, san or subject; cn = \"*\" takes every common name".into(),
+            "a rule needs a condition: cn, san or subject; cn = \"*\" matches every common name".into(),
         ));
     }
     if keys.user.is_empty() {

@@ -178,7 +178,7 @@ impl LoginGate {
             let verdict = match authenticator {
                 Authenticator::Certificate => {
                     if given.certificate.is_none() {
-                        trail.say(CERTIFICATE, "no certificate that stands for a user");
+                        trail.say(CERTIFICATE, "no certificate that maps to a user");
                     }
                     given.certificate.map(|user| Ok(user.clone()))
                 }
@@ -250,12 +250,12 @@ impl LoginGate {
         };
         let why = match tokens.verify_fetching(token, now.wall).await {
             Token::NotMine => {
-                trail.say(JWT, "what was sent is no token");
+                trail.say(JWT, "the credential is not a token");
                 return None;
             }
             Token::Accepted(user) => return Some(Ok(user)),
             Token::Refused(why) => why,
-            Token::UnknownKey => "no key is known that could have signed it",
+            Token::UnknownKey => "no matching signing key",
         };
         tracing::debug!("token refused: {why}");
         trail.say(JWT, why);
@@ -297,7 +297,7 @@ impl LoginGate {
             None => match server.ask(&asked, now.wall, || permit.take()).await {
                 HttpLogin::Accepted(user) => user,
                 HttpLogin::Refused => {
-                    trail.say(HTTP, "the server refuses it");
+                    trail.say(HTTP, "denied by the server");
                     return Some(Err(Denial::BadUserNameOrPassword));
                 }
                 HttpLogin::NotPermitted => {
@@ -308,11 +308,11 @@ impl LoginGate {
                     if let Some(held_back) = self.may_log("the authentication server", now) {
                         tracing::warn!(held_back, "the authentication server cannot be used: {why}");
                     }
-                    trail.say(HTTP, "the server cannot be used; the log says why");
+                    trail.say(HTTP, "the server cannot be used; see the log");
                     return Some(Err(Denial::Unavailable));
                 }
                 HttpLogin::Unknown => {
-                    trail.say(HTTP, "the server does not know it");
+                    trail.say(HTTP, "the server does not know this client");
                     return None;
                 }
             },
@@ -322,10 +322,10 @@ impl LoginGate {
                 tracing::warn!(
                     listener,
                     held_back,
-                    "the authentication server named no tenant, and the listener has none of its own"
+                    "the authentication server returned no tenant, and the listener has none configured"
                 );
             }
-            trail.say(HTTP, "the server named no tenant");
+            trail.say(HTTP, "the server returned no tenant");
             return Some(Err(Denial::NotAuthorized));
         }
         Some(Ok(user))
@@ -368,7 +368,7 @@ impl LoginGate {
                 None
             }
             Login::Busy => {
-                trail.say(PASSWORD, "too many checks wait");
+                trail.say(PASSWORD, "too many password checks are queued");
                 Some(Err(Denial::Busy))
             }
             Login::NotPermitted => {

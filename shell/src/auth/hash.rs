@@ -43,7 +43,7 @@ pub enum StoredHash {
 /// Why a text is no usable hash. It never holds the text itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HashProblem {
-    #[error("no password hash (a plain text password?); known are $6$, $7$, $argon2id$ and bcrypt")]
+    #[error("not a password hash (a plain text password?); expected $6$, $7$, $argon2id$ or bcrypt")]
     UnknownScheme,
     #[error("malformed {0} hash")]
     Malformed(&'static str),

@@ -108,7 +108,7 @@ impl UrlSet {
                     tracing::warn!(
                         url = self.url,
                         kept,
-                        "token keys could not be fetched, and will be tried again: {why}"
+                        "token keys could not be fetched; will retry: {why}"
                     );
                 }
                 false
@@ -117,7 +117,7 @@ impl UrlSet {
     }
 
     async fn try_fetch(&self) -> Result<Vec<Key>, String> {
-        let uri: Uri = self.url.parse().map_err(|_| "this is no address".to_owned())?;
+        let uri: Uri = self.url.parse().map_err(|_| "invalid URL".to_owned())?;
         let request = Request::get(uri).header(ACCEPT, "application/json").body(Full::new(Bytes::new()));
         let (status, body) =
             self.client.send(request.map_err(|e| e.to_string())?).await.map_err(|e| e.to_string())?;

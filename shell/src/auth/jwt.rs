@@ -54,14 +54,14 @@ impl<'de> Deserialize<'de> for Claims {
         impl<'de> Visitor<'de> for Once {
             type Value = BTreeMap<String, Value>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object whose members differ in name")
+                f.write_str("an object with unique member names")
             }
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
                 let mut claims = BTreeMap::new();
                 while let Some((name, value)) = map.next_entry::<String, Value>()? {
                     if claims.insert(name, value).is_some() {
                         // Which of two tenants did the issuer mean?
-                        return Err(A::Error::custom("a claim stands there twice"));
+                        return Err(A::Error::custom("duplicate claim"));
                     }
                 }
                 Ok(claims)
@@ -142,7 +142,7 @@ impl JwtVerifier {
         let kid = match header.get("kid") {
             None => None,
             Some(Value::String(kid)) => Some(kid.as_str()),
-            Some(_) => return Err("its kid is no text"),
+            Some(_) => return Err("its kid is not a string"),
         };
         self.verified(algorithm, kid, token)
     }
@@ -162,7 +162,7 @@ impl JwtVerifier {
             return Err(NO_KEY);
         }
         let found = keys.iter().find_map(|key| decode::<Claims>(token, key, &validation).ok());
-        found.map(|data| data.claims).ok_or("its signature or form is not good")
+        found.map(|data| data.claims).ok_or("its signature or format is invalid")
     }
 
     fn user(&self, claims: &BTreeMap<String, Value>, now: Wall) -> Result<User, &'static str> {
@@ -174,7 +174,7 @@ impl JwtVerifier {
         }
         match claims.get("nbf").map(millis) {
             None => {}
-            Some(None) => return Err("its nbf is no time"),
+            Some(None) => return Err("its nbf is not a timestamp"),
             Some(Some(from)) if from > now.0.saturating_add(leeway) => return Err("it is not valid yet"),
             Some(Some(_)) => {}
         }

@@ -121,10 +121,12 @@ impl SetFile {
             *seen = now;
             match read_set(&self.path) {
                 Ok(keys) => {
-                    tracing::info!(file = %self.path.display(), keys = keys.len(), "token keys were read again");
+                    tracing::info!(file = %self.path.display(), keys = keys.len(), "token keys reloaded");
                     self.keys.store(Arc::new(keys));
                 }
-                Err(error) => tracing::error!("token keys stay as they were: {error}"),
+                Err(error) => {
+                    tracing::error!("failed to reload token keys; keeping the previous ones: {error}")
+                }
             }
         }
         self.keys.load_full()
@@ -138,7 +140,7 @@ fn problem(path: &Path, problem: impl ToString) -> JwtKeysError {
 fn stamp(path: &Path) -> Result<Stamp, JwtKeysError> {
     let found = std::fs::metadata(path).map_err(|e| problem(path, e))?;
     if found.len() > MAX_SET {
-        return Err(problem(path, "a set of keys has at most 1 MiB"));
+        return Err(problem(path, "a key set must be at most 1 MiB"));
     }
     Ok((found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
 }
@@ -176,13 +178,13 @@ fn public_key(path: &Path) -> Result<Key, JwtKeysError> {
     let pem = Pem::read(path).map_err(|e| problem(path, e))?;
     let text = pem.as_str().as_bytes();
     if text.windows(11).any(|w| w == b"PRIVATE KEY") {
-        return Err(problem(path, "this is a private key; the broker needs the public one alone"));
+        return Err(problem(path, "this is a private key; the broker needs only the public key"));
     }
     let key = DecodingKey::from_rsa_pem(text)
         .or_else(|_| DecodingKey::from_ec_pem(text))
         .or_else(|_| DecodingKey::from_ed_pem(text))
         .map_err(|_| {
-            problem(path, "there is no public key of RSA, P-256, P-384 or Ed25519 in PEM in this file")
+            problem(path, "this file contains no RSA, P-256, P-384 or Ed25519 public key in PEM format")
         })?;
     Ok(Key { kid: None, algorithm: None, key })
 }
@@ -203,7 +205,7 @@ pub(super) fn parse_set(text: &[u8]) -> Result<Vec<Key>, String> {
     let text = user_file::normalize(text).map_err(|e| e.to_string())?;
     let set: KeySet = serde_json::from_slice(&text)
         // The library's message may quote the text.
-        .map_err(|e| format!("line {}: this is no set of keys (JWKS)", e.line()))?;
+        .map_err(|e| format!("line {}: invalid key set (JWKS)", e.line()))?;
     let keys: Vec<Key> =
         set.keys.into_iter().filter_map(|key| set_key(&serde_json::from_value(key).ok()?)).collect();
     if keys.is_empty() {

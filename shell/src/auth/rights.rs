@@ -158,8 +158,8 @@ impl Rights {
             remark_order("of the node", node, remarks);
             if let Some(rule) = node.decides_all().and_then(|n| node.rules().get(n as usize)) {
                 remarks.push(format!(
-                    "rule \"{}\" of the node ({}) decides everything for everybody: the rules and access control \
-                     lists of tenants are never asked",
+                    "node rule \"{}\" ({}) matches every request: tenant rules and access control \
+                     lists are never evaluated",
                     rule.name, rule.origin
                 ));
             }
@@ -169,7 +169,7 @@ impl Rights {
             let all = list.decides_all().and_then(|n| list.rules().get(n as usize));
             if let (Some(rule), Some(file)) = (all, self.list_of(tenant)) {
                 remarks.push(format!(
-                    "rule \"{}\" of tenant {tenant} ({}) decides everything: {} is never asked",
+                    "rule \"{}\" of tenant {tenant} ({}) matches every request: {} is never evaluated",
                     rule.name,
                     rule.origin,
                     file.path.display()
@@ -199,13 +199,13 @@ fn remark_order(whose: &str, list: &RuleList, remarks: &mut Vec<String>) {
             continue;
         };
         let mut text = if hidden.len() == 1 {
-            format!("rule \"{}\" {whose} ({}) is never asked", first.name, first.origin)
+            format!("rule \"{}\" {whose} ({}) is unreachable", first.name, first.origin)
         } else {
             let n = hidden.len();
-            format!("{n} rules {whose}, such as \"{}\" ({}), are never asked", first.name, first.origin)
+            format!("{n} rules {whose}, such as \"{}\" ({}), are unreachable", first.name, first.origin)
         };
         // Writing to a String cannot fail.
-        let written = write!(text, ": rule \"{}\" before decides in their place", rule.name);
+        let written = write!(text, ": shadowed by the earlier rule \"{}\"", rule.name);
         debug_assert!(written.is_ok());
         remarks.push(text);
     }
@@ -217,8 +217,8 @@ fn remark_list(of: &str, acl: &Acl, remarks: &mut Vec<String>) {
     for rule in acl.rules().iter().filter(literal) {
         let line = rule.line;
         remarks.push(format!(
-            "line {line} of the access control list{of} is a `topic` line with %c or %u, which stand for names in \
-             `pattern` lines only"
+            "line {line} of the access control list{of} is a `topic` line with %c or %u, which are \
+             substituted only in `pattern` lines"
         ));
     }
     if acl.rules().is_empty() {
@@ -232,7 +232,8 @@ fn remark_list(of: &str, acl: &Acl, remarks: &mut Vec<String>) {
 /// Says what is wrong with the topic.
 pub fn question(access: Access, topic: &str, qos: QoS, retain: bool) -> Result<Request<'_>, String> {
     let limits = topic::Limits::default();
-    let wrong = |what: &str, why: &str| format!("\"{}\" is no topic {what}: {why}", topic.escape_debug());
+    let wrong =
+        |what: &str, why: &str| format!("\"{}\" is not a valid topic {what}: {why}", topic.escape_debug());
     match access {
         Access::Publish | Access::Receive => {
             topic::check_name(topic, &limits).map_err(|e| wrong("name", e.why()))?;

@@ -34,7 +34,7 @@ pub enum AuthError {
     Passwords(#[from] PasswordFileError),
     #[error("access control list {0}")]
     Acl(#[from] AclFileError),
-    #[error("keys of tokens {0}")]
+    #[error("token keys {0}")]
     Jwt(#[from] JwtKeysError),
     #[error(transparent)]
     Http(#[from] HttpAuthError),
@@ -153,8 +153,8 @@ impl Checked {
                 let n = logins.ambiguous().len();
                 let doors = self.common_doors.join(", ");
                 remarks.push(format!(
-                    "{n} user names stand in several password files, such as \"{user}\": they must log in as \
-                     tenant:user at {doors}"
+                    "{n} user names appear in several password files, such as \"{user}\": they must \
+                     log in as tenant:user at {doors}"
                 ));
             }
         }

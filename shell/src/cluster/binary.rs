@@ -15,12 +15,12 @@ const GET: &str = "get it from https://github.com/nats-io/nats-server/releases, 
 pub fn find(configured: Option<&Path>) -> Result<PathBuf, String> {
     let path = match configured {
         Some(path) if path.is_file() => path.to_owned(),
-        Some(path) => return Err(format!("cluster.server: {} is no file; {GET}", path.display())),
+        Some(path) => return Err(format!("cluster.server: {} is not a file; {GET}", path.display())),
         None => {
             let own = std::env::current_exe().ok().and_then(|exe| exe.parent().map(Path::to_owned));
             let paths = std::env::var_os("PATH").unwrap_or_default();
             let mut places = own.into_iter().chain(std::env::split_paths(&paths)).map(|dir| dir.join(NAME));
-            places.find(|path| path.is_file()).ok_or_else(|| format!("there is no {NAME} here; {GET}"))?
+            places.find(|path| path.is_file()).ok_or_else(|| format!("{NAME} not found; {GET}"))?
         }
     };
     let place = path.display();
@@ -30,7 +30,7 @@ pub fn find(configured: Option<&Path>) -> Result<PathBuf, String> {
     let version = text
         .trim()
         .strip_prefix("nats-server: ")
-        .ok_or_else(|| format!("{place} does not tell its version, so it is no {NAME}; {GET}"))?;
+        .ok_or_else(|| format!("{place} does not report a {NAME} version; {GET}"))?;
     check_version(version).map_err(|error| format!("{place}: {error}; {GET}"))?;
     tracing::debug!(%place, version, "nats-server found");
     Ok(path)

@@ -36,11 +36,11 @@ const NAME: &str = "nats-server";
 #[must_use]
 pub fn become_server(args: &ChildArgs) -> String {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        return format!("nats-server could not be tied to mast: {error}");
+        return format!("failed to tie nats-server's lifetime to mast: {error}");
     }
     // Its parent may have ended before the line above.
     if getppid().map(|pid| pid.as_raw_nonzero().get().unsigned_abs()) != Some(args.parent) {
-        return "the mast that asked for nats-server has ended".to_owned();
+        return "the mast process that started nats-server has exited".to_owned();
     }
     let error = Command::new(&args.program).arg("-c").arg(&args.config).exec();
     format!("{}: {error}", args.program.display())

@@ -40,11 +40,11 @@ pub struct CoreServer {
 
 /// Looks whether a port can be had, for an error that names its key.
 pub(super) fn check_port(key: &str, host: &str, port: u16) -> Result<(), String> {
-    let ip: IpAddr = host.parse().map_err(|_| format!("{host} is no IP address"))?;
+    let ip: IpAddr = host.parse().map_err(|_| format!("{host} is not an IP address"))?;
     let address = SocketAddr::new(ip, port);
     let Err(error) = bind::tcp(address, 1) else { return Ok(()) };
     let holder = holder_of(port).filter(|_| error.kind() == std::io::ErrorKind::AddrInUse);
-    let who = holder.map(|h| format!(": {} (process {}) has it", h.name, h.pid)).unwrap_or_default();
+    let who = holder.map(|h| format!(": in use by {} (process {})", h.name, h.pid)).unwrap_or_default();
     Err(format!("cannot listen on {address}: {error}{who}; change cluster.{key}"))
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn reach(server: &Server, url: String, login: &Login) -> Result
         loop {
             match connect(&urls, Some(login)).await {
                 Ok(client) => return client,
-                Err(error) => tracing::debug!(error, "nats-server does not answer yet"),
+                Err(error) => tracing::debug!(error, "nats-server is not responding yet"),
             }
             pause.wait().await;
         }
@@ -128,8 +128,9 @@ impl CoreServer {
         check_port("leaf_port", cluster.members_bind(), cluster.leaf_port)?;
         if cluster.cores.is_empty() {
             tracing::warn!(
-                "this core is the only one: each batch of messages waits for its own disk, which is slow, and nobody \
-                 takes over; name three in cluster.cores, or leave --role away for the whole broker in one process"
+                "this core is the only one: each message batch waits for its disk, which is slow, and \
+                 there is no failover; list three in cluster.cores, or omit --role to run the whole \
+                 broker in one process"
             );
         } else {
             check_port("route_port", cluster.members_bind(), cluster.route_port)?;
@@ -150,7 +151,7 @@ impl CoreServer {
             tokio::spawn(Arc::clone(&watch).run(Arc::clone(&server), component)),
             tokio::spawn(async {
                 if let Err(error) = answers.await {
-                    tracing::error!(error, "edges that join get no answer from this core");
+                    tracing::error!(error, "this core cannot respond to joining edges");
                 }
             }),
         ]);

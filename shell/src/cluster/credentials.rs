@@ -52,7 +52,8 @@ impl Credentials {
             if text.len() < 16 {
                 let place = path.display();
                 return Err(format!(
-                    "cluster.secret_file: {place} has fewer than 16 characters; `openssl rand -hex 32` makes a good one"
+                    "cluster.secret_file: {place} has fewer than 16 characters; generate a secret \
+                     with `openssl rand -hex 32`"
                 ));
             }
             Ok(text)

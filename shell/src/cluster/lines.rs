@@ -38,17 +38,19 @@ fn hint(text: &str) -> Option<String> {
     let peer = peer.map_or_else(|| "another member".to_owned(), |(ip, _)| format!("a member at {ip}"));
     if text.contains("cluster name") && text.contains("does not match") {
         return Some(format!(
-            "{peer} belongs to a cluster of another name: cluster.name must be the same on all members"
+            "{peer} has a different cluster name: cluster.name must be the same on all members"
         ));
     }
     if text.contains("Authorization Violation") || text.contains("authentication error") {
-        return Some(format!("{peer} has another secret: cluster.secret must be the same on all members"));
+        return Some(format!(
+            "{peer} has a different secret: cluster.secret must be the same on all members"
+        ));
     }
     if text.contains("uplicate") && text.contains(" name") {
-        return Some(format!("{peer} has the name of another one: give each its own node.name"));
+        return Some(format!("{peer} has a duplicate name: give each its own node.name"));
     }
     text.contains("address already in use")
-        .then(|| format!("{text}; stop who listens there, or change the port in [cluster]"))
+        .then(|| format!("{text}; stop the process that uses the port, or change the port in [cluster]"))
 }
 
 impl Lines {

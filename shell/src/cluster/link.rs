@@ -210,7 +210,7 @@ async fn ask(api: &Api, link: &mut Link, config: &Config) -> Result<(), String> 
         let told = told.map_err(|error| match error {
             ApiError::Nobody | ApiError::Silence => {
                 format!(
-                    "no core of {} answers; see that one runs and can be reached",
+                    "no core of {} responds; check that one is running and reachable",
                     cluster.join.join(", ")
                 )
             }
@@ -221,7 +221,7 @@ async fn ask(api: &Api, link: &mut Link, config: &Config) -> Result<(), String> 
             return Err(format!("the cores belong to the cluster \"{name}\": set cluster.name to it"));
         }
         if told["ready"] != true {
-            return Err("JetStream has no leader: a majority of the cores has to run".to_owned());
+            return Err("JetStream has no leader: a majority of the cores must be running".to_owned());
         }
         let replicas = told["replicas"].as_u64().and_then(|n| u8::try_from(n).ok()).unwrap_or(1);
         link.replicas = if cluster.replicas == 0 { replicas } else { cluster.replicas };
@@ -230,26 +230,28 @@ async fn ask(api: &Api, link: &mut Link, config: &Config) -> Result<(), String> 
         if ours > theirs {
             // A core ends the link at a message that is larger.
             return Err(format!(
-                "the cores pass on {theirs} bytes at once, and this edge takes larger packets: set mqtt.max_packet_size \
-                 to the same on all members, on the cores first"
+                "the cores' maximum payload is {theirs} bytes, but this edge accepts larger packets: \
+                 set mqtt.max_packet_size to the same value on all members, on the cores first"
             ));
         }
         small_packets = ours < theirs;
     }
     if let Err(error) = api.ask("INFO", &Value::Null).await {
         return Err(format!(
-            "JetStream does not answer ({error}): is it enabled, and do a majority of its servers run?"
+            "JetStream is not responding ({error}): check that it is enabled and a majority of its \
+             servers are running"
         ));
     }
     let name = &config.node_name;
     let (subject, question) = asks_for_namesake(&cluster.name, name)?;
     // One that died just now may still be expected to answer.
     if api.publish(subject, HeaderMap::new(), question).await.is_ok() {
-        return Err(format!("another edge is called {name} and runs: give each its own node.name"));
+        return Err(format!("another edge is called {name} and is running: give each its own node.name"));
     }
     if small_packets {
         tracing::warn!(
-            "the cores pass on larger packets than this edge can take: set mqtt.max_packet_size to the same on all members"
+            "the cores forward larger packets than this edge accepts: set mqtt.max_packet_size to the \
+             same value on all members"
         );
     }
     Ok(())

@@ -262,7 +262,7 @@ impl Members {
     async fn say_of(&self, member: &Member, hello: Hello) {
         let Ok(hello) = self.letter(member, hello) else { return };
         if let Err(error) = self.client.publish(self.subject(None), hello).await {
-            tracing::debug!(%error, "this member could not introduce itself");
+            tracing::debug!(%error, "failed to announce this member");
         }
     }
 
@@ -270,7 +270,7 @@ impl Members {
     pub async fn say_goodbye(&self) {
         self.say_hello(Hello::Stops).await;
         if !matches!(tokio::time::timeout(PATIENCE, self.client.flush()).await, Ok(Ok(()))) {
-            tracing::debug!("this member could not say goodbye");
+            tracing::debug!("failed to announce that this member is leaving");
         }
     }
 
@@ -285,7 +285,7 @@ impl Members {
             };
             let Ok(Letter { from, run, said }) = serde_json::from_slice::<Letter<Question>>(&message.payload)
             else {
-                tracing::debug!("another member asks what this version does not understand");
+                tracing::debug!("another member sent a request that this version does not support");
                 continue;
             };
             if from == self.me && run == self.run {
@@ -326,7 +326,7 @@ impl Members {
     pub fn elder(&self) -> Option<String> {
         let name = &self.me.name;
         let there = self.elder.load(Ordering::Relaxed);
-        there.then(|| format!("another edge is called {name} and runs: give each its own node.name"))
+        there.then(|| format!("another edge is called {name} and is running: give each its own node.name"))
     }
 
     async fn answer(&self, to: async_nats::Subject, reply: Reply) {
@@ -334,14 +334,14 @@ impl Members {
         let mut answer = self.letter(&self.me, &reply);
         if answer.as_ref().is_ok_and(|answer| answer.len() > largest) {
             let body = serde_json::json!({
-                "code": "too_large", "what": "the answer is larger than members can send each other",
-                "way_out": "ask for fewer entries (limit)",
+                "code": "too_large", "what": "the response exceeds the maximum inter-node message size",
+                "way_out": "request fewer entries (limit)",
             });
             answer = self.letter(&self.me, Reply { status: 413, body });
         }
         let Ok(answer) = answer else { return };
         if let Err(error) = self.client.publish(to, answer).await {
-            tracing::debug!(%error, "an answer to another member was not sent");
+            tracing::debug!(%error, "failed to send a response to another member");
         }
     }
 
@@ -401,7 +401,7 @@ impl Members {
                     // Those that are still waited for are named below.
                     tokio::time::timeout(patience, collect).await.unwrap_or_default();
                 }
-                Err(error) => tracing::warn!(error, "other members cannot be asked"),
+                Err(error) => tracing::warn!(error, "failed to send a request to other members"),
             }
         }
         heard.silent = waits.into_iter().collect();

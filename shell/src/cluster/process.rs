@@ -54,7 +54,7 @@ impl Shared {
         if let Some(pid) = *running
             && let Err(error) = kill_process(pid, signal)
         {
-            tracing::warn!(%error, "nats-server takes no signal");
+            tracing::warn!(%error, "failed to signal nats-server");
         }
     }
 
@@ -91,11 +91,11 @@ impl Shared {
             }
             let last = self.lines.hint().unwrap_or_else(|| self.lines.last());
             if !self.worked.load(Ordering::Acquire) {
-                return format!("nats-server ended at its start ({ended}): {last}");
+                return format!("nats-server exited during startup ({ended}): {last}");
             }
             self.deaths.fetch_add(1, Ordering::Relaxed);
             let wait = pause_after(pause, begun.elapsed());
-            tracing::error!(ended, last, pause = ?wait, "nats-server died; it is started again");
+            tracing::error!(ended, last, pause = ?wait, "nats-server died; restarting it");
             std::thread::park_timeout(wait);
             pause = Some(wait);
         }

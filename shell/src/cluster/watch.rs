@@ -188,7 +188,8 @@ impl Watch {
         if !self.dir.is_dir() {
             let dir = self.dir.display();
             return Some(format!(
-                "{dir} is gone: stop this core, put its disk back or an empty one, and start it"
+                "{dir} is missing: stop this core, restore its disk or attach an empty one, and start \
+                 it again"
             ));
         }
         let streams = seen.without_leader();
@@ -214,7 +215,7 @@ impl Watch {
             (None, false) => format!("it waits for {}", missing.join(", ")),
             (None, true) => "the cores are electing one".to_owned(),
         };
-        Some(format!("{what}; a majority of the {} cores has to run: {waits}", seen.cores))
+        Some(format!("{what}; a majority of the {} cores must be running: {waits}", seen.cores))
     }
 
     /// A core counts for the majority that `cluster.cores` does not have: it came once under another name.
@@ -225,8 +226,8 @@ impl Watch {
         }
         let names = seen.away.iter().map(Away::called).collect::<Vec<_>>().join(", ");
         Some(format!(
-            "{} cores count for the majority, and cluster.cores has {listed}: {names} does not run; if it is gone for good \
-             or has another node.name now, `mast cluster remove` takes it out of the count",
+            "{} cores count toward the quorum, but cluster.cores has {listed}: {names} does not run; \
+             if it is permanently gone or has a new node.name, remove it with `mast cluster remove`",
             seen.cores
         ))
     }
@@ -236,27 +237,37 @@ impl Watch {
     pub async fn remove(&self, core: &str) -> Result<(), Problem> {
         let seen = self.look().await.map_err(|error| Problem::new(503, "no_answer", error, "try again"))?;
         if seen.leader != self.name {
-            return Err(Problem::new(404, "not_leading", "this core does not lead", "ask the one that does"));
+            return Err(Problem::new(
+                404,
+                "not_leading",
+                "this core is not the leader",
+                "send the request to the leader",
+            ));
         }
         let Some(away) = seen.away.iter().find(|away| away.is(core)) else {
             let away = seen.away.iter().map(Away::called).collect::<Vec<_>>().join(", ");
             let way_out = if away.is_empty() {
-                "all that count run; one that is to go has to be stopped first".to_owned()
+                "all voting cores are running; stop a core before removing it".to_owned()
             } else {
-                format!("those that do not run are {away}")
+                format!("offline cores: {away}")
             };
-            return Err(Problem::new(409, "not_away", format!("no core {core} counts and is away"), way_out));
+            return Err(Problem::new(
+                409,
+                "not_away",
+                format!("{core} is not an offline voting core"),
+                way_out,
+            ));
         };
         let which = json!({ "peer": away.name, "peer_id": away.peer });
         let removed = self.system.ask("SERVER.REMOVE", &which).await;
         removed.map_err(|error| match error {
             ApiError::Refused { code: CHANGING, .. } => {
-                let what = "the cores are taking in or removing another one just now";
+                let what = "another core is being added or removed";
                 Problem::new(409, "changing", what, "try again in a few seconds")
             }
             error => Problem::new(503, "not_removed", error.to_string(), "try again"),
         })?;
-        tracing::warn!(core, "a core was removed, and does not count for the majority any more");
+        tracing::warn!(core, "core removed; it no longer counts toward the quorum");
         Ok(())
     }
 
@@ -283,7 +294,7 @@ impl Watch {
                             "the cluster takes messages"
                         );
                     }
-                    Some(why) => tracing::warn!("the cluster takes no messages: {why}"),
+                    Some(why) => tracing::warn!("the cluster is not accepting messages: {why}"),
                 }
                 last = trouble;
             }
@@ -342,34 +353,28 @@ impl Watch {
                 &[],
                 seen.cores,
             );
-            let help =
-                "Cores that count for the majority and do not run, as the core that leads JetStream sees it.";
+            let help = "Voting cores that are offline, as seen by the JetStream leader.";
             out.gauge("mast_cluster_cores_away", help, &[], seen.away.len() as u64);
-            let help = "Streams with a copy here that have no leader.";
+            let help = "Streams with a replica on this core that have no leader.";
             out.gauge("mast_cluster_streams_without_leader", help, &[], seen.without_leader().len() as u64);
-            let help = "Streams that are led from here.";
+            let help = "Streams whose leader is this core.";
             let own = seen.streams.iter().filter(|(_, leader)| *leader == watch.name).count();
             out.gauge("mast_cluster_streams_led", help, &[], own as u64);
             out.gauge(
                 "mast_cluster_bytes",
-                "Bytes that JetStream keeps on this core's disk.",
+                "Bytes that JetStream stores on this core's disk.",
                 &[],
                 seen.bytes,
             );
-            let help = "Bytes that the cluster may keep on this core's disk.";
+            let help = "Bytes that the cluster may store on this core's disk.";
             out.gauge("mast_cluster_max_bytes", help, &[], watch.cluster.max_bytes);
             out.gauge(
                 "mast_cluster_messages",
-                "Messages that JetStream keeps on this core.",
+                "Messages that JetStream stores on this core.",
                 &[],
                 seen.messages,
             );
-            out.counter(
-                "mast_nats_server_deaths_total",
-                "Deaths of nats-server that were not asked for.",
-                &[],
-                deaths(),
-            );
+            out.counter("mast_nats_server_deaths_total", "Unexpected exits of nats-server.", &[], deaths());
         });
     }
 }

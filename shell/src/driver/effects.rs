@@ -161,10 +161,10 @@ impl Driver {
                 tracing::error!(what, outcome, "not stored");
             }),
             LogEvent::BadRecord { space } => (self.setup.log)("bad record", &|| {
-                tracing::error!(space, "a stored record makes no sense to this version; it is left alone");
+                tracing::error!(space, "this version cannot decode a stored record; leaving it unchanged");
             }),
             LogEvent::Invariant { what } => (self.setup.log)("invariant", &|| {
-                tracing::error!(what, "a rule of the code was broken; please report this");
+                tracing::error!(what, "internal invariant violated; please report this");
             }),
         }
     }

@@ -152,7 +152,7 @@ impl TlsListener {
         if loaded.files.alpn_required && offers_any && !offers_ours {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the client offers application protocols, but not the one of this listener",
+                "the client's ALPN protocols do not include this listener's protocol",
             ));
         }
         let config = if offers_ours { &loaded.with_alpn } else { &loaded.plain };

@@ -157,7 +157,7 @@ impl WsCodec {
             return Err(protocol("reserved bits are set"));
         }
         if (second & 0x80 != 0) != self.masked {
-            return Err(protocol("only frames of a client are masked, and all of them"));
+            return Err(protocol("client frames must be masked, and server frames must not be"));
         }
         let opcode = match first & 0x0f {
             0 => Opcode::Continuation,
@@ -169,7 +169,9 @@ impl WsCodec {
             _ => return Err(protocol("unknown opcode")),
         };
         match opcode {
-            Opcode::Continuation if !self.fragmented => Err(protocol("continuation of nothing")),
+            Opcode::Continuation if !self.fragmented => {
+                Err(protocol("continuation frame without an initial frame"))
+            }
             Opcode::Binary if self.fragmented => Err(protocol("new message inside a fragmented one")),
             Opcode::Close | Opcode::Ping | Opcode::Pong if !fin || second & 0x7f > 125 => {
                 Err(protocol("control frame is fragmented or too long"))

@@ -34,8 +34,8 @@ impl Problem {
 
     /// Another node's change came first.
     pub fn overtaken() -> Problem {
-        let what = "another node made a change at the same moment, so nothing was changed";
-        Problem::new(409, OVERTAKEN, what, "look at what there is now, and try again")
+        let what = "change not applied: it conflicts with a concurrent change on another node";
+        Problem::new(409, OVERTAKEN, what, "check the current state, and try again")
     }
 
     /// True if another node's change came first.
@@ -50,12 +50,17 @@ impl Problem {
 
     /// There is none such, or none that the caller may know of: the same answer.
     pub fn missing(kind: &str) -> Problem {
-        Problem::new(404, "missing", format!("there is no such {kind}"), "look at the list")
+        Problem::new(
+            404,
+            "missing",
+            format!("there is no such {kind}"),
+            "list the existing ones to check the name",
+        )
     }
 
     /// Something of that name is there already.
     pub fn exists(kind: &str, way_out: impl Into<String>) -> Problem {
-        Problem::new(409, "exists", format!("this {kind} exists already"), way_out)
+        Problem::new(409, "exists", format!("this {kind} already exists"), way_out)
     }
 
     /// The configuration file owns it.
@@ -75,21 +80,21 @@ impl Problem {
             CommitResult::Refused(Refusal::Full) => Problem::new(
                 503,
                 "store_full",
-                "the store has no room, so nothing was changed",
-                "make room in the data directory, or raise store.max_bytes",
+                "change not applied: the store is full",
+                "free space in the data directory, or raise store.max_bytes",
             ),
             CommitResult::Refused(Refusal::TooLarge) => Problem::new(
                 413,
                 "too_large",
-                "the change is larger than the store takes, so nothing was changed",
+                "change not applied: it exceeds the store's maximum commit size",
                 "make it smaller",
             ),
             CommitResult::Refused(Refusal::Conflict { .. }) => Problem::overtaken(),
             CommitResult::Refused(Refusal::Unavailable) => Problem::new(
                 503,
                 "store_unavailable",
-                "the store takes no changes now, so nothing was changed",
-                "look at /readyz, and try again",
+                "change not applied: the store is not accepting writes",
+                "check /readyz, and try again",
             ),
             CommitResult::Unknown | CommitResult::Done { .. } => Problem::slow(),
         }
@@ -100,8 +105,8 @@ impl Problem {
         Problem::new(
             503,
             "slow",
-            "there was no answer in time; the change may still be made",
-            "look at the object again, then repeat the request if needed",
+            "the request timed out; the change may still be applied",
+            "read the object again, then repeat the request if needed",
         )
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
     /// None came: the request may have been carried out.
-    #[error("no answer")]
+    #[error("no response")]
     Silence,
     /// There is nobody to answer, because the stream has no leader at present: nothing was carried out.
     #[error("no leader at present")]
@@ -96,8 +96,7 @@ pub fn answer_of(message: &Message) -> Result<Value, ApiError> {
         return Err(ApiError::Nobody);
     }
     let answer = serde_json::from_slice::<Value>(&message.payload);
-    let answer =
-        answer.map_err(|e| ApiError::Refused { code: 0, text: format!("unreadable answer: {e}") })?;
+    let answer = answer.map_err(|e| ApiError::Refused { code: 0, text: format!("invalid response: {e}") })?;
     judge(&answer).map(|()| answer)
 }
 

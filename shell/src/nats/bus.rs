@@ -80,11 +80,12 @@ impl Bus {
         });
         for subject in [bus.subject(None), bus.subject(Some(node))] {
             let subscribed = connection.subscribe(subject).await;
-            let subscription = subscribed.map_err(|e| format!("cannot hear other nodes: {e}"))?;
+            let subscription =
+                subscribed.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
             tokio::spawn(hear(Arc::clone(&bus), subscription));
         }
         // Whoever is told of this node from now on reaches it.
-        connection.flush().await.map_err(|e| format!("cannot hear other nodes: {e}"))?;
+        connection.flush().await.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
         tokio::spawn(send_all(Arc::clone(&bus), client, connection, waiting));
         Ok(bus)
     }
@@ -135,7 +136,7 @@ async fn send_all(
         }
         if let Err(error) = connection.publish(subject, bytes.into()).await {
             bus.lose();
-            tracing::debug!(%error, "mail to other nodes was not sent");
+            tracing::debug!(%error, "failed to send inter-node messages");
         }
     }
 }

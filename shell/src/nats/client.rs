@@ -167,7 +167,7 @@ impl NatsClient {
         for filter in messages.into_iter().chain(subjects.keys_of(tenant)) {
             let what = json!({ "filter": filter, "seq": before.0 });
             if let Err(error) = self.shared.api.ask_stream("STREAM.PURGE", &what).await {
-                tracing::warn!(%error, filter, "store: cannot remove what is left of a tenant");
+                tracing::warn!(%error, filter, "store: cannot remove a tenant's remaining data");
                 return Err(Refusal::Unavailable);
             }
         }

@@ -20,7 +20,8 @@ pub enum NatsError {
     },
     /// JetStream does not answer.
     #[error(
-        "JetStream does not answer: enable it on the servers and in the account, and see that a majority runs ({0})"
+        "JetStream is not responding: enable it on the servers and in the account, and check that a \
+         majority is running ({0})"
     )]
     NoJetStream(String),
     /// The stream could not be made, or has settings that cannot be changed.
@@ -35,7 +36,7 @@ pub enum NatsError {
     #[error("store options: {0}")]
     Options(&'static str),
     /// The records of administration cannot be used.
-    #[error("records of administration: {0}")]
+    #[error("admin records: {0}")]
     Admin(String),
     /// The runtime could not be started.
     #[error("cannot start the store's threads: {0}")]

@@ -68,7 +68,7 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
     loop {
         let some = ordered.next(AT_ONCE, &|what| shared.trouble("feed", what)).await;
         if ordered.longest_silence() > kept {
-            let what = "was cut off for longer than messages are kept: restart this node";
+            let what = "was disconnected for longer than the message retention period: restart this node";
             shared.trouble("feed, former messages", Some(what.to_owned()));
         }
         // The server sends no more meanwhile. No shard misses anything by it: this would stand behind what it has not taken yet.
@@ -131,7 +131,7 @@ async fn tell(
                     let upto = if replaces { Seq(seq.0 - 1) } else { seq };
                     shared.announce(mast_core::store::port::Committed { upto, ..before });
                     if !renamed(shared, &tenant, former).await {
-                        tracing::warn!(tenant, "store: a deleted tenant is still known here");
+                        tracing::warn!(tenant, "store: a deleted tenant is still registered on this node");
                     }
                 }
                 if removed {
@@ -170,7 +170,7 @@ fn hold(shared: &Shared, held: Vec<Held>) {
 /// Waits for a tenant to become known, for a while.
 async fn acquaint(shared: &Shared, tenant: &str) {
     if !renamed(shared, tenant, None).await {
-        tracing::info!(tenant, "store: messages of a tenant that is not served here are passed over");
+        tracing::info!(tenant, "store: skipping messages of a tenant that this node does not serve");
     }
 }
 

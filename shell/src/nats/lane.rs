@@ -314,7 +314,7 @@ impl Lane {
                 }
                 Sent::Silence => {
                     silent = true;
-                    self.shared.trouble(&part, Some("the stream does not answer".to_owned()));
+                    self.shared.trouble(&part, Some("the stream is not responding".to_owned()));
                 }
                 Sent::Again(why) => {
                     self.shared.trouble(&part, Some(why));

@@ -142,7 +142,7 @@ impl NatsStore {
         let lanes = std::mem::take(&mut self.lanes);
         let ended = wait(runtime.handle(), async { tokio::time::timeout(END, join_all(lanes)).await });
         if !matches!(ended, Ok(Ok(_))) {
-            tracing::warn!("store: a lane did not end in time");
+            tracing::warn!("store: timed out waiting for a commit queue to stop");
         }
         runtime.shutdown_background();
     }

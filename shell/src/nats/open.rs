@@ -118,7 +118,7 @@ pub async fn open(options: &NatsOptions) -> Result<Found, NatsError> {
     let mut ordered = Ordered::of_latest(feed.clone(), followed);
     let trouble = |what: Option<String>| {
         if let Some(what) = what {
-            tracing::warn!(what, "store: cannot read what is kept yet");
+            tracing::warn!(what, "store: cannot read the stored state yet");
         }
     };
     let mut last = 0;

@@ -102,15 +102,15 @@ impl NatsOptions {
         let is_name =
             |s: &str| !s.is_empty() && s.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
         if !is_name(&self.node) || !is_name(&self.root) {
-            return Err("the names of the node and of the root have letters, digits, `-` and `_`");
+            return Err("node and root names may contain only letters, digits, `-` and `_`");
         }
         if self.lanes == 0 || self.lanes > 32 {
-            return Err("there are 1 to 32 lanes");
+            return Err("the number of commit queues (lanes) must be 1 to 32");
         }
         if self.reserve > 90 {
-            return Err("at most 90 percent can be kept for keys");
+            return Err("at most 90 percent can be reserved for keys");
         }
-        if self.servers.is_empty() { Err("no server is named") } else { Ok(()) }
+        if self.servers.is_empty() { Err("no server is configured") } else { Ok(()) }
     }
 }
 

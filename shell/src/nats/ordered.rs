@@ -203,7 +203,7 @@ impl Ordered {
                 Some(Some(stored)) => out.push(stored),
                 Some(None) => {}
                 None => {
-                    tracing::info!(next = self.next, "store: the feed begins again");
+                    tracing::info!(next = self.next, "store: restarting the stream consumer");
                     self.patience = (self.patience * 2).min(DEAD_AT_MOST);
                     self.end();
                 }
@@ -227,7 +227,7 @@ impl Ordered {
         tokio::spawn(async move {
             let verb = format!("CONSUMER.DELETE.{}.{name}", api.stream());
             if let Err(error) = api.ask(&verb, &Value::Null).await {
-                tracing::debug!(%error, "store: a consumer ends by itself");
+                tracing::debug!(%error, "store: failed to delete a consumer; it will expire");
             }
         });
     }

@@ -347,7 +347,7 @@ impl Shared {
         if changed {
             match &what {
                 Some(what) => tracing::warn!(part, what, "store: trouble"),
-                None => tracing::info!(part, "store: works again"),
+                None => tracing::info!(part, "store: recovered"),
             }
         }
         let mut health = lock(&self.health);
@@ -380,8 +380,8 @@ impl Shared {
         let mut health = lock(&self.health).clone();
         health.full = self.is_full();
         if health.full && health.reason.is_none() {
-            let text = "the log is full, so messages of QoS 1 and 2 are refused: raise cluster.max_bytes, or limit what a tenant \
-                        has in it (`mast limit set log_bytes`)";
+            let text = "the log is full, so QoS 1 and 2 messages are refused: raise cluster.max_bytes, or limit \
+                 a tenant's log usage (`mast limit set log_bytes`)";
             health.reason = Some(text.to_owned());
         }
         health

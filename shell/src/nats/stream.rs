@@ -106,13 +106,13 @@ async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(
             config.insert("storage".to_owned(), json!("file"));
             config.insert("metadata".to_owned(), metadata(&Value::Null)?);
             configure(api, "STREAM.CREATE", Value::Object(config)).await?;
-            tracing::info!(stream = api.stream(), replicas = options.replicas, "store: stream made");
+            tracing::info!(stream = api.stream(), replicas = options.replicas, "store: stream created");
             return Ok(());
         }
         Err(error) => return Err(error),
     };
     let Some(found) = info["config"].as_object() else {
-        return Err(ApiError::Refused { code: 0, text: "no configuration in its description".to_owned() });
+        return Err(ApiError::Refused { code: 0, text: "the stream info has no configuration".to_owned() });
     };
     wanted.insert("metadata".to_owned(), metadata(&info["config"])?);
     // One edge with another setting does not take copies away from all.
@@ -123,7 +123,7 @@ async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(
             stream = api.stream(),
             copies,
             here,
-            "store: the stream keeps its copies; cluster.replicas is lower here"
+            "store: keeping the stream's replica count; cluster.replicas is lower on this node"
         );
         wanted.insert("num_replicas".to_owned(), json!(copies));
     }
@@ -136,7 +136,7 @@ async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(
     if wrong.is_empty() {
         return Ok(());
     }
-    tracing::warn!(stream = api.stream(), settings = ?wrong, "store: settings of the stream are repaired");
+    tracing::warn!(stream = api.stream(), settings = ?wrong, "store: repairing the stream settings");
     let mut config = found.clone();
     config.extend(wanted.clone());
     configure(api, "STREAM.UPDATE", Value::Object(config)).await
@@ -195,7 +195,7 @@ async fn look_at_age(shared: &Shared) {
                 shared.first.fetch_max(message.seq, Ordering::Relaxed);
             }
         }
-        Err(error) => tracing::debug!(%error, "store: the age of the log is looked at again later"),
+        Err(error) => tracing::debug!(%error, "store: failed to expire old log messages; will retry"),
     }
 }
 

@@ -95,7 +95,7 @@ impl Usage {
                         (spans.iter().map(|s| s.bytes).sum(), spans.iter().map(|s| s.count).sum());
                     (tenant, Account { spans, bytes, count, ..Account::default() })
                 })),
-                Err(error) => tracing::warn!(%error, "store: what tenants have in the log is counted anew"),
+                Err(error) => tracing::warn!(%error, "store: recounting tenant log usage"),
             }
         }
         usage
@@ -231,7 +231,7 @@ impl Usage {
                     changed.push((number, Bytes::from(text)));
                 }
                 Ok(_) => {}
-                Err(error) => tracing::warn!(%error, "store: what tenants have in the log cannot be written"),
+                Err(error) => tracing::warn!(%error, "store: cannot write tenant log usage"),
             }
         }
         changed
@@ -248,7 +248,7 @@ pub async fn save(shared: &Shared) {
             Ok(_) => {
                 lock(&shared.usage).written.insert(number, text);
             }
-            Err(error) => tracing::warn!(%error, "store: what tenants have in the log is written later"),
+            Err(error) => tracing::warn!(%error, "store: failed to write tenant log usage; will retry"),
         }
     }
 }
@@ -258,19 +258,19 @@ pub async fn enforce(shared: &Shared, missing: u64) {
     let due = lock(&shared.usage).due((shared.options.clock)());
     let large = lock(&shared.usage).make_room(missing);
     if let Some((tenant, _)) = large.first() {
-        let what = "store: the log is full: the oldest messages of the tenants that have most go; raise cluster.max_bytes, or \
-                    limit log_bytes";
+        let what = "store: the log is full: removing the oldest messages of the largest tenants; raise \
+             cluster.max_bytes, or limit log_bytes";
         tracing::warn!(tenant, "{what}");
     }
     for (tenant, first) in due.into_iter().chain(large) {
         match cut(&shared.feed, &shared.subjects, &tenant, first).await {
             Ok(oldest) => {
-                tracing::debug!(tenant, first, "store: a tenant's oldest messages went");
+                tracing::debug!(tenant, first, "store: removed a tenant's oldest messages");
                 lock(&shared.usage).went(&tenant, oldest);
             }
             // It is over its limit again soon, and then these go too.
             Err(error) => {
-                tracing::warn!(%error, tenant, "store: cannot remove what is above a tenant's limit")
+                tracing::warn!(%error, tenant, "store: cannot remove messages that exceed a tenant's limit")
             }
         }
     }

@@ -38,7 +38,7 @@ pub fn register(
             ("unavailable", &counts.unavailable),
             ("cached", &counts.remembered),
         ] {
-            let help = "Clients that an authentication server was asked about, by outcome.";
+            let help = "Clients checked against an authentication server, by outcome.";
             let value = value.load(Ordering::Relaxed);
             out.counter("mast_http_auth_total", help, &[("reason", reason)], value);
         }
@@ -94,31 +94,35 @@ fn shard_samples(setups: &[Arc<ShardSetup>], store: &StoreHandle, max_tenants: u
         ("mast_connects_total", "Connections admitted.", sum.connects),
         ("mast_disconnects_total", "Admitted connections that ended.", sum.disconnects),
         ("mast_connects_refused_total", "CONNECTs refused after authentication.", sum.refused),
-        ("mast_takeovers_total", "Connections that lost their session to another.", sum.takeovers),
+        ("mast_takeovers_total", "Connections whose session was taken over.", sum.takeovers),
         ("mast_clients_moved_total", "Clients that a drain sent to other edges.", sum.moved),
         ("mast_violations_total", "Connections closed for a protocol error.", sum.violations),
-        ("mast_appended_total", "Messages given to the log.", sum.appended),
+        ("mast_appended_total", "Messages submitted to the log.", sum.appended),
         ("mast_spilled_total", "Messages put into the log for a slow clean session.", sum.spilled),
         ("mast_replayed_total", "Messages read back from the log.", sum.replayed),
-        ("mast_store_failures_total", "Store operations refused or unanswered.", sum.store_failures),
+        (
+            "mast_store_failures_total",
+            "Store operations that were refused or got no response.",
+            sum.store_failures,
+        ),
         (
             "mast_match_over_budget_total",
             "Topics whose matching visited more than limits.max_match_nodes nodes.",
             sum.match_over_budget,
         ),
-        ("mast_tenant_canary_total", "Deliveries stopped at a tenant border. Must stay 0.", sum.canary),
+        ("mast_tenant_canary_total", "Deliveries blocked at a tenant boundary. Must stay 0.", sum.canary),
     ] {
         out.counter(name, help, &[], value);
     }
     for (cut, word) in CUTS {
-        let help = "Connections ended that had not broken the protocol.";
+        let help = "Connections closed by the broker without a protocol error.";
         out.counter("mast_connections_cut_total", help, &[("reason", word)], sum.cuts[cut as usize]);
     }
     for (refused, word) in FILTER_REFUSALS {
         let value = sum.filters_refused[refused as usize];
         out.counter("mast_subscribe_refused_total", "Filters refused in SUBACK.", &[("reason", word)], value);
     }
-    let help = "Absent sessions with all that may be kept for them (offline.when_full = \"refuse-new\").";
+    let help = "Offline sessions whose queue is full (offline.when_full = \"refuse-new\").";
     out.gauge("mast_offline_full_sessions", help, &[], sum.offline_full);
     for (refused, word) in REFUSALS {
         let help = "QoS 1 and 2 publishes refused by a limit, before anything was stored or delivered.";
@@ -182,16 +186,16 @@ fn limit_samples(usage: &BTreeMap<String, TenantUsage>, log: &BTreeMap<String, L
             }
             let limit = tenant.limit(def.row);
             if let Some(limit) = limit {
-                out.gauge("mast_tenant_limit", "Limits of tenants.", &labels, limit.value);
+                out.gauge("mast_tenant_limit", "Tenant limits.", &labels, limit.value);
             }
             if let Some(used) = used {
-                out.gauge("mast_tenant_usage", "What tenants with limits use.", &labels, used);
+                out.gauge("mast_tenant_usage", "Usage of tenants with limits.", &labels, used);
             }
             if limit.is_none() && enforced == 0 && observed == 0 {
                 continue;
             }
             for (mode, value) in [("enforced", enforced), ("observed", observed)] {
-                let help = "Times that a tenant met a limit; observed: nothing was refused or slowed.";
+                let help = "Times that a tenant reached a limit; observed: nothing was refused or throttled.";
                 let labels = [("tenant", name.as_str()), ("limit", def.name), ("mode", mode)];
                 out.counter("mast_tenant_limit_hits_total", help, &labels, value);
             }
@@ -229,16 +233,20 @@ fn store_samples(client: &StoreHandle, out: &mut Samples) {
     for (name, help, value) in [
         ("mast_store_commits_total", "Commits applied.", stats.commits),
         ("mast_store_appends_total", "Messages appended.", stats.appends),
-        ("mast_store_batches_total", "Writes to the journal; each holds all that waited.", stats.batches),
+        ("mast_store_batches_total", "Journal writes; each batches all pending commits.", stats.batches),
         ("mast_store_journal_bytes_total", "Bytes written to the journal.", stats.journal_bytes),
         ("mast_store_moved_bytes_total", "Bytes rewritten to free segments.", stats.moved_bytes),
         ("mast_store_checkpoint_bytes_total", "Bytes written to the checkpoint.", stats.state_bytes),
         ("mast_store_checkpoints_total", "Checkpoints.", stats.checkpoints),
         ("mast_store_checkpoint_failures_total", "Checkpoints that failed.", stats.checkpoint_failures),
-        ("mast_store_reads_total", "Reads answered.", stats.reads),
-        ("mast_store_read_entries_total", "Messages given to readers.", stats.read_entries),
-        ("mast_store_damage_total", "Places of the journal found damaged.", stats.damage),
-        ("mast_store_read_disk_total", "Messages of these that came from disk.", stats.read_from_disk),
+        ("mast_store_reads_total", "Reads completed.", stats.reads),
+        ("mast_store_read_entries_total", "Messages returned to readers.", stats.read_entries),
+        ("mast_store_damage_total", "Damaged locations found in the journal.", stats.damage),
+        (
+            "mast_store_read_disk_total",
+            "Messages returned to readers that came from disk.",
+            stats.read_from_disk,
+        ),
     ] {
         out.counter(name, help, &[], value);
     }
@@ -249,22 +257,27 @@ fn store_samples(client: &StoreHandle, out: &mut Samples) {
         ("unknown", stats.unknown),
     ] {
         let labels = [("reason", reason)];
-        out.counter("mast_store_refused_total", "Commits not applied, or not known to be.", &labels, value);
+        out.counter(
+            "mast_store_refused_total",
+            "Commits that failed or whose outcome is unknown.",
+            &labels,
+            value,
+        );
     }
     for (name, help, value) in [
         ("mast_store_segments", "Journal segments in use.", stats.segments),
         ("mast_store_log_messages", "Messages in the log.", stats.log_entries),
         ("mast_store_index_bytes", "Memory of the log's index.", stats.index_bytes),
         ("mast_store_keys", "Keys.", stats.keys),
-        ("mast_store_queue_bytes", "Bytes of requests that wait.", stats.queue_bytes),
+        ("mast_store_queue_bytes", "Bytes of queued requests.", stats.queue_bytes),
     ] {
         out.gauge(name, help, &[], value);
     }
     let bounds: Vec<f64> = SYNC_BUCKETS.iter().map(|us| *us as f64 / 1e6).collect();
     let sum = stats.sync_micros as f64 / 1e6;
-    let help = "Time of one sync of the journal.";
+    let help = "Duration of a journal sync.";
     out.histogram("mast_store_sync_seconds", help, &[], &bounds, &stats.sync_buckets, sum);
     let health = client.health();
     let takes = u64::from(health.writable && !health.full);
-    out.gauge("mast_store_writable", "1 if the store takes messages.", &[], takes);
+    out.gauge("mast_store_writable", "1 if the store accepts messages.", &[], takes);
 }

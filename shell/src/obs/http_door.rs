@@ -79,7 +79,7 @@ impl HttpDoor {
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
         let door = Arc::clone(self);
         metrics.register(move |out| {
-            let help = "Connections to the administration endpoint that were cut, by reason.";
+            let help = "Connections to the administration endpoint closed by the broker, by reason.";
             for (reason, count) in [("timeout", &door.cut_late), ("full", &door.cut_full)] {
                 let count = count.load(Ordering::Relaxed);
                 out.counter("mast_admin_connections_cut_total", help, &[("reason", reason)], count);
@@ -97,7 +97,7 @@ impl HttpDoor {
             match socket.accept().await {
                 Ok((stream, _)) => self.take(stream, router.clone()),
                 Err(error) => {
-                    tracing::warn!(%error, "accepting at the administration endpoint failed");
+                    tracing::warn!(%error, "failed to accept a connection at the administration endpoint");
                     tokio::time::sleep(EXHAUSTED_PAUSE).await;
                 }
             }
@@ -181,7 +181,7 @@ impl Service<Request<Incoming>> for Bounded {
             busy.store(false, Ordering::Relaxed);
             answer.unwrap_or_else(|_| {
                 let close = [(CONNECTION, "close")];
-                Ok((StatusCode::REQUEST_TIMEOUT, close, "the request took too long\n").into_response())
+                Ok((StatusCode::REQUEST_TIMEOUT, close, "the request timed out\n").into_response())
             })
         })
     }

@@ -53,7 +53,8 @@ impl Pressure {
         metrics.register(move |samples| {
             let budget = pressure.budget.load(Ordering::Relaxed);
             samples.gauge("mast_memory_budget_bytes", "Memory that the broker may use.", &[], budget);
-            let help = "0: enough memory; 1: no clients are taken; 2: publishers are not read either; 3: consumers are cut.";
+            let help = "0: enough memory; 1: new clients are refused; 2: publishers are also paused; 3: \
+                 consumers are disconnected.";
             samples.gauge(
                 "mast_memory_pressure",
                 help,
@@ -96,10 +97,10 @@ pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve
             }
             if level != last {
                 let does = [
-                    "all is taken",
+                    "all traffic is accepted",
                     "new clients are refused",
-                    "publishers are not read",
-                    "large QoS 0 consumers are cut",
+                    "publishers are paused",
+                    "large QoS 0 consumers are disconnected",
                 ];
                 tracing::warn!(percent, budget, "memory: {}", does[usize::from(level)]);
                 last = level;

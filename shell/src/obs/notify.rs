@@ -28,7 +28,7 @@ pub fn tell(phase: Phase) {
 
 fn warn_if_failed(sent: std::io::Result<()>) {
     if let Err(error) = sent {
-        tracing::warn!(%error, "the service manager could not be told");
+        tracing::warn!(%error, "failed to notify the service manager");
     }
 }
 

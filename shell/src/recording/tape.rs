@@ -107,7 +107,7 @@ impl Tape {
             if let Err(error) = write_all(file, &place, &items, &for_thread) {
                 for_thread.failed.store(true, Ordering::Relaxed);
                 let file = for_thread.file().unwrap_or_default();
-                tracing::error!(file = %file.display(), %error, "the recording ends here; the broker goes on");
+                tracing::error!(file = %file.display(), %error, "recording stopped; the broker keeps running");
             }
             for_thread.set_file(None);
         })?;
@@ -171,7 +171,7 @@ impl Tape {
                 file = self.file(),
                 size,
                 room,
-                "nothing more is recorded: what the shard holds does not fit; give the recording more room"
+                "recording stopped: the shard's state does not fit; raise the recording's size limit"
             );
             // The end of a recording that never began says nothing.
             drop(shard.end_recording(End::Full));
@@ -203,13 +203,14 @@ impl Tape {
         } else if size > self.left && !self.ring {
             tracing::warn!(
                 file = self.file(),
-                "the recording is full and ends here; the broker goes on; record.max_bytes makes room for more"
+                "the recording is full and has stopped; the broker keeps running; raise \
+                 record.max_bytes to record more"
             );
             End::Full
         } else if self.progress.queued.load(Ordering::Relaxed) + waiting > self.queue {
             tracing::warn!(
                 file = self.file(),
-                "the disk is too slow for the recording, which ends here; the broker goes on"
+                "recording stopped: the disk is too slow; the broker keeps running"
             );
             End::Slow
         } else {

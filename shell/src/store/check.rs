@@ -37,7 +37,7 @@ pub fn check(files: &Arc<dyn Files>, registry: &Registry) -> Result<CheckReport,
     })?;
     let names = files.list().map_err(|e| at("", "list", e))?;
     let mut report = CheckReport {
-        free_bytes: files.free_bytes().map_err(|e| at("", "look at the space of", e))?,
+        free_bytes: files.free_bytes().map_err(|e| at("", "check the free space of", e))?,
         ..CheckReport::default()
     };
     if !names.iter().any(|n| n == state::FILE || n.ends_with(".idx") || segment::id_of(n).is_some()) {

@@ -78,8 +78,8 @@ impl Shared {
                 file,
                 offset,
                 held_back,
-                "the journal is damaged: {what}; what cannot be read is left out and counted as dropped \
-                 (store_damaged), the rest is delivered"
+                "the journal is damaged: {what}; unreadable messages are skipped and counted as \
+                 dropped (store_damaged), the rest are delivered"
             );
         }
     }
@@ -103,7 +103,7 @@ impl Shared {
         let now = Duration::from_micros(self.damage.since.micros());
         if let Some(held_back) = self.damage.log_limit.permit(segment, now) {
             let file = self.files.describe(&segment::name(segment));
-            tracing::error!(file, offset, held_back, %error, "the journal cannot be read there; it is tried again");
+            tracing::error!(file, offset, held_back, %error, "failed to read the journal at this position; will retry");
         }
         false
     }

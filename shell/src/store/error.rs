@@ -57,9 +57,9 @@ pub enum StoreError {
     #[error("store options: {0}")]
     Options(&'static str),
     /// The records of administration cannot be used.
-    #[error("records of administration: {0}")]
+    #[error("admin records: {0}")]
     Admin(String),
     /// A thread could not be started.
-    #[error("cannot start a thread of the store: {0}")]
+    #[error("cannot start a store thread: {0}")]
     Thread(io::Error),
 }

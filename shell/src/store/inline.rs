@@ -75,7 +75,7 @@ pub(super) fn open_parts(
     settle(&*files, opened.link.prev_id)?;
     let place = files.describe(&name(opened.link.id));
     let start = Journal::start(shared.clone(), &opened.link);
-    let journal = start.map_err(|source| StoreError::Io { place, what: "begin the segment", source })?;
+    let journal = start.map_err(|source| StoreError::Io { place, what: "start the segment", source })?;
     shorten(&*files, opened.link.prev_id, opened.link.prev_end)?;
     add(&shared.counters.keys, opened.keys.len() as u64);
     let engine = Engine::new(shared.clone(), journal, opened.keys, opened.changes);

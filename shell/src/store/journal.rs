@@ -128,7 +128,7 @@ pub fn begin_segment(
 fn note_next(files: &dyn Files, id: u64, next: u64) {
     let noted = files.open(&name(id)).and_then(|file| write_next(&*file, next));
     if let Err(error) = noted {
-        tracing::warn!(file = files.describe(&name(id)), %error, "journal: the file that follows could not be noted");
+        tracing::warn!(file = files.describe(&name(id)), %error, "journal: failed to record the next segment file");
     }
 }
 
@@ -330,7 +330,7 @@ impl Journal {
         if self.active.end == self.active.synced_end {
             return Ok(copy);
         }
-        let damaged = || io::Error::other("what was written before the failure does not read back");
+        let damaged = || io::Error::other("data written before the failure cannot be read back");
         // A new handle: the old one is not used again.
         let file = self.files.open(&name(self.active.id))?;
         match read_segment_header(&*file)? {

@@ -137,7 +137,7 @@ impl Keeper {
         let mut reason = low.then(|| "the file system has too little free space".to_owned());
         if self.journal_bytes().saturating_add(shared.options.segment_bytes) > shared.options.max_bytes {
             low = true;
-            reason = Some("the journal has reached its greatest size".to_owned());
+            reason = Some("the journal has reached its maximum size".to_owned());
         }
         if shared.spare().is_none() && !low {
             self.spares += 1;

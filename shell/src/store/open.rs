@@ -104,7 +104,7 @@ pub fn open(
     let state = State::open(files.clone(), counters.clone(), options.state_cache_bytes, !has_state)?;
     let loaded = state.load()?;
     if let Some(lost) = loaded.segments.iter().find(|id| ids.binary_search(id).is_err()) {
-        let reason = "the file is missing, though the checkpoint names it".to_owned();
+        let reason = "the file is missing, though the checkpoint refers to it".to_owned();
         return Err(StoreError::Corrupt { place: files.describe(&name(*lost)), offset: 0, reason });
     }
     let mut index = Index::new(options.entropy, shards, options.ring_bytes);
@@ -137,7 +137,7 @@ fn tidy(files: &dyn Files, names: &[String]) -> Result<Vec<u64>, StoreError> {
             && !ids.iter().any(|&id| index_name(id) == *found)
         {
             let place = files.describe(&format!("{stem}.seg"));
-            let reason = "the file is missing, though its index file is there".to_owned();
+            let reason = "the file is missing, though its index file exists".to_owned();
             return Err(StoreError::Corrupt { place, offset: 0, reason });
         }
     }
@@ -204,7 +204,11 @@ impl Opening<'_> {
         }
         let (file, SegmentHeader { id: last, .. }) = opened[opened.len() - 1].clone();
         if let Some(next) = io_at(&**self.files, &name(last), "read", segment::read_next(&*file))? {
-            return Err(self.corrupt(next, 0, "the file is missing, though the one before it names it"));
+            return Err(self.corrupt(
+                next,
+                0,
+                "the file is missing, though the previous segment refers to it",
+            ));
         }
         if self.next <= self.covers {
             let reason = format!(
@@ -240,9 +244,13 @@ impl Opening<'_> {
         let side = side.filter(|s| recorded.is_none_or(|end| end == s.end));
         let (sealed, indexed) = match side {
             Some(side) if side.next <= self.covers + 1 && !self.options.verify_at_open => {
-                let len = io_at(&**self.files, &name(header.id), "look at", file.len())?;
+                let len = io_at(&**self.files, &name(header.id), "inspect", file.len())?;
                 if len < side.end {
-                    return Err(self.corrupt(header.id, len, "the file ends before what was written to it"));
+                    return Err(self.corrupt(
+                        header.id,
+                        len,
+                        "the file is shorter than the data written to it",
+                    ));
                 }
                 (side, true)
             }

@@ -103,12 +103,15 @@ impl StoreOptions {
     /// Names the rule that is broken.
     pub fn check(&self) -> Result<(), StoreError> {
         let rules = [
-            (self.segment_bytes >= 32 << 10, "a segment has at least 32 KiB"),
-            (self.segment_bytes <= 1 << 30, "a segment has at most 1 GiB"),
-            (self.max_commit_bytes <= self.segment_bytes / 2, "a commit takes at most half a segment"),
-            (self.max_bytes / 4 >= self.segment_bytes, "the greatest size holds at least four segments"),
+            (self.segment_bytes >= 32 << 10, "a segment must be at least 32 KiB"),
+            (self.segment_bytes <= 1 << 30, "a segment must be at most 1 GiB"),
+            (self.max_commit_bytes <= self.segment_bytes / 2, "a commit must fit in half a segment"),
+            (self.max_bytes / 4 >= self.segment_bytes, "the maximum size must hold at least four segments"),
             (self.batch_bytes > 0 && self.queue_count > 0, "queue and batch cannot be empty"),
-            (self.clean_percent <= 90, "cleaning segments that are more than 90 % needed never ends"),
+            (
+                self.clean_percent <= 90,
+                "compacting segments with more than 90 % live data would never finish",
+            ),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             Some((_, rule)) => Err(StoreError::Options(rule)),

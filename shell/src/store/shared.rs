@@ -424,7 +424,7 @@ impl Drop for PanicGuard<'_> {
             self.0.reads.close();
             let mut health = self.0.health();
             health.writable = false;
-            health.reason = Some("a thread of the store panicked; restart".to_owned());
+            health.reason = Some("a store thread panicked; restart the broker".to_owned());
         }
     }
 }

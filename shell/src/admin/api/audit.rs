@@ -11,7 +11,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list))
 }
 
-/// The changes, newest first; a caller for one tenant sees that tenant's.
+/// Lists admin changes, newest first. A tenant token sees only its tenant's changes.
 #[utoipa::path(get, path = "/api/v1/audit", tag = "audit", params(Part),
     responses((status = 200, body = Page<AuditObject>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {

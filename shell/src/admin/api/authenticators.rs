@@ -97,7 +97,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(chain)).routes(routes!(list)).routes(routes!(write, delete))
 }
 
-/// The authenticators: whether each is configured, and which listeners ask it.
+/// Lists the authenticators, whether each is configured, and which listeners use it.
 #[utoipa::path(get, path = "/api/v1/authenticators", tag = "authenticators",
     responses((status = 200, body = Page<AuthenticatorView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller) -> Result<Response, Problem> {
@@ -121,17 +121,17 @@ fn settable(admin: &Admin, name: &str) -> Result<Authenticator, Problem> {
         settable @ (Authenticator::Jwt | Authenticator::Http) => Ok(settable),
         Authenticator::Certificate => Err(Problem::invalid(
             "certificate has no settings of its own",
-            "give a listener client_ca, or leave it out of the listener's authenticators",
+            "set client_ca on a listener, or remove certificate from the listener's authenticators",
         )),
         Authenticator::Password => Err(Problem::invalid(
             "password has no settings of its own",
-            "make users, or leave it out of the listener's authenticators",
+            "create users, or remove password from the listener's authenticators",
         )),
     }
 }
 
-/// Sets `jwt` or `http`. All of it is checked before anything changes; it is in force when the answer comes, and logins
-/// that were remembered are forgotten. A server that cannot be reached is a warning.
+/// Configures `jwt` or `http`. All settings are validated before anything changes. Once the request returns,
+/// they are active and cached logins are cleared. An unreachable server produces a warning.
 #[utoipa::path(put, path = "/api/v1/authenticators/{name}", tag = "authenticators", request_body = NewAuthenticator,
     params(("name" = String, Path, description = "`jwt` or `http`")),
     responses((status = 200, body = SetAuthenticator), (status = "4XX", body = Problem)))]
@@ -162,7 +162,7 @@ pub async fn write(
     Ok(answer_of(200, about.revision, &SetAuthenticator { warnings, about }))
 }
 
-/// Takes the settings of `jwt` or `http` back: it is not asked any more.
+/// Removes the settings of `jwt` or `http`, which disables that authenticator.
 #[utoipa::path(delete, path = "/api/v1/authenticators/{name}", tag = "authenticators",
     params(("name" = String, Path, description = "`jwt` or `http`")),
     responses((status = 204), (status = "4XX", body = Problem)))]
@@ -174,7 +174,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     caller.remove("setting of this authenticator", &[&name], may).await
 }
 
-/// Says whom a listener asks, in order. It holds for clients that come from now on.
+/// Sets a listener's authenticator chain, in evaluation order. It applies to new connections.
 #[utoipa::path(put, path = "/api/v1/listeners/{name}/authenticators", tag = "authenticators", request_body = NewChain,
     params(("name" = String, Path, description = "Name of the listener")),
     responses((status = 200, body = ListenerView), (status = "4XX", body = Problem)))]
@@ -193,8 +193,10 @@ pub async fn chain(
             let made = admin.state().get::<DoorObject>(&[&name]).cloned();
             match (config.listeners.iter().find(|l| l.name == name), made) {
                 (Some(listener), _) if !listener.automatic => {
-                    let (what, key) =
-                        (format!("whom {name} asks"), format!("listener.{name}.authenticators"));
+                    let (what, key) = (
+                        format!("the authenticator chain of {name}"),
+                        format!("listener.{name}.authenticators"),
+                    );
                     return Err(Problem::of_file(&what, &key, config.file.as_deref()));
                 }
                 (Some(_), _) => {

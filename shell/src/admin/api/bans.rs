@@ -114,16 +114,16 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list, create)).routes(routes!(read, delete))
 }
 
-/// The bans in force, from every source.
+/// Lists the active bans from all sources.
 #[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(Part),
     responses((status = 200, body = Page<BanView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     Ok(answer(200, &page_of(all(&caller).into_iter(), &part)?))
 }
 
-/// One ban.
+/// Returns a ban.
 #[utoipa::path(get, path = "/api/v1/bans/{id}", tag = "bans",
-    params(("id" = String, Path, description = "Its id")),
+    params(("id" = String, Path, description = "Ban ID")),
     responses((status = 200, body = BanView), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     let view = all(&caller).remove(&id).ok_or_else(|| Problem::missing("ban"))?;
@@ -135,20 +135,21 @@ fn end_of(new: &NewBan, now: u64) -> Result<Option<u64>, Problem> {
     match (new.expires_in, new.until) {
         (None, None) => Ok(None),
         (Some(0), None) => {
-            Err(Problem::invalid("expires_in is at least 1 second", "leave it out for a ban without end"))
+            Err(Problem::invalid("expires_in must be at least 1 second", "omit it for a permanent ban"))
         }
         (Some(seconds), None) => Ok(Some(now.saturating_add(seconds.saturating_mul(1000)))),
         (None, Some(until)) if until > now => Ok(Some(until)),
         (None, Some(_)) => {
-            Err(Problem::invalid("until has passed", "send milliseconds since the epoch, in the future"))
+            Err(Problem::invalid("until is in the past", "send milliseconds since the epoch, in the future"))
         }
         (Some(_), Some(_)) => {
-            Err(Problem::invalid("expires_in and until are both given", "send one of them, or none"))
+            Err(Problem::invalid("expires_in and until are mutually exclusive", "send at most one of them"))
         }
     }
 }
 
-/// Makes a ban. Nobody whom it is about is let in when the answer comes, and who was connected is disconnected (0x98).
+/// Creates a ban. Once the request returns, matching clients are refused, and those that were connected are
+/// disconnected (0x98).
 #[utoipa::path(post, path = "/api/v1/bans", tag = "bans", request_body = NewBan,
     responses((status = 201, body = MadeBan), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response, Problem> {
@@ -157,7 +158,8 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
     for (field, text) in [("client_id", &new.client_id), ("user", &new.user), ("address", &new.address)] {
         text.as_deref().map_or(Ok(()), |text| check_label(field, text, 1024))?;
     }
-    let random = |_| Problem::new(503, "no_random", "the system has no random bytes", "try again");
+    let random =
+        |_| Problem::new(503, "no_random", "failed to get random bytes from the system", "try again");
     let object = BanObject {
         id: tokens::make_id().map_err(random)?,
         until: end_of(&new, caller.admin.now())?,
@@ -193,10 +195,10 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
             503,
             "slow",
             format!(
-                "ban {} is in force, but not all shards answered in time: clients may be connected",
+                "ban {} is active, but some shards timed out: banned clients may still be connected",
                 made.id
             ),
-            "look at the sessions, and disconnect who is still there",
+            "list the sessions and disconnect the remaining clients",
         ));
     };
     Ok(answer_of(201, made.revision, &MadeBan { disconnected, about: made }))
@@ -211,19 +213,19 @@ fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
     for (_, ban) in made {
         count += 1;
         if ban.same(wanted) {
-            return Err(Problem::exists("ban", format!("it is {}; remove that one first", ban.id)));
+            return Err(Problem::exists("ban", format!("its ID is {}; remove that ban first", ban.id)));
         }
     }
     if count >= BANS_MAX {
-        let what = format!("there are {BANS_MAX} bans already, and there can be no more for one tenant");
-        return Err(Problem::invalid(what, "remove some, or make one of many with a pattern or a network"));
+        let what = format!("the limit of {BANS_MAX} bans per tenant is reached");
+        return Err(Problem::invalid(what, "remove some, or combine several with a pattern or a network"));
     }
     Ok(())
 }
 
-/// Lifts a ban, also one that the broker set by itself.
+/// Removes a ban, even if the broker created it automatically.
 #[utoipa::path(delete, path = "/api/v1/bans/{id}", tag = "bans",
-    params(("id" = String, Path, description = "Its id")),
+    params(("id" = String, Path, description = "Ban ID")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn delete(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     caller.may_write()?;

@@ -96,24 +96,24 @@ impl StreamView {
         if self.max_bytes > 0 && self.bytes.saturating_mul(100) / self.max_bytes >= NEARLY_FULL {
             let percent = self.bytes.saturating_mul(100) / self.max_bytes;
             problems.push(format!(
-                "the stream takes {percent} % of cluster.max_bytes; publishes are refused at 90: raise it, or lower \
-                 offline.max_age"
+                "the stream uses {percent} % of cluster.max_bytes; publishes are refused at 90 %: \
+                 raise it, or lower offline.max_age"
             ));
         }
         let copies = self.replicas.len() as u64 + 1;
         if self.leader.is_some() && copies < self.wanted {
             problems.push(format!(
-                "the stream has {copies} of {} copies, so fewer cores may fail: a core that was removed gets one some minutes \
-                 after it was started again",
+                "the stream has {copies} of {} replicas, so it tolerates fewer core failures: a \
+                 removed core gets a replica a few minutes after it restarts",
                 self.wanted
             ));
         }
         for replica in &self.replicas {
             let name = &replica.name;
             if replica.offline {
-                problems.push(format!("the copy of the stream on {name} cannot be reached"));
+                problems.push(format!("the stream replica on {name} cannot be reached"));
             } else if !replica.current && replica.lag > LAG {
-                problems.push(format!("the copy of the stream on {name} lacks {} entries", replica.lag));
+                problems.push(format!("the stream replica on {name} is {} entries behind", replica.lag));
             }
         }
         problems
@@ -123,8 +123,8 @@ impl StreamView {
 /// This process as an edge of a cluster.
 pub fn edge_of(caller: &Caller) -> Result<&Arc<Edge>, Problem> {
     caller.admin.edge.get().ok_or_else(|| {
-        let way_out = "ask an edge of a cluster; docs/cluster.md shows how to start one";
-        Problem::new(409, "no_cluster", "this broker is no member of a cluster", way_out)
+        let way_out = "send the request to an edge of a cluster; docs/cluster.md shows how to start one";
+        Problem::new(409, "no_cluster", "this broker is not a member of a cluster", way_out)
     })
 }
 
@@ -155,7 +155,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(status)).routes(routes!(remove)).routes(routes!(drain, undo_drain))
 }
 
-/// The cluster: members, the stream with its leader and copies, and what is wrong.
+/// Returns the cluster status: members, the stream with its leader and replicas, and any problems.
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "cluster",
     responses((status = 200, body = ClusterView), (status = "4XX", body = Problem)))]
 pub async fn status(caller: Caller) -> Result<Response, Problem> {
@@ -166,7 +166,9 @@ pub async fn status(caller: Caller) -> Result<Response, Problem> {
     let mut problems = Vec::new();
     match &stream {
         Ok(stream) => problems.extend(stream.problems()),
-        Err(error) => problems.push(format!("nothing is acknowledged: the stream does not answer ({error})")),
+        Err(error) => {
+            problems.push(format!("publishes are not acknowledged: the stream is not responding ({error})"))
+        }
     }
     for node in &nodes {
         let of = if node.role == Part::Core { "core" } else { "edge" };
@@ -187,9 +189,10 @@ pub struct DrainOrder {
     pub force: bool,
 }
 
-/// Sends the clients of an edge to other edges, and lets no more in there: MQTT 5 clients hear 0x9C and where to go, others
-/// are disconnected. Their wills wait for them to come back, as long as for clients of an edge that is gone. It holds until
-/// the edge is restarted, or the drain is undone. The answer comes when it has begun.
+/// Drains an edge: moves its clients to other edges and refuses new ones. MQTT 5 clients receive 0x9C and a
+/// server reference; others are disconnected. Their wills are delayed to let them reconnect, for as long as
+/// after an edge failure. The drain lasts until the edge restarts or the drain is cancelled. The request
+/// returns once the drain has started.
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{node}/drain", tag = "cluster", request_body = Option<DrainOrder>,
     params(("node" = String, Path, description = "Name of the edge")),
     responses((status = 204), (status = "4XX", body = Problem)))]
@@ -203,7 +206,7 @@ pub async fn drain(
     caller.may_write()?;
     let edge = edge_of(&caller)?;
     if order.rate == Some(0) {
-        return Err(Problem::invalid("a rate of 0 moves nobody", "send 1 or more, or none"));
+        return Err(Problem::invalid("rate must not be 0", "send 1 or more, or omit it"));
     }
     if node != edge.members.me.name {
         return pass_on(&caller, &node, "POST", "drain", json!(order)).await;
@@ -218,7 +221,7 @@ pub async fn drain(
     Ok(done())
 }
 
-/// Lets clients stay at an edge and come in again.
+/// Cancels a drain: the edge keeps its clients and accepts new ones.
 #[utoipa::path(delete, path = "/api/v1/cluster/nodes/{node}/drain", tag = "cluster",
     params(("node" = String, Path, description = "Name of the edge")),
     responses((status = 204), (status = "4XX", body = Problem)))]
@@ -234,8 +237,8 @@ pub async fn undo_drain(caller: Caller, Names(node): Names<String>) -> Result<Re
     Ok(done())
 }
 
-/// Takes a core that is gone for good, or has another name now, out of those that count for the majority. The others copy
-/// what it had. One that runs has to be stopped first. It is not to come back with its old data.
+/// Removes a core that is permanently gone or renamed from the quorum. The other cores replicate its data. A
+/// running core must be stopped first. It must not rejoin with its old data.
 #[utoipa::path(delete, path = "/api/v1/cluster/nodes/{node}", tag = "cluster",
     params(("node" = String, Path, description = "Name of the core")),
     responses((status = 204), (status = "4XX", body = Problem)))]
@@ -246,8 +249,8 @@ pub async fn remove(caller: Caller, Names(node): Names<String>) -> Result<Respon
     let question = Question::RemoveCore { name: node.clone() };
     let heard = edge.members.ask(Whom::All, &question, PATIENCE).await;
     let Some(reply) = heard.replies.into_values().find(|reply| reply.status != 404) else {
-        let way_out = "look at `mast cluster status`, and try again when a core leads";
-        return Err(Problem::new(503, "no_leader", "no core that leads the others answers", way_out));
+        let way_out = "check `mast cluster status`, and try again when the cores have a leader";
+        return Err(Problem::new(503, "no_leader", "no response from the leader of the cores", way_out));
     };
     if reply.status == 204 {
         caller.note("remove", format!("node/{node}")).await?;

@@ -57,12 +57,15 @@ pub struct DropsView {
 
 fn check(query: &DropsQuery) -> Result<(), Problem> {
     if query.topic.as_deref().is_some_and(|filter| check_filter(filter, &ANY).is_err()) {
-        return Err(Problem::invalid("topic is no topic filter", "write it as a client would subscribe"));
+        return Err(Problem::invalid(
+            "topic is not a valid topic filter",
+            "use an MQTT topic filter, as in SUBSCRIBE",
+        ));
     }
     let known = |reason: &String| DROPS.iter().any(|(_, word)| word == reason);
     if !query.reason.as_ref().is_none_or(known) {
         let words: Vec<&str> = DROPS.iter().map(|(_, word)| *word).collect();
-        return Err(Problem::invalid("there is no such reason", format!("use one of {}", words.join(", "))));
+        return Err(Problem::invalid("unknown drop reason", format!("use one of {}", words.join(", "))));
     }
     Ok(())
 }
@@ -71,8 +74,8 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list))
 }
 
-/// Messages that somebody may have expected and did not get, by reason, client and topic. The totals are exact; the
-/// entries are bounded, and of a flood of drops they are a sample.
+/// Lists dropped messages by reason, client and topic. Totals are exact; entries are bounded, and are sampled
+/// when drops are frequent.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/drops", tag = "drops",
     params(("tenant" = String, Path, description = "The tenant"), DropsQuery),
     responses((status = 200, body = DropsView), (status = "4XX", body = Problem)))]

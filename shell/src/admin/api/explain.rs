@@ -65,7 +65,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(explain))
 }
 
-/// Judges as the shards do, by the rules in force.
+/// Evaluates a request against the active rules, as the shards do.
 #[utoipa::path(post, path = "/api/v1/tenants/{tenant}/explain", tag = "rules", request_body = Question,
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 200, body = Explanation), (status = "4XX", body = Problem)))]
@@ -81,11 +81,11 @@ pub async fn explain(
         Deed::Receive => Access::Receive,
     };
     let qos = QoS::from_bits(asked.qos).filter(|_| asked.qos < 3);
-    let qos = qos.ok_or_else(|| Problem::invalid("qos is 0, 1 or 2", "send one of them"))?;
+    let qos = qos.ok_or_else(|| Problem::invalid("qos must be 0, 1 or 2", "send one of them"))?;
     let request = question(access, &asked.topic, qos, asked.retain)
-        .map_err(|what| Problem::invalid(what, "send a topic that a client could name"))?;
+        .map_err(|what| Problem::invalid(what, "send a valid MQTT topic"))?;
     let address = |text: &String| {
-        let bad = |_| Problem::invalid("source is no IP address", "send it without a port");
+        let bad = |_| Problem::invalid("source is not an IP address", "send it without a port");
         text.parse::<IpAddr>().map_err(bad)
     };
     let own = asked.user.as_deref().and_then(|user| caller.admin.control.auth.profile(&tenant, user));

@@ -130,7 +130,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list)).routes(routes!(read, write, delete))
 }
 
-/// All limits that a tenant can have: what is in force, who set it, and what there is.
+/// Lists all tenant limits with their active value, its source and the current usage.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/limits", tag = "limits",
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 200, body = Page<LimitView>), (status = "4XX", body = Problem)))]
@@ -140,9 +140,9 @@ pub async fn list(caller: Caller, Names(tenant): Names<String>) -> Result<Respon
     Ok(answer(200, &Page { items, next: None }))
 }
 
-/// One limit.
+/// Returns a limit.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits",
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
     responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
 pub async fn read(
     caller: Caller,
@@ -153,10 +153,10 @@ pub async fn read(
     Ok(answer_of(200, view.revision, &view))
 }
 
-/// Sets a limit; for the operator alone, as a tenant does not choose its own. Below what is used now it takes nothing
-/// away: it refuses what comes next.
+/// Sets a limit. Only the operator can do this; a tenant cannot set its own limits. A limit below the current
+/// usage removes nothing, but further use is refused.
 #[utoipa::path(put, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", request_body = NewLimit,
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
     responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
 pub async fn write(
     caller: Caller,
@@ -171,7 +171,7 @@ pub async fn write(
     let limit = Limit { value: new.value, observe: new.observe };
     TenantLimits::default()
         .set(&name, Some(limit))
-        .map_err(|bad| Problem::invalid(bad.0, "send a value of this range, or delete the limit"))?;
+        .map_err(|bad| Problem::invalid(bad.0, "send a value in this range, or delete the limit"))?;
     let view = caller
         .admin
         .clone()
@@ -190,9 +190,9 @@ pub async fn write(
     Ok(answer_of(200, view.revision, &view))
 }
 
-/// Takes a limit back: what holds for all tenants holds again.
+/// Removes a limit, so the default for all tenants applies again.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits",
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn delete(
     caller: Caller,

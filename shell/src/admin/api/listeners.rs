@@ -66,7 +66,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list, create)).routes(routes!(delete)).routes(routes!(certificate))
 }
 
-/// All listeners.
+/// Lists all listeners.
 #[utoipa::path(get, path = "/api/v1/listeners", tag = "listeners", params(Part),
     responses((status = 200, body = Page<ListenerView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
@@ -74,7 +74,7 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     Ok(answer(200, &page_of(all(&caller.admin).into_iter(), &part)?))
 }
 
-/// Opens a listener. Clients can connect when the answer comes.
+/// Opens a listener. Clients can connect once the request returns.
 #[utoipa::path(post, path = "/api/v1/listeners", tag = "listeners", request_body = DoorObject,
     responses((status = 201, body = ListenerView), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Response, Problem> {
@@ -105,9 +105,9 @@ pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Resp
     Ok(answer_of(201, view.revision, &view))
 }
 
-/// Closes a listener. Who came in by it stays.
+/// Closes a listener. Its existing connections stay open.
 #[utoipa::path(delete, path = "/api/v1/listeners/{name}", tag = "listeners",
-    params(("name" = String, Path, description = "Its name")),
+    params(("name" = String, Path, description = "Listener name")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     caller.is_global()?;
@@ -125,10 +125,10 @@ fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Puts a certificate, and all that goes with it, in place of the former. Connections stay; clients that come from now on
-/// see it.
+/// Replaces a listener's certificate and related TLS settings. Existing connections stay open; new
+/// connections use the new certificate.
 #[utoipa::path(put, path = "/api/v1/listeners/{name}/certificate", tag = "listeners", request_body = DoorTls,
-    params(("name" = String, Path, description = "Its name")),
+    params(("name" = String, Path, description = "Listener name")),
     responses((status = 200, body = ListenerView), (status = "4XX", body = Problem)))]
 pub async fn certificate(
     caller: Caller,
@@ -145,8 +145,8 @@ pub async fn certificate(
             let kept = kept.ok_or_else(|| Problem::missing("listener"))?;
             let asked = |tls: &DoorTls| tls.client_ca.is_some();
             if kept.value.tls.as_ref().is_some_and(|old| asked(old) != asked(&tls)) {
-                let what = "client_ca cannot come or go while the listener is open";
-                return Err(Problem::invalid(what, "delete the listener, and make it again"));
+                let what = "client_ca cannot be added or removed while the listener is open";
+                return Err(Problem::invalid(what, "delete the listener and create it again"));
             }
             let door = DoorObject { tls: Some(tls), ..kept.value };
             let (at_work, wanted) = (admin.clone(), door.clone());

@@ -65,9 +65,9 @@ pub(super) fn routes(handle: &Door) -> Routes {
         .routes(routes!(refused_without_tenant).layer(from_fn_with_state(handle.clone(), nodes::merged)))
 }
 
-/// Logins of a tenant that were refused since the start: the last 100 that differ, the latest first. The tenant is that of
-/// the listener, or whose user it was. In a cluster they are those of all edges, and `missing` names edges that gave no
-/// answer.
+/// Lists a tenant's refused logins since startup: the last 100 distinct ones, newest first. A login belongs
+/// to the tenant of the listener or of the user. In a cluster the list covers all edges, and `missing` lists
+/// edges that did not respond.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/logins/refused", tag = "logins",
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 200, body = Page<RefusedLogin>), (status = "4XX", body = Problem)))]
@@ -76,7 +76,7 @@ pub async fn refused(caller: Caller, Names(tenant): Names<String>) -> Result<Res
     Ok(list(&caller, Some(&tenant)))
 }
 
-/// The same for clients of which nothing told the tenant.
+/// Lists refused logins whose tenant could not be determined, in the same form as a tenant's.
 #[utoipa::path(get, path = "/api/v1/logins/refused", tag = "logins",
     responses((status = 200, body = Page<RefusedLogin>), (status = "4XX", body = Problem)))]
 pub async fn refused_without_tenant(caller: Caller) -> Result<Response, Problem> {

@@ -82,13 +82,13 @@ pub fn router(door: Door) -> Router {
         .route("/api/v1/openapi.json", get(document))
         .route("/api/{*rest}", any(|| async { no_such_path() }))
         .method_not_allowed_fallback(|| async {
-            Problem::new(405, "method", "this path does not take this method", "look at /api/v1/openapi.json")
+            Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
         })
         .with_state(door)
 }
 
 fn no_such_path() -> Problem {
-    Problem::new(404, "no_such_path", "there is no such path", "look at /api/v1/openapi.json")
+    Problem::new(404, "no_such_path", "there is no such path", "see /api/v1/openapi.json")
 }
 
 async fn document(_caller: Caller) -> Response {

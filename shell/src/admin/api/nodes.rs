@@ -47,7 +47,7 @@ pub async fn serve(router: Router, asked: ApiRequest) -> Reply {
     let response = match request {
         Ok(request) => TowerToHyperService::new(router).call(request).await,
         Err(error) => {
-            let what = format!("the request that was passed on makes no sense: {error}");
+            let what = format!("invalid forwarded request: {error}");
             return reply_of(&Problem::new(400, "path", what, "use the same version on all members"));
         }
     };
@@ -103,13 +103,18 @@ pub async fn pass_on(
     if heard.silent.is_empty() {
         if edge.members.remembered().iter().any(|(m, ..)| m.part == Part::Core && m.name == node) {
             let what = format!("{node} is a core, and has no clients");
-            return Err(Problem::new(409, "core", what, "just stop it: it hands over what it leads"));
+            return Err(Problem::new(
+                409,
+                "core",
+                what,
+                "stop it without draining: it hands over its leadership",
+            ));
         }
         let known = edge.members.edges().into_iter().collect::<Vec<_>>().join(", ");
         return Err(Problem::new(
             404,
             "missing",
-            "there is no such edge now",
+            "no such edge is running",
             format!("the edges are {known}"),
         ));
     }
@@ -149,13 +154,8 @@ pub async fn wherever(State(door): State<Door>, request: Request, next: Next) ->
         return respond(&own);
     }
     let silent = names(&heard.silent).join(", ");
-    let what = format!("no edge that answers has it, and {silent} gives no answer");
-    respond(&reply_of(&Problem::new(
-        503,
-        "node_silent",
-        what,
-        "look at `mast cluster status`, and try again",
-    )))
+    let what = format!("not found on the edges that responded; no response from {silent}");
+    respond(&reply_of(&Problem::new(503, "node_silent", what, "check `mast cluster status`, and try again")))
 }
 
 /// For what each edge counts: the sums.

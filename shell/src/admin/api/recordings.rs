@@ -61,7 +61,7 @@ pub struct RecordingsView {
 
 fn failed(caller: &Caller, error: &std::io::Error) -> Problem {
     let dir = caller.admin.recordings.dir().display().to_string();
-    Problem::new(503, "disk", format!("{dir}: {error}"), "mend that, or set record.dir")
+    Problem::new(503, "disk", format!("{dir}: {error}"), "fix the error, or set record.dir")
 }
 
 /// All recordings, those of earlier starts included.
@@ -78,7 +78,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list, begin, end))
 }
 
-/// The recordings of this node, those of earlier starts included.
+/// Lists this node's recordings, including those from earlier runs.
 #[utoipa::path(get, path = "/api/v1/recordings", tag = "recordings",
     responses((status = 200, body = RecordingsView), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller) -> Result<Response, Problem> {
@@ -93,7 +93,7 @@ fn chosen(caller: &Caller, new: &NewRecording) -> Result<(Vec<ShardIx>, Payloads
     let wants = new.payloads.unwrap_or(admin.control.config().record.payloads);
     let Some(name) = &new.tenant else {
         if new.client.is_some() {
-            return Err(Problem::invalid("a client without its tenant", "send the tenant too"));
+            return Err(Problem::invalid("client requires tenant", "send the tenant too"));
         }
         return Ok(((0..shards).map(ShardIx).collect(), if wants { Payloads::All } else { Payloads::None }));
     };
@@ -106,8 +106,8 @@ fn chosen(caller: &Caller, new: &NewRecording) -> Result<(Vec<ShardIx>, Payloads
     Ok((chosen, if wants { Payloads::Of(tenant) } else { Payloads::None }))
 }
 
-/// Begins a recording of this node. Each shard stands still while it writes down what it holds. The answer comes when all do
-/// record.
+/// Starts a recording on this node. Each shard pauses while it writes a snapshot of its state. The request
+/// returns once all shards are recording.
 #[utoipa::path(post, path = "/api/v1/recordings", tag = "recordings", request_body = NewRecording,
     responses((status = 201, body = RecordingsView), (status = "4XX", body = Problem)))]
 pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Response, Problem> {
@@ -122,8 +122,8 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
         time: new.seconds.map(Duration::from_secs),
     };
     if new.seconds.is_some_and(|s| s == 0 || s > 31_536_000) || wanted.max_bytes < 1 << 20 {
-        let what = "seconds is 1 to 31536000, and max_bytes at least 1048576";
-        return Err(Problem::invalid(what, "choose others, or leave them out"));
+        let what = "seconds must be 1 to 31536000, and max_bytes at least 1048576";
+        return Err(Problem::invalid(what, "choose other values, or omit them"));
     }
     let object = match (&new.tenant, &new.client) {
         (Some(tenant), Some(client)) => format!("client/{tenant}/{client}"),
@@ -135,12 +135,12 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
     let tapes = match opened {
         Ok(Ok(tapes)) => tapes,
         Ok(Err(Refused::Runs)) => {
-            let what = "a recording runs already";
-            return Err(Problem::new(409, "runs", what, "end it first: `mast record stop`"));
+            let what = "a recording is already running";
+            return Err(Problem::new(409, "runs", what, "stop it first: `mast record stop`"));
         }
         Ok(Err(Refused::NoRoom(there))) => {
-            let what = format!("the recordings that are there take {there} bytes, and so all the room");
-            return Err(Problem::new(409, "no_room", what, "move them away, or give a greater max_bytes"));
+            let what = format!("existing recordings use {there} bytes, leaving no space");
+            return Err(Problem::new(409, "no_room", what, "move them elsewhere, or raise max_bytes"));
         }
         Ok(Err(Refused::Io(error))) => return Err(failed(&caller, &error)),
         Err(_) => return Err(Problem::slow()),
@@ -150,7 +150,7 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
         tapes.into_iter().for_each(Tape::discard);
         return Err(problem);
     }
-    tracing::info!(token = caller.who, object, ?payloads, "recording what goes into the core");
+    tracing::info!(token = caller.who, object, ?payloads, "recording shard inputs");
     let files: Vec<Arc<Progress>> = tapes.iter().map(Tape::progress).collect();
     let mut began = Vec::new();
     for tape in tapes {
@@ -165,9 +165,9 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
             Ok(Ok(Err(TooLarge { shard, room }))) => {
                 stop(&caller, &files);
                 let what = format!(
-                    "what a shard holds takes {shard} bytes, and a file may have {room}: not recorded"
+                    "not recorded: a shard's state needs {shard} bytes, but the file size limit is {room}"
                 );
-                return Err(Problem::new(409, "no_room", what, "give a greater max_bytes"));
+                return Err(Problem::new(409, "no_room", what, "raise max_bytes"));
             }
             Ok(Err(_)) | Err(_) => {
                 stop(&caller, &files);
@@ -187,7 +187,7 @@ fn stop(caller: &Caller, recordings: &[Arc<Progress>]) {
     }
 }
 
-/// Ends all recordings of this node that are being written, also one that began with the process.
+/// Stops all active recordings on this node, including one that began at startup.
 #[utoipa::path(delete, path = "/api/v1/recordings", tag = "recordings",
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn end(caller: Caller) -> Result<Response, Problem> {
@@ -198,7 +198,7 @@ pub async fn end(caller: Caller) -> Result<Response, Problem> {
         return Ok(done());
     }
     caller.note("end recording", "all".to_owned()).await?;
-    tracing::info!(token = caller.who, "the recording ends");
+    tracing::info!(token = caller.who, "stopping the recording");
     stop(&caller, &running);
     // They are whole when the answer comes.
     let ended = async {

@@ -88,7 +88,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list)).routes(routes!(read, delete))
 }
 
-/// The retained messages of a tenant whose topics match a filter, in the order of their topics.
+/// Lists a tenant's retained messages that match a topic filter, ordered by topic.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/retained", tag = "retained",
     params(("tenant" = String, Path, description = "The tenant"), RetainedQuery),
     responses((status = 200, body = Page<RetainedView>), (status = "4XX", body = Problem)))]
@@ -101,7 +101,10 @@ pub async fn list(
     let size = page_size(query.limit)?;
     let filter = query.filter.as_deref().unwrap_or("#");
     if check_filter(filter, &ANY).is_err() {
-        return Err(Problem::invalid("filter is no topic filter", "write it as a client would subscribe"));
+        return Err(Problem::invalid(
+            "filter is not a valid topic filter",
+            "use an MQTT topic filter, as in SUBSCRIBE",
+        ));
     }
     let mut cursor = RetainedCursor::new(filter);
     if let Some(after) = &query.after {
@@ -129,13 +132,16 @@ pub async fn list(
 
 async fn find(admin: &Admin, tenant: TenantId, topic: &str) -> Result<Arc<Message>, Problem> {
     if check_name(topic, &ANY).is_err() {
-        return Err(Problem::invalid("topic is no topic name", "write it as a client would publish to it"));
+        return Err(Problem::invalid(
+            "topic is not a valid topic name",
+            "use an MQTT topic name, as in PUBLISH",
+        ));
     }
     let (messages, _) = scan(admin, tenant, Box::new(RetainedCursor::new(topic)), 1).await?;
     messages.into_iter().next().ok_or_else(|| Problem::missing("retained message"))
 }
 
-/// The retained message of a topic, with its payload.
+/// Returns the retained message of a topic, with its payload.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/retained/message", tag = "retained",
     params(("tenant" = String, Path, description = "The tenant"), TopicQuery),
     responses((status = 200, body = RetainedMessage), (status = "4XX", body = Problem)))]
@@ -163,7 +169,10 @@ pub async fn delete(
     caller.may_write()?;
     find(&caller.admin, id, &query.topic).await?;
     if query.topic.starts_with("$SYS/") {
-        return Err(Problem::invalid("this message is the broker's own", "it is published again and again"));
+        return Err(Problem::invalid(
+            "this message is published by the broker",
+            "it is republished periodically",
+        ));
     }
     let (who, topic) = (caller.who.clone(), query.topic);
     let noted = topic.clone();

@@ -79,7 +79,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(denied))
 }
 
-/// The rules of the node.
+/// Returns the node rules.
 #[utoipa::path(get, path = "/api/v1/rules", tag = "rules",
     responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
 pub async fn read_node(caller: Caller) -> Result<Response, Problem> {
@@ -87,7 +87,7 @@ pub async fn read_node(caller: Caller) -> Result<Response, Problem> {
     Ok(look(&caller, NODE))
 }
 
-/// Puts rules of the node in place of the former. They are in force when the answer comes.
+/// Replaces the node rules. They are active once the request returns.
 #[utoipa::path(put, path = "/api/v1/rules", tag = "rules", request_body = NewRules,
     responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
 pub async fn write_node(caller: Caller, Body(new): Body<NewRules>) -> Result<Response, Problem> {
@@ -95,7 +95,7 @@ pub async fn write_node(caller: Caller, Body(new): Body<NewRules>) -> Result<Res
     replace(caller, NODE.to_owned(), new.rules).await
 }
 
-/// Removes the rules of the node.
+/// Removes the node rules.
 #[utoipa::path(delete, path = "/api/v1/rules", tag = "rules",
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn delete_node(caller: Caller) -> Result<Response, Problem> {
@@ -103,7 +103,7 @@ pub async fn delete_node(caller: Caller) -> Result<Response, Problem> {
     remove(caller, NODE.to_owned()).await
 }
 
-/// The rules of a tenant.
+/// Returns a tenant's rules.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/rules", tag = "rules",
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
@@ -112,7 +112,7 @@ pub async fn read(caller: Caller, Names(tenant): Names<String>) -> Result<Respon
     Ok(look(&caller, &tenant))
 }
 
-/// Puts rules of a tenant in place of the former. They are in force when the answer comes; an empty list refuses all.
+/// Replaces a tenant's rules. They are active once the request returns; an empty list denies everything.
 #[utoipa::path(put, path = "/api/v1/tenants/{tenant}/rules", tag = "rules", request_body = NewRules,
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
@@ -125,7 +125,7 @@ pub async fn write(
     replace(caller, tenant, new.rules).await
 }
 
-/// Removes the rules of a tenant.
+/// Removes a tenant's rules.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/rules", tag = "rules",
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 204), (status = "4XX", body = Problem)))]
@@ -150,7 +150,7 @@ fn view(denied: &Denied) -> DeniedView {
     }
 }
 
-/// What clients of a tenant were denied, and by which rule: aggregated, and since the start.
+/// Lists a tenant's denied requests and the rules that denied them, aggregated since startup.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/denied", tag = "rules",
     params(("tenant" = String, Path, description = "The tenant"), Part),
     responses((status = 200, body = Page<DeniedView>), (status = "4XX", body = Problem)))]

@@ -220,8 +220,8 @@ pub(super) fn routes(handle: &Door) -> Routes {
         .routes(routes!(all_subscriptions).layer(from_fn_with_state(handle.clone(), nodes::listed)))
 }
 
-/// The sessions of a tenant, with and without a connection. A page may be shorter than asked for, or empty, and yet have
-/// a next one. In a cluster they are those of all edges, and `missing` names edges that gave no answer.
+/// Lists a tenant's sessions, connected and offline. A short or empty page may still have a next page. In a
+/// cluster the list covers all edges, and `missing` lists edges that did not respond.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/sessions", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), SessionQuery),
     responses((status = 200, body = Page<SessionView>), (status = "4XX", body = Problem)))]
@@ -268,7 +268,7 @@ async fn one(admin: &Admin, tenant: TenantId, client: &str) -> Result<SessionVie
     }
 }
 
-/// One session.
+/// Returns a session.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/sessions/{client}", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
     responses((status = 200, body = SessionView), (status = "4XX", body = Problem)))]
@@ -291,7 +291,8 @@ async fn note(caller: &Caller, action: &'static str, tenant: &str, client: &str)
     noted.await.map(|_| ())
 }
 
-/// Disconnects a client (MQTT 5: 0x98). Its session stays as after any lost connection, and its will goes out.
+/// Disconnects a client (MQTT 5: 0x98). Its session is treated as after any lost connection, and its will is
+/// published.
 #[utoipa::path(post, path = "/api/v1/tenants/{tenant}/sessions/{client}/disconnect", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
     responses((status = 204), (status = "4XX", body = Problem)))]
@@ -316,7 +317,7 @@ pub async fn disconnect(
     }
 }
 
-/// Deletes the session of a client that is not connected; its will, if it waits, goes out.
+/// Deletes the session of an offline client. A pending will is published.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/sessions/{client}", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
     responses((status = 204), (status = "4XX", body = Problem)))]
@@ -359,7 +360,7 @@ async fn subscriptions_of(
     }
 }
 
-/// The subscriptions of one session, in the order of their filters.
+/// Lists a session's subscriptions, ordered by filter.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/sessions/{client}/subscriptions", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id"),
         SubscriptionQuery),
@@ -376,8 +377,8 @@ pub async fn subscriptions(
     Ok(answer(200, &Page { items, next }))
 }
 
-/// The subscriptions of all sessions of a tenant, session by session. A page may be shorter than asked for, or empty, and
-/// yet have a next one. In a cluster they are those of all edges, and `missing` names edges that gave no answer.
+/// Lists all of a tenant's subscriptions, grouped by session. A short or empty page may still have a next
+/// page. In a cluster the list covers all edges, and `missing` lists edges that did not respond.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/subscriptions", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), SubscriptionQuery),
     responses((status = 200, body = Page<SubscriptionView>), (status = "4XX", body = Problem)))]

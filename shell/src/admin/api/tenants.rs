@@ -97,7 +97,7 @@ pub(super) fn routes(handle: &Door) -> Routes {
         .routes(routes!(usage).layer(from_fn_with_state(handle.clone(), nodes::summed)))
 }
 
-/// The tenants that the caller may see.
+/// Lists the tenants visible to the caller.
 #[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", params(Part),
     responses((status = 200, body = Page<TenantView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
@@ -117,8 +117,8 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
 fn name_problem(error: NameError) -> Problem {
     match error {
         NameError::Length | NameError::Character => Problem::invalid(
-            "a tenant's name is 1 to 64 of A-Z, a-z, 0-9, _ and -",
-            "choose another name; what people call the tenant can stand in its description",
+            "a tenant's name must be 1 to 64 characters from A-Z, a-z, 0-9, _ and -",
+            "choose another name; put the display name in the description",
         ),
         NameError::Reserved => {
             Problem::invalid("this name is reserved for mast itself", "choose another name")
@@ -126,7 +126,7 @@ fn name_problem(error: NameError) -> Problem {
     }
 }
 
-/// Makes a tenant. It is there for clients on every door when the answer comes.
+/// Creates a tenant. Once the request returns, it is available to clients on every listener.
 #[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", request_body = NewTenant,
     responses((status = 201, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, Problem> {
@@ -140,7 +140,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
         .change(|admin| async move {
             match look(&admin, &new.name).map(|view| view.state) {
                 Some("ending") => {
-                    let way_out = "wait until it is gone; the name can be used again then";
+                    let way_out = "wait for the deletion to finish; the name can then be reused";
                     return Err(Problem::new(
                         409,
                         "ending",
@@ -168,9 +168,9 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
     Ok(answer_of(201, view.revision, &view))
 }
 
-/// One tenant.
+/// Returns a tenant.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}", tag = "tenants",
-    params(("tenant" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "Tenant name")),
     responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     let found = look(&caller.admin, &name).filter(|_| caller.sees(&name));
@@ -191,9 +191,9 @@ fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Changes a tenant.
+/// Updates a tenant.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}", tag = "tenants", request_body = TenantChange,
-    params(("tenant" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "Tenant name")),
     responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn change(
     caller: Caller,
@@ -228,10 +228,11 @@ pub async fn change(
     Ok(answer_of(200, view.revision, &view))
 }
 
-/// Deletes a tenant with all that is kept of it: its clients are disconnected (0x98), its sessions end without wills, and
-/// its messages, users, rules, limits and tokens go. The answer comes at once; the tenant is `ending` until it is gone.
+/// Deletes a tenant and all its stored data: its clients are disconnected (0x98), its sessions end without
+/// wills, and its messages, users, rules, limits and tokens are removed. The request returns immediately; the
+/// tenant is `ending` until the deletion finishes.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}", tag = "tenants",
-    params(("tenant" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "Tenant name")),
     responses((status = 202, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     if !caller.sees(&name) || look(&caller.admin, &name).is_none() {
@@ -261,9 +262,10 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     Ok(answer_of(202, view.revision, &view))
 }
 
-/// What a tenant uses now. In a cluster: on all edges, and `missing` names edges that gave no answer.
+/// Returns a tenant's current usage. In a cluster it covers all edges, and `missing` lists edges that did not
+/// respond.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/usage", tag = "tenants",
-    params(("tenant" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "Tenant name")),
     responses((status = 200, body = Usage), (status = "4XX", body = Problem)))]
 pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     let id = caller.tenant(&name)?;

@@ -76,7 +76,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(revoke))
 }
 
-/// The tokens that the caller may see.
+/// Lists the tokens visible to the caller.
 #[utoipa::path(get, path = "/api/v1/tokens", tag = "tokens", params(Part),
     responses((status = 200, body = Page<TokenView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
@@ -85,8 +85,8 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     Ok(answer(200, &page_of(seen.map(|token| (token.id.clone(), view(token))), &part)?))
 }
 
-/// Makes a token. A caller for one tenant makes tokens for that tenant. With the first global token that may write, the
-/// one of the first start ends.
+/// Creates a token. A tenant token creates tokens for its own tenant. The first permanent global token with
+/// write access revokes the bootstrap token.
 #[utoipa::path(post, path = "/api/v1/tokens", tag = "tokens", request_body = NewToken,
     responses((status = 201, body = MadeToken), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Response, Problem> {
@@ -98,11 +98,12 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
     }
     if new.expires_in == Some(0) {
         return Err(Problem::invalid(
-            "expires_in is at least 1 second",
-            "leave it out for a token without end",
+            "expires_in must be at least 1 second",
+            "omit it for a token that never expires",
         ));
     }
-    let random = |_| Problem::new(503, "no_random", "the system has no random bytes", "try again");
+    let random =
+        |_| Problem::new(503, "no_random", "failed to get random bytes from the system", "try again");
     let (token, digest) = secret::make().map_err(random)?;
     let id = secret::make_id().map_err(random)?;
     let created = caller.admin.now();
@@ -148,9 +149,9 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
     Ok(answer(201, &MadeToken { token, about, bootstrap_revoked }))
 }
 
-/// Revokes a token: it is of no use when the answer comes.
+/// Revokes a token. It is invalid once the request returns.
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "tokens",
-    params(("id" = String, Path, description = "Its id")),
+    params(("id" = String, Path, description = "Token ID")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn revoke(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     caller.may_write()?;
@@ -173,8 +174,8 @@ pub async fn revoke(caller: Caller, Names(id): Names<String>) -> Result<Response
                     return Err(Problem::new(
                         409,
                         "last_token",
-                        "this is the last global token that may write and does not expire",
-                        "make another one first: without one nobody could administer the broker",
+                        "this is the last global token with write access and no expiry",
+                        "create another one first: the broker cannot be administered without one",
                     ));
                 }
                 batch.delete(&kept.value);
@@ -197,7 +198,7 @@ pub(crate) struct Scope {
     tenant: Option<String>,
 }
 
-/// The scope of the token in this request.
+/// Returns the scope of the token in this request.
 #[utoipa::path(get, path = "/api/v1/scope", tag = "tokens", operation_id = "token_scope",
     responses((status = 200, body = Scope), (status = "4XX", body = Problem)))]
 pub(crate) async fn scope(caller: Caller) -> Response {

@@ -87,7 +87,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list, create)).routes(routes!(read, change, delete))
 }
 
-/// The users of a tenant that are kept in the store.
+/// Lists a tenant's stored users.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/users", tag = "users",
     params(("tenant" = String, Path, description = "The tenant"), Part),
     responses((status = 200, body = Page<UserView>), (status = "4XX", body = Problem)))]
@@ -130,7 +130,7 @@ fn check_attributes(attributes: &BTreeMap<String, String>) -> Result<(), Problem
     if attributes.len() > 32 || !attributes.iter().all(|(name, value)| good_name(name) && good_value(value)) {
         return Err(Problem::invalid(
             "attributes: at most 32, names of A-Z, a-z, 0-9, _ and -, values of at most 256 bytes without / + #",
-            "a value stands for one level of a topic at most",
+            "a value can fill at most one topic level",
         ));
     }
     Ok(())
@@ -141,7 +141,7 @@ fn check_pattern(pattern: &str, user: &str) -> Result<(), Problem> {
     check_label("a pattern for client ids", pattern, 256)?;
     if pattern.contains("%u") && user.contains(['*', '%']) {
         return Err(Problem::invalid(
-            "%u in client_id does not go with a user name that holds * or %",
+            "%u in client_id cannot be used with a user name that contains * or %",
             "write the pattern without %u",
         ));
     }
@@ -151,19 +151,18 @@ fn check_pattern(pattern: &str, user: &str) -> Result<(), Problem> {
 /// The hash of a password, or a ready one. Hashing takes its time, and not that of a thread that serves others.
 async fn hash_of(password: Option<String>, hash: Option<String>) -> Result<Option<String>, Problem> {
     match (password, hash) {
-        (Some(_), Some(_)) => Err(Problem::invalid("password and hash are both given", "send one of them")),
+        (Some(_), Some(_)) => {
+            Err(Problem::invalid("password and hash are mutually exclusive", "send one of them"))
+        }
         (None, None) => Ok(None),
         (None, Some(hash)) => {
             let parsed = StoredHash::parse(&hash).ok().filter(|_| hash.len() <= 1024);
             let parsed = parsed.ok_or_else(|| {
-                Problem::invalid(
-                    "this is no hash that mast knows",
-                    "known are $6$, $7$, $argon2id$ and bcrypt",
-                )
+                Problem::invalid("unsupported password hash", "use $6$, $7$, $argon2id$ or bcrypt")
             })?;
             if parsed.is_dear() {
                 return Err(Problem::invalid(
-                    "a check of this hash costs too much, at the expense of all who log in",
+                    "this hash is too expensive to verify and would slow down all logins",
                     "send the password itself, or a hash within argon2id m=65536,t=3, bcrypt of cost 12 or 600000 \
                      iterations of $7$",
                 ));
@@ -173,7 +172,10 @@ async fn hash_of(password: Option<String>, hash: Option<String>) -> Result<Optio
         (Some(password), None) => {
             let password = Zeroizing::new(password);
             if password.is_empty() || password.len() > PASSWORD_MAX {
-                return Err(Problem::invalid("a password is 1 to 1024 bytes", "choose another"));
+                return Err(Problem::invalid(
+                    "a password must be 1 to 1024 bytes",
+                    "choose another password",
+                ));
             }
             let made = tokio::task::spawn_blocking(move || StoredHash::create(password.as_bytes())).await;
             match made {
@@ -184,7 +186,7 @@ async fn hash_of(password: Option<String>, hash: Option<String>) -> Result<Optio
     }
 }
 
-/// Makes a user. It can log in when the answer comes.
+/// Creates a user. The user can log in once the request returns.
 #[utoipa::path(post, path = "/api/v1/tenants/{tenant}/users", tag = "users", request_body = NewUser,
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 201, body = UserView), (status = "4XX", body = Problem)))]
@@ -201,7 +203,10 @@ pub async fn create(
         check_pattern(pattern, &new.name)?;
     }
     if new.password.is_none() && new.hash.is_none() {
-        return Err(Problem::invalid("a user needs a password, or the hash of one", "send password or hash"));
+        return Err(Problem::invalid(
+            "a user requires a password or a password hash",
+            "send password or hash",
+        ));
     }
     let view = caller
         .admin
@@ -244,9 +249,9 @@ async fn keep(caller: &Caller, admin: &Arc<Admin>, user: UserObject) -> Result<U
     Ok(view(&Kept { value: user, revision }))
 }
 
-/// One user.
+/// Returns a user.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/users/{user}", tag = "users",
-    params(("tenant" = String, Path, description = "The tenant"), ("user" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "The tenant"), ("user" = String, Path, description = "User name")),
     responses((status = 200, body = UserView), (status = "4XX", body = Problem)))]
 pub async fn read(
     caller: Caller,
@@ -258,9 +263,9 @@ pub async fn read(
     Ok(answer_of(200, kept.revision, &view(&kept)))
 }
 
-/// Changes a user. What it may do by its present connections stays until they end.
+/// Updates a user. Existing connections keep their permissions until they close.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/users/{user}", tag = "users", request_body = UserChange,
-    params(("tenant" = String, Path, description = "The tenant"), ("user" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "The tenant"), ("user" = String, Path, description = "User name")),
     responses((status = 200, body = UserView), (status = "4XX", body = Problem)))]
 pub async fn change(
     caller: Caller,
@@ -300,9 +305,9 @@ pub async fn change(
     Ok(answer_of(200, view.revision, &view))
 }
 
-/// Deletes a user. It cannot log in any more; its sessions stay until they end.
+/// Deletes a user. The user can no longer log in; existing sessions remain until they end.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/users/{user}", tag = "users",
-    params(("tenant" = String, Path, description = "The tenant"), ("user" = String, Path, description = "Its name")),
+    params(("tenant" = String, Path, description = "The tenant"), ("user" = String, Path, description = "User name")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub async fn delete(
     caller: Caller,

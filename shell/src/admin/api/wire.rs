@@ -40,13 +40,14 @@ fn unauthorized(code: &'static str, what: &str) -> Problem {
         401,
         code,
         what,
-        "send `Authorization: Bearer TOKEN`; `mast token create` makes tokens, and the log of the first start tells the first",
+        "send `Authorization: Bearer TOKEN`; `mast token create` creates tokens, and the bootstrap \
+         token is logged at the first start",
     )
 }
 
 fn admin_of(door: &Door) -> Result<Arc<Admin>, Problem> {
     door.load_full().ok_or_else(|| {
-        let way_out = "try again when /readyz says it is ready; of a cluster, ask an edge";
+        let way_out = "try again when /readyz reports ready; in a cluster, send the request to an edge";
         Problem::new(503, "starting", "the broker is starting, or this is a core", way_out)
     })
 }
@@ -58,13 +59,13 @@ pub fn caller(door: &Door, headers: &HeaderMap) -> Result<Caller, Problem> {
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok())
         .and_then(|value| value.strip_prefix("Bearer "))
-        .ok_or_else(|| unauthorized("token_missing", "this needs a token"))?;
+        .ok_or_else(|| unauthorized("token_missing", "this request requires a token"))?;
     let found = tokens::find(&admin.state(), given, admin.now()).cloned();
     Ok(Caller::of(admin, found.ok_or_else(unknown)?, headers))
 }
 
 fn unknown() -> Problem {
-    unauthorized("token_unknown", "this token is not known, or has expired")
+    unauthorized("token_unknown", "this token is unknown or has expired")
 }
 
 /// The caller of a request that another edge has let in by the token of this id.
@@ -101,10 +102,10 @@ pub(super) fn check_query(parts: &Parts) -> Result<(), Problem> {
         return Ok(());
     };
     let way_out = match known.as_slice() {
-        [] => "this path takes none here".to_owned(),
-        known => format!("there are {}", known.join(", ")),
+        [] => "this request takes no query parameters".to_owned(),
+        known => format!("valid parameters: {}", known.join(", ")),
     };
-    Err(Problem::new(400, "query", format!("there is no parameter {unknown}"), way_out))
+    Err(Problem::new(400, "query", format!("unknown parameter {unknown}"), way_out))
 }
 
 impl Caller {
@@ -122,7 +123,7 @@ impl Caller {
     pub fn may_write(&self) -> Result<(), Problem> {
         if self.read_only {
             let way_out = "use a token that is not read-only";
-            return Err(Problem::new(403, "read_only", "this token may only read", way_out));
+            return Err(Problem::new(403, "read_only", "this token is read-only", way_out));
         }
         Ok(())
     }
@@ -155,7 +156,7 @@ impl Caller {
             return Ok(id);
         }
         if self.admin.state().get::<crate::admin::records::TenantObject>(&[name]).is_some() {
-            let way_out = "wait until it is gone; the name can be used again then";
+            let way_out = "wait for the deletion to finish; the name can then be reused";
             return Err(Problem::new(409, "ending", "this tenant is being deleted", way_out));
         }
         Err(Problem::missing("tenant"))
@@ -171,7 +172,7 @@ impl Caller {
         Err(Problem::new(
             412,
             "changed_meanwhile",
-            format!("the object has revision {revision}, and If-Match names another"),
+            format!("If-Match does not match the object's revision {revision}"),
             "read it again, and send the change with its revision",
         ))
     }
@@ -200,7 +201,7 @@ impl<T: DeserializeOwned> FromRequest<Door> for Body<T> {
             Problem::new(
                 400,
                 "body",
-                format!("the body is not what is expected here: {error}"),
+                format!("invalid request body: {error}"),
                 "send JSON as /api/v1/openapi.json describes it",
             )
         })
@@ -218,7 +219,7 @@ impl<T: DeserializeOwned> FromRequestParts<Door> for Params<T> {
             Problem::new(
                 400,
                 "query",
-                format!("the query is not what is expected here: {}", error.body_text()),
+                format!("invalid query: {}", error.body_text()),
                 "send the parameters that /api/v1/openapi.json describes",
             )
         })?;
@@ -257,13 +258,16 @@ pub fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     match limit {
         None => Ok(PAGE),
         Some(n) if (1..=PAGE_MAX).contains(&n) => Ok(n),
-        Some(_) => Err(Problem::invalid("limit is 1 to 1000", "ask for fewer, and go on with `next`")),
+        Some(_) => Err(Problem::invalid(
+            "limit must be 1 to 1000",
+            "request fewer entries, and continue with `next`",
+        )),
     }
 }
 
 /// A place in a list that is none.
 pub fn bad_cursor() -> Problem {
-    Problem::invalid("after is no place in this list", "use `next` of the page before")
+    Problem::invalid("after is not a valid cursor for this list", "use `next` from the previous page")
 }
 
 /// A text as one part of a path or a query.
@@ -320,7 +324,7 @@ pub fn done() -> Response {
 /// A name of something that administration makes.
 pub fn check_label(what: &str, name: &str, max: usize) -> Result<(), Problem> {
     if name.is_empty() || name.len() > max || name.chars().any(char::is_control) {
-        let what = format!("{what} is 1 to {max} bytes without control characters");
+        let what = format!("{what} must be 1 to {max} bytes without control characters");
         return Err(Problem::invalid(what, "choose another"));
     }
     Ok(())
@@ -329,7 +333,7 @@ pub fn check_label(what: &str, name: &str, max: usize) -> Result<(), Problem> {
 /// A description.
 pub fn check_description(text: &str) -> Result<(), Problem> {
     if text.len() > 1024 || text.chars().any(char::is_control) {
-        let what = "a description is at most 1024 bytes without control characters";
+        let what = "a description must be at most 1024 bytes without control characters";
         return Err(Problem::invalid(what, "make it shorter"));
     }
     Ok(())

@@ -80,18 +80,18 @@ pub fn start(admin: &Arc<Admin>, name: String) {
             match lead(&admin, &name, &mut leads).await {
                 Ok(()) => tokio::time::sleep(PAUSE).await,
                 Err(problem) => {
-                    tracing::warn!(tenant = name, problem = problem.what, "deleting a tenant waits");
+                    tracing::warn!(tenant = name, problem = problem.what, "tenant deletion delayed");
                     tokio::time::sleep(LONG_PAUSE).await;
                 }
             }
         }
-        tracing::info!(tenant = name, "the tenant is deleted");
+        tracing::info!(tenant = name, "tenant deleted");
     });
 }
 
 async fn end_here(admin: &Arc<Admin>, id: TenantId) {
     while let Err(problem) = end_sessions(admin, id).await {
-        tracing::warn!(problem = problem.what, "ending the sessions of a deleted tenant waits");
+        tracing::warn!(problem = problem.what, "removal of a deleted tenant's sessions delayed");
         tokio::time::sleep(LONG_PAUSE).await;
     }
 }

@@ -25,11 +25,11 @@ pub struct HttpSetupError(String);
 /// Why there is no answer; for the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HttpError {
-    #[error("there was no answer in time")]
+    #[error("timed out")]
     Late,
     #[error("{0}")]
     Failed(String),
-    #[error("the answer is too long, or broke off")]
+    #[error("the response is too long or truncated")]
     Body,
 }
 
@@ -113,7 +113,7 @@ fn system_authorities() -> Result<RootCertStore, HttpSetupError> {
     // Stores of systems hold certificates that nobody can use; what is good counts.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
-        let text = "the system has no certificate authorities (package ca-certificates); name a file of them";
+        let text = "the system has no certificate authorities (package ca-certificates); specify a CA file";
         return Err(HttpSetupError(text.to_owned()));
     }
     Ok(roots)

@@ -42,7 +42,7 @@ pub enum HttpAuthError {
     Setup(#[from] HttpSetupError),
     #[error("http_auth.headers_file {path}: {problem}")]
     Headers { path: String, problem: String },
-    #[error("http_auth.url is no address")]
+    #[error("http_auth.url is not a valid URL")]
     Url,
     #[error(transparent)]
     Random(#[from] NoRandom),
@@ -102,7 +102,7 @@ impl HttpAuthenticator {
             let text = crate::user_file::read_text(path).map_err(|e| bad(e.to_string()))?;
             for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
                 let read = header(line);
-                headers.push(read.ok_or_else(|| bad(format!("line {} is no header", at + 1)))?);
+                headers.push(read.ok_or_else(|| bad(format!("line {} is not a valid header", at + 1)))?);
             }
         }
         Ok(Some(Self {
@@ -157,7 +157,7 @@ impl HttpAuthenticator {
         let place = self.place().await;
         let verdict = async {
             // Only a closed semaphore fails, and nothing closes it.
-            let _place = place.ok_or("there was no answer in time")?;
+            let _place = place.ok_or("timed out")?;
             let had = {
                 let known = self.known();
                 known.had(&digest(&known, asked))
@@ -183,7 +183,7 @@ impl HttpAuthenticator {
             Ok(Ok(Some(Verdict::Deny))) => HttpLogin::Refused,
             Ok(Ok(Some(Verdict::Ignore))) => HttpLogin::Unknown,
             Ok(Err(why)) => HttpLogin::Unavailable(why),
-            Err(_) => HttpLogin::Unavailable("there was no answer in time".to_owned()),
+            Err(_) => HttpLogin::Unavailable("timed out".to_owned()),
         };
         let count = match &login {
             HttpLogin::Accepted(_) => &self.counts.accepted,

@@ -113,7 +113,7 @@ pub fn answer(
         },
         Some("deny") => Ok(Verdict::Deny),
         Some("ignore") => Ok(Verdict::Ignore),
-        Some(_) | None => Err("its result is none of allow, deny and ignore".to_owned()),
+        Some(_) | None => Err("its result is not allow, deny or ignore".to_owned()),
     }
 }
 
@@ -121,7 +121,7 @@ fn mast_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
     let text = |key: &str| match body.get(key) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text.as_str())),
-        Some(_) => Err(format!("its {key} is no text")),
+        Some(_) => Err(format!("its {key} is not a string")),
     };
     let user = text("user")?.or(name);
     let claims = Claims {
@@ -157,7 +157,7 @@ fn finish(
 ) -> Result<Verdict, String> {
     let plain =
         |text: &str| !text.is_empty() && text.len() <= MAX_NAME && !text.chars().any(char::is_control);
-    let name = user.ok_or("it names no user, and neither did the client")?;
+    let name = user.ok_or("neither the response nor the client specifies a user")?;
     if !plain(name) {
         return Err("its user is malformed".to_owned());
     }
@@ -188,10 +188,12 @@ fn truth(body: &Map<String, Value>, key: &str) -> Result<bool, String> {
 fn expiry(value: Option<&Value>, now: Wall) -> Result<Option<Wall>, String> {
     let at = match value {
         None | Some(Value::Null) => return Ok(None),
-        Some(value) => value.as_u64().and_then(|s| s.checked_mul(1000)).ok_or("its expiry is no time")?,
+        Some(value) => {
+            value.as_u64().and_then(|s| s.checked_mul(1000)).ok_or("its expiry is not a timestamp")?
+        }
     };
     if at <= now.0 {
-        return Err("what it says has expired".to_owned());
+        return Err("the response has expired".to_owned());
     }
     Ok(Some(Wall(at)))
 }
@@ -203,7 +205,7 @@ pub fn attributes(
     let all = match value {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Object(all)) => all,
-        Some(_) => return Err("its attributes are no object".to_owned()),
+        Some(_) => return Err("its attributes are not an object".to_owned()),
     };
     if all.len() > MAX_ATTRIBUTES {
         return Err(format!("it has more than {MAX_ATTRIBUTES} attributes"));
@@ -215,14 +217,14 @@ pub fn attributes(
             Value::Number(number) => number.to_string(),
             Value::Bool(yes) => yes.to_string(),
             Value::Null | Value::Array(_) | Value::Object(_) => {
-                return Err("an attribute is neither text nor number nor truth value".to_owned());
+                return Err("an attribute is not a string, number or boolean".to_owned());
             }
         };
         if name.len().max(text.len()) > MAX_ATTRIBUTE
             || name.contains('\0')
             || text.chars().any(char::is_control)
         {
-            return Err("an attribute is too long, or no plain text".to_owned());
+            return Err("an attribute is too long, or is not plain text".to_owned());
         }
         attributes.insert(name.as_str().into(), text.into());
     }
@@ -234,14 +236,14 @@ pub fn groups(value: Option<&Value>) -> Result<Option<std::sync::Arc<[Box<str>]>
     let list = match value {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Array(list)) if list.len() <= MAX_GROUPS => list,
-        Some(_) => return Err("its groups are no list, or too many".to_owned()),
+        Some(_) => return Err("its groups are not a list, or there are too many".to_owned()),
     };
     let group = |value: &Value| match value {
         Value::String(text) if !text.is_empty() && text.len() <= MAX_NAME => Some(text.as_str().into()),
         _ => None,
     };
     let groups: Option<Vec<Box<str>>> = list.iter().map(group).collect();
-    let groups = groups.ok_or("a group is no text")?;
+    let groups = groups.ok_or("a group is not a string")?;
     Ok((!groups.is_empty()).then(|| groups.into()))
 }
 
