@@ -90,7 +90,7 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
     match config.store.durability {
         Durability::Synced => {}
         Durability::Stored => advice.push(
-            "durability is \"stored\": acknowledged messages survive the process, but not a power cut"
+            "durability is \"stored\": acknowledged messages survive a process crash, but not a power failure"
                 .to_owned(),
         ),
         Durability::Memory => {
@@ -103,7 +103,7 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
     if config.admin.token.is_none()
         && let Some(address) = config.admin_addresses.iter().find(reachable)
     {
-        advice.push(format!("metrics on {address} can be read by everybody: set admin.token"));
+        advice.push(format!("metrics on {address} can be read by anyone: set admin.token"));
     }
     advice
 }

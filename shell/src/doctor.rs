@@ -136,7 +136,7 @@ fn dates(path: &Path, found: &mut Findings) {
     };
     for der in &certificates {
         let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else {
-            found.add(Grade::Remark, "certificates", format!("{place}: a certificate is not understood"));
+            found.add(Grade::Remark, "certificates", format!("{place}: a certificate cannot be parsed"));
             continue;
         };
         let validity = certificate.validity();
@@ -145,11 +145,11 @@ fn dates(path: &Path, found: &mut Findings) {
         let subject = crate::obs::log::ClientText::new(&subject, 256);
         if now > to {
             let text =
-                format!("{place}: {subject} ended {}; put a new one there, then SIGHUP", validity.not_after);
+                format!("{place}: {subject} ended {}; replace it, then send SIGHUP", validity.not_after);
             found.add(Grade::Bad, "certificates", text);
         } else if now < from {
             let text = format!(
-                "{place}: {subject} begins only {}; is this machine's clock right?",
+                "{place}: {subject} is not valid until {}; is this machine's clock right?",
                 validity.not_before
             );
             found.add(Grade::Bad, "certificates", text);
@@ -174,7 +174,7 @@ fn open_files(config: &Config, found: &mut Findings) {
     let way_out = "raise it with LimitNOFILE= in the unit, or in limits.conf";
     if room == 0 {
         let text =
-            format!("the hard limit {hard} leaves none beside limits.reserved_files ({reserve}); {way_out}");
+            format!("the hard limit {hard} leaves none after limits.reserved_files ({reserve}); {way_out}");
         found.add(Grade::Bad, "open files", text);
     } else if wanted > room {
         let text =
@@ -195,7 +195,7 @@ fn memory(config: &Config, found: &mut Findings) {
         return found.add(
             Grade::Remark,
             "memory",
-            "the system does not tell; there is no protection against its end",
+            "the available memory is unknown, so there is no out-of-memory protection",
         );
     };
     if budget > system {
@@ -224,7 +224,7 @@ fn endpoint(listener: &Listener, found: &mut Findings) {
             let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
             match (UnixStream::connect(path), std::fs::symlink_metadata(path)) {
                 (Ok(_), _) => {
-                    let text = format!("{place}: a process listens there; stop it, or choose another path");
+                    let text = format!("{place}: in use by another process; stop it, or choose another path");
                     found.add(Grade::Bad, "ports", text);
                 }
                 (Err(_), Ok(file)) if !std::os::unix::fs::FileTypeExt::is_socket(&file.file_type()) => {
@@ -254,12 +254,12 @@ fn port(address: SocketAddr, name: &str, key: &str, optional: bool, found: &mut 
             Some(holder) => {
                 let (pid, who) = (holder.pid, &holder.name);
                 let text =
-                    format!("{name} {address} is taken by {who} (process {pid}); stop it, or change {key}");
+                    format!("{name} {address} is in use by {who} (process {pid}); stop it, or change {key}");
                 found.add(Grade::Bad, "ports", text);
             }
             None => {
                 let text = format!(
-                    "{name} {address} is taken by a process that only root may see; `ss -ltnp` as root names it. \
+                    "{name} {address} is in use by a process that only root may see; `ss -ltnp` as root shows it. \
                      Stop it, or change {key}"
                 );
                 found.add(Grade::Bad, "ports", text);
@@ -291,7 +291,7 @@ fn store(config: &Config, found: &mut Findings) {
             Ok(()) => found.add(Grade::Good, "store", format!("{place} will be made at the first start")),
             Err(_) => {
                 let text = format!(
-                    "{place} cannot be made: no permission to write to {}; choose another with --data-dir or \
+                    "{place} cannot be created: no permission to write to {}; choose another with --data-dir or \
                      node.data_dir",
                     above.display()
                 );
@@ -305,20 +305,19 @@ fn store(config: &Config, found: &mut Findings) {
             let names: Vec<&str> = config.tenants.iter().map(String::as_str).collect();
             // A bad name is a finding of its own, at the configuration.
             let registry =
-                Registry::new(&names).map_err(|_| StoreError::Options("a tenant's name is bad"))?;
+                Registry::new(&names).map_err(|_| StoreError::Options("a tenant's name is invalid"))?;
             check(&(Arc::new(files) as Arc<dyn Files>), &registry)
         });
     let report = match checked {
         Ok(report) => report,
         Err(StoreError::Locked { .. }) => {
-            let text =
-                format!("{place} is in use, so it was not read; a running mast tells by /readyz how it is");
+            let text = format!("{place} is in use, so it was not read; check /readyz on the running broker");
             return found.add(Grade::Remark, "store", text);
         }
         Err(error) => return found.add(Grade::Bad, "store", error),
     };
     let (segments, mib) = (report.segments, report.bytes >> 20);
-    let tail = if report.torn { "; its end was cut off by a crash, which is normal" } else { "" };
+    let tail = if report.torn { "; its tail was truncated by a crash, which is normal" } else { "" };
     found.add(
         Grade::Good,
         "store",
@@ -334,7 +333,7 @@ fn store(config: &Config, found: &mut Findings) {
         );
         found.add(Grade::Bad, "store", text);
     } else if free - reserve < SPARE_SEGMENTS * config.store.segment_size {
-        let text = format!("{} MiB are free beside the reserve; {way_out}", (free - reserve) >> 20);
+        let text = format!("{} MiB are free beyond the reserve; {way_out}", (free - reserve) >> 20);
         found.add(Grade::Remark, "store", text);
     }
 }

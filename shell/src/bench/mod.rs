@@ -43,12 +43,12 @@ const SUBSCRIBER: &str = "s";
 /// Bytes that say which message it is: run, publisher, number, due time.
 const STAMP: usize = 32;
 
-/// Who hears whom.
+/// How messages are routed from publishers to subscribers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Pattern {
-    /// Each subscriber hears one publisher.
+    /// Each subscriber receives from one publisher.
     Pairs,
-    /// Every subscriber hears every publisher.
+    /// Every subscriber receives from every publisher.
     Fan,
     /// The subscribers share all messages.
     Shared,
@@ -59,37 +59,38 @@ pub enum Pattern {
 pub struct BenchArgs {
     #[command(flatten)]
     pub client: ClientArgs,
-    /// Where subscribers connect, if not where publishers do: another node of a cluster.
+    /// Connect subscribers to a different address than publishers, such as another cluster node.
     #[arg(long, value_name = "HOST[:PORT]")]
     pub subscribe_at: Option<String>,
-    /// Publishers.
+    /// Number of publishers.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub publishers: u32,
-    /// Subscribers.
+    /// Number of subscribers.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub subscribers: u32,
-    /// Who hears whom.
+    /// How messages are routed from publishers to subscribers.
     #[arg(long, value_enum, default_value = "pairs")]
     pub pattern: Pattern,
-    /// Bytes of a payload; 32 at least.
+    /// Payload size in bytes; at least 32.
     #[arg(long, default_value_t = 64)]
     pub size: usize,
-    /// Messages per second of all publishers together, sent when they are due. Without it as many as --window allows.
+    /// Total messages per second across all publishers, sent on a fixed schedule. Default: as many as --window
+    /// allows.
     #[arg(long)]
     pub rate: Option<u32>,
-    /// Unacknowledged messages of a publisher without --rate. At QoS 0 the socket alone sets the pace.
+    /// Maximum unacknowledged messages per publisher without --rate. At QoS 0 only the socket limits the rate.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     pub window: u16,
-    /// Seconds of sending.
+    /// How long to publish, in seconds.
     #[arg(long, default_value_t = 10.0)]
     pub duration: f64,
-    /// Seconds without a message after which what is missing counts as lost.
+    /// Idle timeout in seconds, after which missing messages count as lost.
     #[arg(long, default_value_t = 3.0)]
     pub patience: f64,
     /// Print the result as JSON.
     #[arg(long)]
     pub json: bool,
-    /// Print a line every second also where standard error is no terminal.
+    /// Print progress every second even if standard error is not a terminal.
     #[arg(long)]
     pub progress: bool,
 }
@@ -144,27 +145,27 @@ impl Run {
         let target = args.client.normalise()?;
         let other = match &args.subscribe_at {
             None => target.clone(),
-            Some(at) => target
-                .other(at)
-                .ok_or_else(|| ClientError::usage(format!("--subscribe-at: {at} is no HOST[:PORT]")))?,
+            Some(at) => target.other(at).ok_or_else(|| {
+                ClientError::usage(format!("--subscribe-at: {at} is not a valid HOST[:PORT]"))
+            })?,
         };
         if args.size < STAMP {
-            return Err(ClientError::usage(format!("--size: a payload has {STAMP} bytes at least")));
+            return Err(ClientError::usage(format!("--size: the payload must be at least {STAMP} bytes")));
         }
         if args.rate == Some(0) {
-            return Err(ClientError::usage(
-                "--rate: 0 messages are none; leave it away for as many as possible",
-            ));
+            return Err(ClientError::usage("--rate must be greater than 0; omit it for the maximum rate"));
         }
         let seconds = |name: &str, value: f64| {
             Duration::try_from_secs_f64(value)
                 .map(|_| ())
-                .map_err(|_| ClientError::usage(format!("{name} takes seconds")))
+                .map_err(|_| ClientError::usage(format!("{name} expects a number of seconds")))
         };
         seconds("--duration", args.duration)?;
         seconds("--patience", args.patience)?;
         if args.client.topics.len() > 1 {
-            return Err(ClientError::usage("one -t at most: each publisher has its own topic below it"));
+            return Err(ClientError::usage(
+                "-t may be given only once: each publisher uses its own subtopic",
+            ));
         }
         let id = crate::entropy::entropy().map_err(|e| ClientError::new(e.to_string()))?;
         let ledgers = if args.pattern == Pattern::Pairs { 1 } else { args.publishers as usize };
@@ -246,7 +247,7 @@ pub async fn run(args: BenchArgs, on_progress: impl FnMut(&str)) -> Result<Repor
     if let Some(pacer) = pacer
         && pacer.join().is_err()
     {
-        return Err(ClientError::new("the thread that keeps time failed"));
+        return Err(ClientError::new("the timer thread failed"));
     }
     let sending = watched?;
     Ok(Report::of(&run, sending))

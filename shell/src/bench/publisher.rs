@@ -166,7 +166,7 @@ impl Publisher<'_> {
             Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack) => ack,
             other => {
                 let name = other.packet_type().name();
-                return Err(ClientError::new(format!("the broker sends {name} to a publisher")));
+                return Err(ClientError::new(format!("the broker sent an unexpected {name} to a publisher")));
             }
         };
         let Some(due) = self.under_way.remove(&ack.packet_id) else { return Ok(()) };

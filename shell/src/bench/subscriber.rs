@@ -35,8 +35,10 @@ pub async fn subscribe(run: &Run, mut link: Link, number: usize) -> Result<Link,
         Event::Closed(why) => Err(failed(&why)),
         Event::Packet(bytes) => match parse(&bytes, link.version)? {
             Packet::SubAck(ack) if ack.codes.first().is_some_and(|code| *code < 0x80) => Ok(link),
-            Packet::SubAck(_) => Err(failed("the broker refuses the subscription")),
-            other => Err(failed(&format!("SUBSCRIBE is answered with {}", other.packet_type().name()))),
+            Packet::SubAck(_) => Err(failed("the broker refused the subscription")),
+            other => {
+                Err(failed(&format!("unexpected response to SUBSCRIBE: {}", other.packet_type().name())))
+            }
         },
     }
 }
@@ -94,7 +96,7 @@ fn take(
         }
         other => {
             let name = other.packet_type().name();
-            Err(ClientError::new(format!("the broker sends {name} to a subscriber")))
+            Err(ClientError::new(format!("the broker sent an unexpected {name} to a subscriber")))
         }
     }
 }

@@ -20,32 +20,32 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum AuthzCommand {
-    /// Say whether a client may do something and which rule decides; exit code 1 if it may not.
+    /// Show whether an action is allowed and which rule decides; exit code 1 if it is denied.
     Explain(Box<ExplainArgs>),
 }
 
-/// What is to be done.
+/// Action to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Action {
-    /// Publish to a topic, also as a will.
+    /// Publish to a topic, including as a will.
     Publish,
     /// Subscribe to a filter.
     Subscribe,
-    /// Receive a message of a topic.
+    /// Receive a message on a topic.
     Receive,
 }
 
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
-    /// What is to be done.
+    /// Action to check.
     #[arg(value_enum)]
     action: Action,
     /// The topic; for `subscribe` the filter.
     topic: String,
-    /// Tenant of the client; `tenants.default` if none is named.
+    /// The client's tenant. Default: `tenants.default`.
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
-    /// User name; a client without one if none is given.
+    /// User name. Default: an anonymous client.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Client id.
@@ -57,25 +57,25 @@ pub struct ExplainArgs {
     /// An attribute of the client; may be given several times.
     #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
     attr: Vec<(String, String)>,
-    /// Address of the client; over a unix socket if none is given.
+    /// The client's address. Default: a unix socket connection.
     #[arg(long, value_name = "ADDRESS")]
     source: Option<IpAddr>,
     /// The client is a superuser.
     #[arg(long)]
     superuser: bool,
-    /// QoS of the publish, or that is asked for.
+    /// QoS of the publish, or requested QoS of the subscription.
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=2), default_value = "0")]
     qos: u8,
     /// The publish has RETAIN set.
     #[arg(long)]
     retain: bool,
-    /// Ask the running broker, which also knows the rules that the API made; with the token in MAST_TOKEN.
+    /// Query the running broker, to include rules created through the API. Uses the token in MAST_TOKEN.
     #[arg(long)]
     running: bool,
-    /// Address of its administration; else MAST_ADMIN, or admin.bind of the configuration.
+    /// Address of the admin API. Default: MAST_ADMIN, then admin.bind.
     #[arg(long, value_name = "HOST:PORT", requires = "running")]
     address: Option<String>,
-    /// File with the token; else MAST_TOKEN.
+    /// File containing the API token. Default: the token in MAST_TOKEN.
     #[arg(long, value_name = "FILE", requires = "running")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub struct ExplainArgs {
 
 fn attribute(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    pair.map(|(name, value)| (name.into(), value.into())).ok_or_else(|| "it is not like name=value".into())
+    pair.map(|(name, value)| (name.into(), value.into())).ok_or_else(|| "expected name=value".into())
 }
 
 /// `before`: the flags that stood before the command.
@@ -138,9 +138,11 @@ fn ask(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, String), Failure
 fn explain(args: &ExplainArgs, config: &Config, rights: &Rights) -> Result<(Verdict, String), Failure> {
     let given = super::admin::named_tenant(args.tenant.clone());
     let named = given.as_ref().or(config.default_tenant.as_ref());
-    let tenant = named.ok_or_else(|| Failure::usage("there is no default tenant: name one with --tenant"))?;
+    let tenant =
+        named.ok_or_else(|| Failure::usage("there is no default tenant: specify one with --tenant"))?;
     let names: Vec<&str> = config.tenants.iter().map(String::as_str).collect();
-    let registry = Registry::new(&names).map_err(|(name, _)| Failure::new(format!("bad tenant {name}")))?;
+    let registry =
+        Registry::new(&names).map_err(|(name, _)| Failure::new(format!("invalid tenant {name}")))?;
     let attributes = args.attr.iter().map(|(name, value)| (name.as_str().into(), value.as_str().into()));
     let groups = args.group.iter().map(|group| group.as_str().into());
     let claims = Claims {

@@ -19,7 +19,7 @@ pub enum ConfigCommand {
     Show {
         #[command(flatten)]
         config: ConfigArgs,
-        /// Say where each value comes from.
+        /// Show where each value comes from.
         #[arg(long)]
         origin: bool,
     },
@@ -46,7 +46,7 @@ fn check(args: ConfigArgs) -> Result<(), Failure> {
     if config.cluster.role != Role::AllInOne {
         Credentials::of(&config.cluster).map_err(bad)?;
     }
-    let mut out = String::from("the configuration is good\n");
+    let mut out = String::from("the configuration is valid\n");
     for remark in checked.remarks().into_iter().chain(banner::advice(&config)) {
         out.push_str("remark: ");
         out.push_str(&remark);

@@ -7,7 +7,7 @@ use crate::config::tenant_limits;
 
 #[derive(Debug, Subcommand)]
 pub enum LimitsCommand {
-    /// Print the reference of all limits of tenants (Markdown).
+    /// Print the reference of all tenant limits (Markdown).
     Reference,
 }
 

@@ -39,7 +39,7 @@ impl Failure {
     }
 }
 
-/// An MQTT broker for many tenants. Without a command, it serves.
+/// A multi-tenant MQTT broker. Without a command, runs the broker.
 #[derive(Debug, Parser)]
 #[command(name = "mast", version)]
 pub struct Cli {
@@ -56,37 +56,37 @@ enum Command {
         #[command(subcommand)]
         command: config::ConfigCommand,
     },
-    /// Explain what clients may do.
+    /// Explain authorization decisions.
     Authz {
         #[command(subcommand)]
         command: authz::AuthzCommand,
     },
-    /// Describe the limits of tenants.
+    /// Describe the available tenant limits.
     Limits {
         #[command(subcommand)]
         command: limits::LimitsCommand,
     },
-    /// Add, change or delete a user of a password file.
+    /// Add, change or delete a user in a password file.
     Passwd(passwd::PasswdArgs),
     /// Subscribe and print messages, with mosquitto_sub's flags and output.
     Sub(Box<crate::client::SubArgs>),
     /// Publish messages, with mosquitto_pub's flags.
     Pub(Box<crate::client::PubArgs>),
-    /// Load a broker, and check and measure what comes of it.
+    /// Load-test a broker, verifying delivery and measuring performance.
     Bench(Box<crate::bench::BenchArgs>),
-    /// Look for what would keep the broker from starting or serving; exit code 1 if there is something.
+    /// Check for problems that would keep the broker from starting or serving; exit code 1 if any are found.
     Doctor(ConfigArgs),
-    /// Copy what is intact of a damaged store to a new data directory.
+    /// Copy the intact data from a damaged store to a new data directory.
     Salvage(salvage::SalvageArgs),
-    /// Play a recording of `mast --record DIR` again: tells whether the core does the same, and shows what it did.
+    /// Replay a recording from `mast --record DIR`: verify that the core's output is identical, and show what it did.
     Replay(replay::ReplayArgs),
-    /// List, make and delete tenants of a running broker.
+    /// List, create and delete tenants of a running broker.
     Tenant(admin::TenantArgs),
-    /// List, make, change and delete users of a tenant.
+    /// List, create, update and delete a tenant's users.
     User(Box<admin::UserArgs>),
-    /// List, make and revoke tokens of the API.
+    /// List, create and revoke API tokens.
     Token(admin::TokenArgs),
-    /// List and replace rules; what was denied by them.
+    /// List and replace access rules, and show denied attempts.
     Rule(admin::RuleArgs),
     /// List, open and close listeners.
     Listener(Box<admin::ListenerArgs>),
@@ -96,23 +96,23 @@ enum Command {
     Retained(admin::RetainedArgs),
     /// List messages that were not delivered, by reason, client and topic.
     Drops(admin::DropsArgs),
-    /// List, set and turn off who says who a client is.
+    /// List, configure and disable authenticators.
     Authenticator(admin::AuthenticatorArgs),
-    /// List, set and remove limits of a tenant; what it uses.
+    /// List, set and remove a tenant's limits, and show its usage.
     Limit(admin::LimitArgs),
-    /// Logins that were refused, and why.
+    /// List refused logins and their reasons.
     Logins(admin::LoginsArgs),
-    /// List, make and lift bans of clients.
+    /// List, add and remove client bans.
     Ban(Box<admin::BanArgs>),
-    /// Who changed what.
+    /// Show the audit log of admin changes.
     Audit(admin::AuditArgs),
-    /// Record what goes into a running broker's core, for `mast replay`.
+    /// Record the input to a running broker's core, for `mast replay`.
     Record(admin::RecordArgs),
-    /// How a cluster is.
+    /// Show cluster status and remove lost cores.
     Cluster(admin::ClusterArgs),
-    /// Send the clients of an edge to other edges, before it is restarted.
+    /// Move an edge's clients to other edges before a restart.
     Drain(admin::DrainArgs),
-    /// Become nats-server, for the mast that asks for it.
+    /// Execute nats-server on behalf of the parent mast process.
     #[command(hide = true)]
     NatsServer(ChildArgs),
     /// Print a completion script for a shell.
@@ -131,39 +131,38 @@ pub struct ConfigArgs {
     /// Directory of the store.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Port of the plain MQTT listener. Without configured listeners no other is opened then.
+    /// Port of the plain MQTT listener. If no listeners are configured, only this one is opened.
     #[arg(long)]
     port: Option<u16>,
-    /// Number of shard threads; 0 means one for each core.
+    /// Number of shard threads; 0 means one per CPU core.
     #[arg(long)]
     shards: Option<String>,
-    /// Least severe level that is logged.
+    /// Minimum log level.
     #[arg(long, value_parser = clap::builder::PossibleValuesParser::new(LogLevel::WORDS))]
     log_level: Option<String>,
-    /// What this process is in a cluster; all-in-one without it.
+    /// Cluster role of this process. Default: all-in-one.
     #[arg(long, value_parser = clap::builder::PossibleValuesParser::new(Role::WORDS))]
     role: Option<String>,
     /// For an edge: addresses of the cores, separated by commas.
     #[arg(long, value_name = "HOST[,HOST]")]
     join: Option<String>,
-    /// For an edge, in place of --join: address of a NATS server that is there already.
+    /// For an edge, instead of --join: address of an existing NATS server.
     #[arg(long, value_name = "URL")]
     nats: Option<String>,
-    /// Path of nats-server; else it is looked for beside this binary and on the PATH.
+    /// Path of nats-server. Default: search this binary's directory, then PATH.
     #[arg(long, value_name = "PATH")]
     nats_server: Option<String>,
-    /// Record all that goes into the core, for `mast replay`, to files in this directory. Passwords are not in them, nor
-    /// are the payloads of messages.
+    /// Record all input to the core in this directory, for `mast replay`. Passwords and message payloads are omitted.
     #[arg(long, value_name = "DIR")]
     record: Option<String>,
-    /// Greatest size of all recordings in that directory; then the recording ends and the broker goes on. 256MiB without
-    /// it.
+    /// Maximum total size of the recordings in that directory; at the limit, recording stops and the broker keeps
+    /// running. Default: 256MiB.
     #[arg(long, value_name = "SIZE")]
     record_bytes: Option<String>,
     /// Record the payloads of messages too.
     #[arg(long)]
     record_payloads: bool,
-    /// Keep the last of the recording in place of the first.
+    /// At the size limit, discard the oldest recorded data instead of stopping.
     #[arg(long)]
     record_ring: bool,
 }
@@ -259,7 +258,7 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
     let takes_config = matches!(command, Command::Config { .. } | Command::Authz { .. } | Command::Doctor(_));
     if !takes_config && before != ConfigArgs::default() {
         return Err(Failure::usage(
-            "this command reads no configuration: the flags before it have no effect; put its own flags behind it",
+            "this command reads no configuration: the flags before it have no effect; put its own flags after it",
         ));
     }
     match command {

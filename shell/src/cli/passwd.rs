@@ -16,7 +16,7 @@ use crate::auth::{
 
 #[derive(Debug, Args)]
 pub struct PasswdArgs {
-    /// Make a new file; it must not exist yet.
+    /// Create a new file; it must not exist yet.
     #[arg(short, conflicts_with = "delete")]
     create: bool,
     /// Take the password from the command line, where others may see it.
@@ -43,7 +43,7 @@ pub fn run(args: PasswdArgs) -> Result<(), Failure> {
             Some(password) if args.batch => Zeroizing::new(password.into_bytes()),
             Some(_) => {
                 return Err(Failure::usage(
-                    "a password on the command line needs -b; without it, it is asked for",
+                    "a password on the command line needs -b; omit the password to be prompted for it",
                 ));
             }
             None => ask()?,
@@ -63,7 +63,7 @@ pub fn run(args: PasswdArgs) -> Result<(), Failure> {
         Edited::Updated => "changed",
         Edited::Deleted | Edited::NotFound => "deleted",
     };
-    print(format!("user {} {done}; a running broker takes it over at SIGHUP\n", args.user).as_bytes())
+    print(format!("user {} {done}; a running broker applies the change on SIGHUP\n", args.user).as_bytes())
 }
 
 fn check_user(user: &str) -> Result<(), Failure> {
@@ -72,7 +72,8 @@ fn check_user(user: &str) -> Result<(), Failure> {
         || user.trim() != user
         || user.chars().any(|c| c == ':' || c.is_control());
     if bad {
-        let what = "a user name is not empty, does not begin with #, has no colon and no space at its ends";
+        let what =
+            "a user name must not be empty, start with #, contain a colon, or start or end with a space";
         return Err(Failure::usage(what));
     }
     Ok(())
@@ -81,7 +82,7 @@ fn check_user(user: &str) -> Result<(), Failure> {
 fn read(file: &Path, create: bool) -> Result<String, Failure> {
     match crate::user_file::read_text(file) {
         Ok(_) if create => {
-            let what = format!("{} exists already: leave -c away to change it", file.display());
+            let what = format!("{} already exists: omit -c to modify it", file.display());
             Err(Failure::new(what))
         }
         Ok(text) => Ok(text),
@@ -107,7 +108,7 @@ fn ask() -> Result<Zeroizing<Vec<u8>>, Failure> {
     let _silence = Silence::new().map_err(|e| Failure::new(e.to_string()))?;
     let first = prompt("Password: ")?;
     let second = prompt("Again: ")?;
-    if first == second { Ok(first) } else { Err(Failure::new("the two passwords differ")) }
+    if first == second { Ok(first) } else { Err(Failure::new("the passwords do not match")) }
 }
 
 fn prompt(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
@@ -149,7 +150,7 @@ impl Drop for Silence {
     fn drop(&mut self) {
         use rustix::termios::{OptionalActions, tcsetattr};
         if let Err(e) = tcsetattr(std::io::stdin(), OptionalActions::Flush, &self.before) {
-            eprintln!("mast: the terminal's echo could not be turned on again: {e}; `stty echo` does it");
+            eprintln!("mast: failed to restore terminal echo: {e}; run `stty echo`");
         }
     }
 }

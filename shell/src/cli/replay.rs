@@ -15,12 +15,12 @@ use std::time::Duration;
 
 #[derive(Debug, clap::Args)]
 pub struct ReplayArgs {
-    /// A recording, as `mast --record DIR` writes them: one for each shard thread. No other file is needed.
+    /// Recording file written by `mast --record DIR` (one per shard thread). No other file is needed.
     file: PathBuf,
-    /// Stop at this time: seconds since the recording began, as the trace has them.
+    /// Stop at this time: seconds since the recording began, as shown in the trace.
     #[arg(long, value_name = "SECONDS")]
     until: Option<f64>,
-    /// Print what went into the core and what came out of it: packets as such, the rest as the code has it.
+    /// Print the core's input and output: packets decoded, other events in their internal form.
     #[arg(long)]
     trace: bool,
 }
@@ -106,14 +106,15 @@ fn play(
     };
     if Player::begins_later(&first) && head.version != env!("CARGO_PKG_VERSION") {
         let version = &head.version;
-        let what =
-            "it begins with a shard that had lived before, which only the version that recorded it can read";
+        let what = "it starts from a shard snapshot, which only the version that recorded it can read";
         return Err(io::Error::other(format!("{what}: replay it with mast {version}")));
     }
     let mut rest = first.as_slice();
     let Ok(Some(mut player)) = catch_unwind(AssertUnwindSafe(|| Player::new(&mut rest))) else {
         let way_out = if is_own { "" } else { "; replay it with the build that recorded it" };
-        return Err(io::Error::other(format!("the beginning makes no sense to this version{way_out}")));
+        return Err(io::Error::other(format!(
+            "this version cannot decode the start of the recording{way_out}"
+        )));
     };
     let begin = player.begin();
     if let Some(until) = args.until {
@@ -172,7 +173,7 @@ impl Report {
         let build = if is_own { "this build" } else { "another build" };
         let from = crate::timestamp::iso(Duration::from_millis(self.begin.wall.0), false);
         let mut text = format!("recorded by mast {} ({build}) from {from}\n", head.version);
-        text.push_str(&format!("played {} steps in {} s of its time\n", self.steps, time(self.now)));
+        text.push_str(&format!("played {} steps in {} s of recorded time\n", self.steps, time(self.now)));
         let inputs: Vec<_> = self.inputs.iter().map(|(kind, n)| format!("{kind} {n}")).collect();
         text.push_str(&format!(
             "inputs: {}\n",
@@ -180,11 +181,13 @@ impl Report {
         ));
         text.push_str(&match self.stop {
             Stop::End(End::Drained) => "end: the broker was stopped\n".to_owned(),
-            Stop::End(End::Full) => "end: the recording was full; the broker went on\n".to_owned(),
+            Stop::End(End::Full) => "end: the recording was full; the broker kept running\n".to_owned(),
             Stop::End(End::Slow) => {
-                "end: the disk was too slow for the recording; the broker went on\n".to_owned()
+                "end: the disk was too slow for the recording; the broker kept running\n".to_owned()
             }
-            Stop::End(End::Stopped) => "end: somebody ended the recording; the broker went on\n".to_owned(),
+            Stop::End(End::Stopped) => {
+                "end: somebody ended the recording; the broker kept running\n".to_owned()
+            }
             Stop::End(End::Next) => {
                 "end: it goes on in the next file, unless the shard has outgrown the ring\n".to_owned()
             }
@@ -193,22 +196,24 @@ impl Report {
                 "end: without a word: the broker was killed or crashed, or it is still recording\n".to_owned()
             }
             Stop::Silent(Ends::Cut) => {
-                format!("end: the file is cut off; played up to byte {at}, behind which no block is whole\n")
+                format!(
+                    "end: the file is cut off; played up to byte {at}, the end of the last complete block\n"
+                )
             }
             Stop::Silent(Ends::Damaged) => {
                 format!("end: the file is damaged from byte {at} on; played up to there\n")
             }
-            Stop::Senseless => format!("end: step {} makes no sense to this version\n", self.steps + 1),
+            Stop::Senseless => format!("end: step {} cannot be decoded by this version\n", self.steps + 1),
             Stop::Panic => format!("end: the core panicked in step {} at {} s\n", self.steps, time(self.now)),
         });
         match self.difference {
-            None => text.push_str("identical: the core gave out what it gave out then\n"),
+            None => text.push_str("identical: the core's output matches the recording\n"),
             Some(Difference { step, at }) => {
                 text.push_str(&format!("different: from step {step} on, at {} s\n", time(at)));
                 text.push_str(if is_own {
-                    "the same build has to give the same: please report this\n"
+                    "the same build must produce the same output: please report this\n"
                 } else {
-                    "only the build that recorded has to give the same\n"
+                    "only the build that made the recording must produce the same output\n"
                 });
             }
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 #[derive(Debug, clap::Args)]
 pub struct SalvageArgs {
-    /// Data directory with the damaged store; no broker may use it. It is not changed.
+    /// Data directory with the damaged store; it must not be in use, and is not modified.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// New data directory for the copy; its store must be empty or absent.

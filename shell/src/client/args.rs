@@ -57,10 +57,10 @@ pub struct ClientArgs {
     /// Password.
     #[arg(short = 'P', long = "pw")]
     pub password: Option<String>,
-    /// Client id; a random one without it.
+    /// Client id. Default: random.
     #[arg(short, long)]
     pub id: Option<String>,
-    /// Beginning of a client id; the process's number follows.
+    /// Client id prefix; the process id is appended.
     #[arg(short = 'I', long, conflicts_with = "id")]
     pub id_prefix: Option<String>,
     /// Topic, or filter for sub.
@@ -84,7 +84,7 @@ pub struct ClientArgs {
     /// Property of a packet (MQTT 5): PACKET NAME VALUE, or PACKET user-property NAME VALUE.
     #[arg(short = 'D', long = "property", num_args = 3..=4, value_names = ["PACKET", "NAME", "VALUE", "VALUE"])]
     pub properties: Vec<String>,
-    /// Say what is sent and received.
+    /// Print the packets sent and received.
     #[arg(short, long)]
     pub debug: bool,
     /// Print no errors.
@@ -102,10 +102,10 @@ pub struct ClientArgs {
     /// Retain the will.
     #[arg(long, requires = "will_topic")]
     pub will_retain: bool,
-    /// PEM file with the authorities that sign the broker's certificate. Turns TLS on.
+    /// PEM file with CA certificates for verifying the broker. Enables TLS.
     #[arg(long)]
     pub cafile: Option<PathBuf>,
-    /// Trust the operating system's authorities. Turns TLS on.
+    /// Trust the operating system's CA certificates. Enables TLS.
     #[arg(long)]
     pub tls_use_os_certs: bool,
     /// PEM file with the client's certificate.
@@ -159,7 +159,7 @@ impl ClientArgs {
             secure |= self.take_url(&url)?;
         }
         if self.keep_session && self.id.is_none() && self.id_prefix.is_none() {
-            return Err(ClientError::usage("-c keeps the session of a client id: give one with -i"));
+            return Err(ClientError::usage("-c (persistent session) requires a client id: set one with -i"));
         }
         if !self.properties.is_empty() && self.protocol != ProtocolName::V5 {
             return Err(ClientError::usage("-D needs MQTT 5: -V mqttv5"));
@@ -219,7 +219,7 @@ impl ClientArgs {
             Some(text) => text
                 .parse()
                 .map(Some)
-                .map_err(|_| ClientError::usage(format!("-x {text}: a number of seconds, or ∞, is wanted"))),
+                .map_err(|_| ClientError::usage(format!("-x {text}: expected a number of seconds, or ∞"))),
         }
     }
 
@@ -234,7 +234,7 @@ impl ClientArgs {
         // MQTT 3.1 allows 23 characters: 9 for the name, 12 for 48 random bits.
         let mut random = [0u8; 8];
         aws_lc_rs::rand::fill(&mut random)
-            .map_err(|_| ClientError::new("no random bytes for a client id"))?;
+            .map_err(|_| ClientError::new("failed to get random bytes for a client id"))?;
         Ok(format!("mast-{command}-{:012x}", u64::from_ne_bytes(random) >> 16))
     }
 }

@@ -80,8 +80,9 @@ pub fn parse(text: &str) -> Result<Vec<Piece>, ClientError> {
                 match chars.next() {
                     Some('%') => plain.push('%'),
                     Some(letter) => {
-                        let field = field(letter)
-                            .ok_or_else(|| ClientError::usage(format!("-F: %{letter} means nothing")))?;
+                        let field = field(letter).ok_or_else(|| {
+                            ClientError::usage(format!("-F: %{letter} is not a format specifier"))
+                        })?;
                         flush(&mut plain, &mut pieces);
                         pieces.push(Piece::Field { field, width, left, zeros });
                     }
@@ -94,7 +95,9 @@ pub fn parse(text: &str) -> Result<Vec<Piece>, ClientError> {
                     flush(&mut plain, &mut pieces);
                     pieces.push(Piece::Date(letter));
                 }
-                Some(letter) => return Err(ClientError::usage(format!("-F: @{letter} means nothing"))),
+                Some(letter) => {
+                    return Err(ClientError::usage(format!("-F: @{letter} is not a time specifier")));
+                }
                 None => return Err(ClientError::usage("-F: @ at the end of the format")),
             },
             '\\' => match chars.next() {
@@ -106,7 +109,9 @@ pub fn parse(text: &str) -> Result<Vec<Piece>, ClientError> {
                 Some('r') => plain.push('\r'),
                 Some('t') => plain.push('\t'),
                 Some('v') => plain.push('\x0b'),
-                Some(letter) => return Err(ClientError::usage(format!("-F: \\{letter} means nothing"))),
+                Some(letter) => {
+                    return Err(ClientError::usage(format!("-F: \\{letter} is not an escape sequence")));
+                }
                 None => return Err(ClientError::usage("-F: \\ at the end of the format")),
             },
             other => plain.push(other),

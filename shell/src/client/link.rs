@@ -114,7 +114,7 @@ impl Link {
     async fn await_connack(&mut self) -> Result<(), ClientError> {
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.next()).await;
         let bytes = match answer {
-            Err(_) => return Err(ClientError::new("the broker does not answer CONNECT")),
+            Err(_) => return Err(ClientError::new("the broker did not respond to CONNECT")),
             Ok(Event::Closed(why)) => {
                 return Err(ClientError::new(format!("the broker closed the connection: {why}")));
             }
@@ -134,7 +134,7 @@ impl Link {
                 Err(ClientError { message: format!("Connection error: {why}"), code: ack.code.0 })
             }
             other => Err(ClientError::new(format!(
-                "the broker answers CONNECT with {}",
+                "unexpected response to CONNECT: {}",
                 other.packet_type().name()
             ))),
         }
@@ -150,7 +150,7 @@ impl Link {
         encoded.map_err(|e| ClientError::usage(format!("{}: {e}", packet.packet_type().name())))?;
         let sent = self.transport.write(&self.output).await;
         self.last_sent = Instant::now();
-        sent.map_err(|e| ClientError::new(format!("the connection is gone: {e}")))
+        sent.map_err(|e| ClientError::new(format!("connection lost: {e}")))
     }
 
     /// Encodes a packet for the next [`Link::flush`]: many packets, one write.
@@ -172,7 +172,7 @@ impl Link {
         let sent = self.transport.write(&self.queued).await;
         self.queued.clear();
         self.last_sent = Instant::now();
-        sent.map_err(|e| ClientError::new(format!("the connection is gone: {e}")))
+        sent.map_err(|e| ClientError::new(format!("connection lost: {e}")))
     }
 
     /// Sends one of the four acknowledgements.
@@ -269,7 +269,7 @@ impl Link {
             },
             () = timer => {
                 if self.ping_sent.is_some() {
-                    return Err("the broker does not answer PINGREQ".to_owned());
+                    return Err("the broker did not respond to PINGREQ".to_owned());
                 }
                 self.send(&Packet::PingReq).await.map_err(|e| e.message)?;
                 self.ping_sent = Some(Instant::now());
@@ -290,9 +290,10 @@ impl Link {
 
 /// Decodes a whole packet of the broker.
 pub fn parse(bytes: &[u8], version: Version) -> Result<Packet<'_>, ClientError> {
-    let broken = |e: &dyn std::fmt::Display| ClientError::new(format!("the broker breaks the protocol: {e}"));
+    let broken =
+        |e: &dyn std::fmt::Display| ClientError::new(format!("the broker violated the protocol: {e}"));
     let frame = cut(bytes, MAX_PACKET).map_err(|e| broken(&e))?;
-    let frame = frame.ok_or_else(|| broken(&"a packet is not whole"))?;
+    let frame = frame.ok_or_else(|| broken(&"incomplete packet"))?;
     let packet = decode(&frame, version).map_err(|e| broken(&e))?;
     check_from_server(&packet, version).map_err(|e| broken(&e))?;
     Ok(packet)

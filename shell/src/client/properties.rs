@@ -93,13 +93,15 @@ fn add(
     let Some((_, names)) = ALLOWED.iter().find(|(p, _)| *p == packet) else {
         let known: Vec<_> = ALLOWED.iter().map(|(p, _)| *p).collect();
         return Err(ClientError::usage(format!(
-            "-D {packet}: no such packet; there are {}",
+            "-D {packet}: no such packet; expected one of {}",
             known.join(", ")
         )));
     };
     if !names.contains(&name) {
         let known = names.join(", ");
-        return Err(ClientError::usage(format!("-D {packet} {name}: no such property; there are {known}")));
+        return Err(ClientError::usage(format!(
+            "-D {packet} {name}: no such property; expected one of {known}"
+        )));
     }
     let property = property(packet, name, value, second)?;
     let list = match packet {
@@ -121,7 +123,7 @@ fn property<'a>(
     value: &'a str,
     second: Option<&'a str>,
 ) -> Result<Property<'a>, ClientError> {
-    let wrong = || ClientError::usage(format!("-D {packet} {name}: {value} is out of range, or no number"));
+    let wrong = || ClientError::usage(format!("-D {packet} {name}: {value} is out of range or not a number"));
     let number =
         |min: u32, max: u32| value.parse::<u32>().ok().filter(|n| (min..=max).contains(n)).ok_or_else(wrong);
     let short = |min: u16| value.parse::<u16>().ok().filter(|n| *n >= min).ok_or_else(wrong);

@@ -42,7 +42,7 @@ pub struct PubArgs {
     /// Retain the message.
     #[arg(short, long)]
     retain: bool,
-    /// Send the message so many times.
+    /// Number of times to send the message.
     #[arg(long, default_value_t = 1, conflicts_with = "stdin_line", value_parser = clap::value_parser!(u64).range(1..))]
     repeat: u64,
     /// Seconds between two repetitions.
@@ -58,17 +58,17 @@ pub async fn run(mut args: PubArgs, input: impl AsyncBufRead + Unpin) -> Result<
     };
     if topic.is_empty() || topic.contains(['+', '#']) {
         return Err(ClientError::usage(format!(
-            "\"{topic}\" is no topic to publish to: it is empty or has wildcards"
+            "cannot publish to \"{topic}\": the topic is empty or contains wildcards"
         )));
     }
     let delay = Duration::try_from_secs_f64(args.repeat_delay)
-        .map_err(|_| ClientError::usage("--repeat-delay takes seconds"))?;
+        .map_err(|_| ClientError::usage("--repeat-delay expects a number of seconds"))?;
     let props = properties::parse(&args.client.properties)?;
     let mut source = Source::open(&args, input, delay).await?;
     let id = args.client.client_id("pub")?;
     let link = Link::open(&args.client, &target, &id, &props).await?;
     if args.client.qos > link.max_qos {
-        return Err(ClientError::new(format!("the broker takes QoS {} at most", link.max_qos)));
+        return Err(ClientError::new(format!("the broker's maximum QoS is {}", link.max_qos)));
     }
     let mut flow =
         Flow { args: &args, topic, props: &props, link, under_way: BTreeMap::new(), next_id: 1, worst: 0 };

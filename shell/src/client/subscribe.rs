@@ -32,25 +32,25 @@ const ACKNOWLEDGE_FROM: usize = 4096;
 pub struct SubArgs {
     #[command(flatten)]
     pub client: ClientArgs,
-    /// End after so many messages.
+    /// Exit after this many messages.
     #[arg(short = 'C', value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// End after so many seconds, with exit code 27.
+    /// Exit after this many seconds, with exit code 27.
     #[arg(short = 'W', value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     wait: Option<u64>,
-    /// End when the subscriptions are acknowledged.
+    /// Exit when the subscriptions are acknowledged.
     #[arg(short = 'E')]
     exit_after_subscribe: bool,
     /// Format of a message: text with %t %p %q %r %l %m %x %X %j %J %I %U and others, @Y @m @d @H @M @S (UTC), \n.
     #[arg(short = 'F', value_name = "FORMAT", allow_hyphen_values = true)]
     format: Option<String>,
-    /// No line feed behind a message.
+    /// Do not print a newline after each message.
     #[arg(short = 'N')]
     no_line_feed: bool,
     /// Skip retained messages.
     #[arg(short = 'R')]
     skip_retained: bool,
-    /// Print retained messages only, and end with the first that is not.
+    /// Print retained messages only, and exit at the first non-retained message.
     #[arg(long)]
     retained_only: bool,
     /// Remove each retained message that arrives from the broker.

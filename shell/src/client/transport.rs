@@ -61,7 +61,7 @@ impl Transport {
         };
         if target.tls {
             let name = ServerName::try_from(target.host.clone())
-                .map_err(|_| ClientError::new(format!("{} is no host name for TLS", target.host)))?;
+                .map_err(|_| ClientError::new(format!("{} is not a valid host name for TLS", target.host)))?;
             let connector = TlsConnector::from(Arc::new(tls_config(args)?));
             let tls = connector.connect(name, io).await;
             io = Box::new(tls.map_err(|e| ClientError::new(format!("{place}: TLS: {e}")))?);
@@ -125,7 +125,7 @@ impl Transport {
 async fn upgrade(io: &mut Box<dyn Io>, place: &str, args: &ClientArgs) -> Result<Vec<u8>, ClientError> {
     let failed = |what: String| ClientError::new(format!("{place}: WebSocket: {what}"));
     let mut nonce = [0; 16];
-    ::aws_lc_rs::rand::fill(&mut nonce).map_err(|_| failed("no random bytes".into()))?;
+    ::aws_lc_rs::rand::fill(&mut nonce).map_err(|_| failed("failed to get random bytes".into()))?;
     let key = STANDARD.encode(nonce);
     let subprotocol =
         if args.protocol.version() == mast_core::codec::Version::V31 { "mqttv3.1" } else { "mqtt" };
@@ -152,12 +152,12 @@ async fn upgrade(io: &mut Box<dyn Io>, place: &str, args: &ClientArgs) -> Result
                     h.name.eq_ignore_ascii_case("sec-websocket-accept") && h.value == accepted.as_bytes()
                 };
                 if response.headers.iter_mut().find(right).is_none() {
-                    return Err(failed("the answer does not fit the request".into()));
+                    return Err(failed("the response does not match the request".into()));
                 }
                 return Ok(received.split_off(length));
             }
             httparse::Status::Partial if received.len() > 16_384 => {
-                return Err(failed("endless answer".into()));
+                return Err(failed("response too long".into()));
             }
             httparse::Status::Partial => {
                 let n = io.read_buf(&mut received).await.map_err(|e| failed(e.to_string()))?;
@@ -177,8 +177,8 @@ fn tls_config(args: &ClientArgs) -> Result<ClientConfig, ClientError> {
         Some(path) => add_authorities(&mut roots, path)?,
         None => {
             let path = OS_AUTHORITIES.iter().map(Path::new).find(|p| p.exists());
-            let path = path
-                .ok_or_else(|| ClientError::new("this system has no list of authorities: give --cafile"))?;
+            let path =
+                path.ok_or_else(|| ClientError::new("no system CA certificates found: use --cafile"))?;
             add_authorities(&mut roots, path)?;
         }
     }

@@ -9,7 +9,8 @@ use super::{invalid, kind::Kind, layers::Layers, table::section};
 use crate::auth::{Ban, Banned};
 
 section! {
-    /// Clients that are not let in, as an array of tables (`[[ban]]`). Each names one of `client_id`, `user` and `address`. Those that come in force by a reload disconnect the clients that they are about.
+    /// Client bans, as an array of tables (`[[ban]]`). Each sets one of `client_id`, `user` and `address`. Bans added
+    /// by a reload disconnect matching clients.
     BanKeys {
         /// The tenant. Empty: all tenants.
         tenant: Option<String> = "", Kind::Text;
@@ -19,21 +20,21 @@ section! {
         user: Option<String> = "", Kind::Text;
         /// An address, or a network such as "192.0.2.0/24".
         address: Option<String> = "", Kind::Text;
-        /// When it ends, such as "2027-01-31T12:00:00Z". Empty: never.
+        /// Expiry time, such as "2027-01-31T12:00:00Z". Empty: never.
         until: Option<String> = "", Kind::Text;
-        /// Why, for the log.
+        /// Reason for the ban, shown in the log.
         reason: Option<String> = "", Kind::Text;
     }
 }
 
 section! {
-    /// A client that connects again and again is banned for a while.
+    /// Temporary bans for clients that reconnect too often.
     Flapping {
-        /// So many connections of one client id within `window` are one too many; 0 turns it off.
+        /// Number of connections by one client id within `window` that triggers a ban; 0 disables it.
         max_connects: u32 = "0", Kind::Int { min: 0, max: 1_000_000 };
-        /// The time in which they are counted.
+        /// Period over which connections are counted.
         window: Duration = "1m", Kind::Time { min_ms: 1000, max_ms: 86_400_000 };
-        /// For how long it is banned.
+        /// Ban duration.
         ban: Duration = "5m", Kind::Time { min_ms: 1000, max_ms: 2_592_000_000 };
     }
 }
@@ -45,7 +46,7 @@ pub(super) fn bans(layers: &mut Layers, tenants: &[String]) -> Vec<Ban> {
         let place = ["ban", name.as_str()];
         let read = match BanKeys::build(&layers.section(&place, BanKeys::KEYS)) {
             Ok(keys) => ban(&name, &keys, tenants),
-            Err(key) => Err((key, "the value does not fit its key".to_owned())),
+            Err(key) => Err((key, "invalid value for this key".to_owned())),
         };
         match read {
             Ok(ban) => bans.push(ban),

@@ -21,13 +21,13 @@ const MAX_PAYLOAD: u64 = 64 * MIB;
 const MIN_SECRET: usize = 16;
 
 choice! {
-    /// What a process is in a cluster.
+    /// Cluster role of a process.
     Role {
         /// The whole broker, without a cluster.
         AllInOne = "all-in-one",
-        /// Keeps the cluster's messages and sessions.
+        /// Stores the cluster's messages and sessions.
         Core = "core",
-        /// Serves clients, and keeps nothing.
+        /// Serves clients, and stores nothing.
         Edge = "edge",
         /// Both in one process.
         CoreEdge = "core,edge",
@@ -47,13 +47,15 @@ impl Role {
 }
 
 section! {
-    /// A cluster: cores keep messages and sessions in JetStream, by a nats-server that mast runs; edges serve clients. docs/cluster.md shows the smallest one.
+    /// Cluster settings. Cores store messages and sessions in JetStream, using a nats-server that mast runs; edges
+    /// serve clients. See docs/cluster.md for a minimal setup.
     Cluster {
-        /// What this process is: the whole broker, a core, an edge, or core and edge in one.
+        /// Role of this process: a standalone broker, a core, an edge, or both core and edge.
         role: Role = "all-in-one", Kind::Choice(Role::WORDS);
         /// Name of the cluster, the same on all its members: letters, digits, `-` and `_`.
         name: String = "mast", Kind::Text;
-        /// What members of the cluster know each other by, the same on all of them; 16 characters or more. It may be left away only where all addresses are on loopback.
+        /// Shared secret that authenticates cluster members, the same on all of them; at least 16 characters.
+        /// Optional only if all addresses are on loopback.
         secret: Option<String> = "", Kind::Secret;
         /// File with the secret, in place of `secret`.
         secret_file: Option<PathBuf> = "", Kind::Text;
@@ -61,25 +63,28 @@ section! {
         cores: Vec<String> = "", Kind::List;
         /// On an edge: addresses of the cores, `host` or `host:port` (their `leaf_port`).
         join: Vec<String> = "", Kind::List;
-        /// On an edge, in place of `join`: address of a NATS server that is there already, such as `nats://nats.example:4222`, or `tls://`.
+        /// On an edge, in place of `join`: address of an existing NATS server, such as `nats://nats.example:4222`, or
+        /// `tls://`.
         nats: Option<String> = "", Kind::Text;
-        /// JetStream domain behind `nats`. Empty: that of the server itself.
+        /// JetStream domain to use with `nats`. Empty: the server's own domain.
         nats_domain: Option<String> = "", Kind::Text;
         /// User for `nats`.
         nats_user: Option<String> = "", Kind::Text;
         /// File with the password of `nats_user`.
         nats_password_file: Option<PathBuf> = "", Kind::Text;
-        /// Copies of what is kept, each on a core of its own: 1, 3 or 5. 0 means 3 with three or more cores, else 1, which edges ask the cores for; with `nats` it means 3. Copies that are there already stay.
+        /// Replicas of the stored data, each on a separate core: 1, 3 or 5. 0 means 3 with three or more cores and 1
+        /// otherwise (edges query the cores for this); with `nats` it means 3. Existing replicas remain.
         replicas: u8 = "0", Kind::Int { min: 0, max: 5 };
         /// Disk space on each core for messages and sessions. The cores' value applies. With `nats`, the first edge sets it, and an edge with a value other than the default can raise it.
         max_bytes: u64 = "8GiB", Kind::Size { min: 64 * MIB, max: 1 << 50 };
-        /// Path of nats-server. Empty: beside mast's own binary, else on the PATH.
+        /// Path of nats-server. Empty: search the mast binary's directory, then PATH.
         server: Option<PathBuf> = "", Kind::Text;
-        /// Address on which a core listens for other cores and for edges. Empty: all, or 127.0.0.1 alone without a secret.
+        /// Address on which a core listens for other cores and for edges. Empty: all, or only 127.0.0.1 if no secret
+        /// is set.
         bind: Option<String> = "", Kind::Text;
-        /// Address for clients of NATS: mast itself, and tools such as `nats`.
+        /// Address for NATS clients: mast itself, and tools such as `nats`.
         client_bind: String = "127.0.0.1", Kind::Text;
-        /// Port for clients of NATS.
+        /// Port for NATS clients.
         client_port: u16 = "4222", Kind::Int { min: 1, max: 65_535 };
         /// Port on which a core listens for other cores.
         route_port: u16 = "6222", Kind::Int { min: 1, max: 65_535 };
@@ -89,15 +94,17 @@ section! {
         tls_cert: Option<PathBuf> = "", Kind::Text;
         /// PEM file with the private key of `tls_cert`.
         tls_key: Option<PathBuf> = "", Kind::Text;
-        /// PEM file with the authorities that sign the members' certificates.
+        /// PEM file with the CAs that sign the members' certificates.
         tls_ca: Option<PathBuf> = "", Kind::Text;
-        /// On an edge: where clients reach it, `host` or `host:port`. Other edges name it to MQTT 5 clients that they send away (Server Reference).
+        /// On an edge: its client-facing address, `host` or `host:port`. Other edges send it to the MQTT 5 clients
+        /// that they redirect (Server Reference).
         public_address: Option<String> = "", Kind::Text;
-        /// Clients in a second that an edge sends to other edges, at SIGTERM and by `mast drain`. At SIGTERM more if a quarter of `node.drain_timeout` is too short for it.
+        /// Clients per second that an edge moves to other edges on SIGTERM or `mast drain`. On SIGTERM the rate is
+        /// raised if needed to finish within a quarter of `node.drain_timeout`.
         drain_rate: u32 = "1000", Kind::Int { min: 1, max: 10_000_000 };
-        /// An edge that was not heard of for so long has lost its sessions to the others.
+        /// Time without a heartbeat after which other edges take over an edge's sessions.
         lease: Duration = "15s", Kind::Time { min_ms: 5_000, max_ms: 3_600_000 };
-        /// Wills of a lost edge's clients wait for so long for them to come back elsewhere.
+        /// Time that a failed edge's clients have to reconnect elsewhere before their wills are published.
         grace: Duration = "60s", Kind::Time { min_ms: 0, max_ms: 3_600_000 };
     }
 }
@@ -160,26 +167,26 @@ pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks
         !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
     };
     if !named(&cluster.name) {
-        bad("name", "a name has letters, digits, - and _ alone".into());
+        bad("name", "the name may contain only letters, digits, - and _".into());
     }
     for (key, addresses) in [("cores", &cluster.cores), ("join", &cluster.join)] {
         for address in addresses.iter().filter(|a| with_port(a, 1).is_none()) {
-            bad(key, format!("\"{address}\" is no address such as \"core1\" or \"10.0.0.1:7000\""));
+            bad(key, format!("\"{address}\" is not an address such as \"core1\" or \"10.0.0.1:7000\""));
         }
     }
     for (key, address) in [("bind", cluster.members_bind()), ("client_bind", &cluster.client_bind)] {
         if address.parse::<IpAddr>().is_err() {
-            bad(key, format!("\"{address}\" is no IP address; the port has a key of its own"));
+            bad(key, format!("\"{address}\" is not an IP address; set the port with its own key"));
         }
     }
     if let Some(address) = cluster.public_address.as_ref().filter(|a| with_port(a, 1).is_none()) {
         bad(
             "public_address",
-            format!("\"{address}\" is no address such as \"edge1.example\" or \"10.0.0.1:1883\""),
+            format!("\"{address}\" is not an address such as \"edge1.example\" or \"10.0.0.1:1883\""),
         );
     }
     if !matches!(cluster.replicas, 0 | 1 | 3 | 5) {
-        bad("replicas", "there are 1, 3 or 5 copies: an even number survives no more failures".into());
+        bad("replicas", "expected 1, 3 or 5 replicas: an even number adds no fault tolerance".into());
     }
     let tls = [&cluster.tls_cert, &cluster.tls_key, &cluster.tls_ca];
     if tls.iter().any(|f| f.is_some()) && tls.iter().any(|f| f.is_none()) {
@@ -192,13 +199,11 @@ pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks
         invalid(layers, &["mqtt", "max_packet_size"], what.into());
     }
     if cluster.role != Role::AllInOne && cluster.nats.is_none() && !cluster.has_secret() {
-        remarks.push(
-            "the cluster has no secret: everybody on this machine can read and change what it keeps".into(),
-        );
+        remarks.push("the cluster has no secret: anyone on this machine can read and change its data".into());
     }
     if cluster.role.is_core() && matches!(cluster.cores.len(), 1 | 2) {
         remarks.push(
-            "cluster.cores should name all cores, and there should be one or three: two stop when one does"
+            "cluster.cores should list all cores; use one or three, since a cluster of two stops if either fails"
                 .into(),
         );
     }
@@ -206,12 +211,14 @@ pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks
 
 fn check_secret(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
     if cluster.secret.is_some() && cluster.secret_file.is_some() {
-        bad("secret_file", "cluster.secret is set as well; leave one of them away".into());
+        bad("secret_file", "cluster.secret is also set; remove one of them".into());
     }
     if cluster.secret.as_ref().is_some_and(|s| s.len() < MIN_SECRET) {
         bad(
             "secret",
-            format!("it has fewer than {MIN_SECRET} characters; `openssl rand -hex 32` makes a good one"),
+            format!(
+                "it has fewer than {MIN_SECRET} characters; `openssl rand -hex 32` generates a suitable one"
+            ),
         );
     }
     if cluster.has_secret() {
@@ -223,7 +230,7 @@ fn check_secret(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
     if let Some(address) = outside.filter(|_| cluster.role != Role::AllInOne) {
         let what = format!(
             "{address} can be reached from other machines, so the members need a secret: set cluster.secret or \
-             cluster.secret_file, the same on all of them (`openssl rand -hex 32` makes one)"
+             cluster.secret_file, the same on all of them (`openssl rand -hex 32` generates one)"
         );
         bad("secret", what);
     }
@@ -239,12 +246,7 @@ fn check_role(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
     for (key, _, _) in set.iter().filter(|(_, set, fits)| *set && !fits) {
         let role = cluster.role.as_str();
         let wanted = if *key == "cores" { "core" } else { "edge" };
-        bad(
-            key,
-            format!(
-                "it has no meaning in the role {role}; set --role={wanted} (cluster.role), or leave it away"
-            ),
-        );
+        bad(key, format!("not used in the role {role}; set --role={wanted} (cluster.role), or remove it"));
     }
     if cluster.role != Role::Edge {
         return;
@@ -257,22 +259,19 @@ fn check_role(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
                 .into(),
         ),
         (Some(_), false) => {
-            bad("nats", "cluster.join is set as well: an edge has cores, or an existing NATS; leave one away".into());
+            bad("nats", "cluster.join is also set: an edge uses either cores or an existing NATS; remove one".into());
         }
         (Some(url), true) => {
             let rest = url.strip_prefix("nats://").or_else(|| url.strip_prefix("tls://"));
             // Not quoted: someone may have put a password there.
             if rest.and_then(|rest| with_port(rest, 1)).is_none() {
-                bad("nats", "this is no address such as \"nats://nats.example:4222\" (without a user)".into());
+                bad("nats", "expected an address such as \"nats://nats.example:4222\" (without a user)".into());
             }
         }
         (None, false) => {}
     }
     if cluster.nats_user.is_some() != cluster.nats_password_file.is_some() {
-        bad(
-            "nats_user",
-            "a user needs a password, and the other way round: set nats_password_file as well".into(),
-        );
+        bad("nats_user", "nats_user and nats_password_file must be set together".into());
     }
 }
 

@@ -23,7 +23,7 @@ pub fn jwt(settings: &Settings) -> Result<Jwt, ConfigErrors> {
     if let Ok(jwt) = &jwt {
         identity::check_jwt(&mut layers, jwt);
         if !jwt.is_configured() {
-            let what = "there are no keys: name secret_file, key_file, jwks_file or jwks_url";
+            let what = "no keys are configured: set secret_file, key_file, jwks_file or jwks_url";
             invalid(&mut layers, &["jwt", "jwks_url"], what.into());
         }
     }
@@ -37,7 +37,7 @@ pub fn http(settings: &Settings) -> Result<HttpAuth, ConfigErrors> {
     if let Ok(http) = &http {
         http_auth::check(&mut layers, http);
         if http.url.is_none() {
-            invalid(&mut layers, &["http_auth", "url"], "there is no server to ask: name its address".into());
+            invalid(&mut layers, &["http_auth", "url"], "there is no server to ask: set its address".into());
         }
     }
     finish(layers, "http_auth", http)
@@ -72,7 +72,7 @@ fn finish<T>(mut layers: Layers, section: &str, built: Result<T, &'static str>) 
         Ok(built) if layers.errors.is_empty() => Ok(built),
         Ok(_) => Err(ConfigErrors(layers.errors)),
         Err(key) => {
-            invalid(&mut layers, &[section, key], "the value does not fit its key".into());
+            invalid(&mut layers, &[section, key], "invalid value for this key".into());
             Err(ConfigErrors(layers.errors))
         }
     }

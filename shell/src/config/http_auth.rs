@@ -16,25 +16,27 @@ choice! {
 }
 
 section! {
-    /// A server that says who a client is, asked with POST and JSON (the link `http` of a chain). Whatever goes wrong there, the client is refused.
+    /// HTTP authenticator (`http` in a chain), which sends each login to a server as a JSON POST request. If the
+    /// request fails for any reason, the client is refused.
     HttpAuth {
-        /// Address of the server, `http://` or `https://`. Empty: none is asked.
+        /// Address of the server, `http://` or `https://`. Empty: disabled.
         url: Option<String> = "", Kind::Text;
-        /// How requests and answers look: mast's own way, or that of EMQX 5. Both are in docs/identity.md.
+        /// Request and response format: mast's own, or that of EMQX 5. See docs/identity.md.
         wire: HttpWire = "mast", Kind::Choice(HttpWire::WORDS);
         /// Headers of every request, such as "authorization: Bearer x".
         headers: Vec<String> = "", Kind::List;
-        /// File with more headers, one on a line: for those that are secrets.
+        /// File with additional headers, one per line; use it for secrets.
         headers_file: Option<PathBuf> = "", Kind::Text;
         /// Timeout of one request. Logins beyond `max_requests` wait as long as the server keeps responding.
         timeout: Duration = "5s", Kind::Time { min_ms: 10, max_ms: 60_000 };
-        /// Requests at the same time.
+        /// Maximum concurrent requests.
         max_requests: usize = "64", Kind::Int { min: 1, max: 10_000 };
-        /// How long a client that was let in is let in again without a request, if it says exactly the same from the same address; at most until its proof ends. 0 means that each is asked.
+        /// How long a successful login is cached for identical requests from the same address, at most until its
+        /// credentials expire. 0 disables the cache.
         cache_ttl: Duration = "30s", Kind::Time { min_ms: 0, max_ms: 3_600_000 };
-        /// Answers that are remembered.
+        /// Maximum number of cached responses.
         cache_entries: usize = "10000", Kind::Int { min: 0, max: 10_000_000 };
-        /// PEM file with the authorities that the server may be signed by. Empty: those of the system.
+        /// PEM file with CA certificates for verifying the server. Empty: the system's CAs.
         ca_file: Option<PathBuf> = "", Kind::Text;
     }
 }
@@ -56,10 +58,6 @@ pub(super) fn check(layers: &mut Layers, http: &HttpAuth) {
         }
     }
     if http.ca_file.is_some() && http.url.as_ref().is_some_and(|url| url.starts_with("http://")) {
-        invalid(
-            layers,
-            &["http_auth", "ca_file"],
-            "the server is asked without TLS, so it has no use".into(),
-        );
+        invalid(layers, &["http_auth", "ca_file"], "has no effect because the URL does not use TLS".into());
     }
 }

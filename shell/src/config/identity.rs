@@ -30,25 +30,27 @@ impl Authenticator {
 section! {
     /// A tenant. The part after the dot is its name: 1 to 64 of A-Z, a-z, 0-9, _ and -. A section may be empty.
     Tenant {
-        /// Password file of this tenant's users. Who logs in with it is of this tenant; on a listener of this tenant no other password file counts.
+        /// Password file for this tenant. Users who log in with it belong to this tenant; the tenant's listeners use
+        /// no other password file.
         password_file: Option<PathBuf> = "", Kind::Text;
         /// Access control list of this tenant, in place of `auth.acl_file`.
         acl_file: Option<PathBuf> = "", Kind::Text;
-        /// Whether its clients are spread over all shard threads or meet on one. "auto": spread if it is the default tenant or the only one. Fixed until a restart.
+        /// Whether its clients are spread over all shard threads or placed on one. "auto": spread if it is the
+        /// default tenant or the only one. Changes require a restart.
         spread: Switch = "auto", Kind::Switch;
     }
 }
 
 section! {
-    /// Rules from client certificates to users, as an array of tables (`[[certificate]]`) in the order in which they
-    /// are tried; the first whose conditions all hold decides. Patterns may contain `*`. Values from the certificate
-    /// are put in for `%cn` and `%san`. Before them stands nothing, behind them `username_from` of the listener.
+    /// Rules that map client certificates to users, as an array of tables (`[[certificate]]`) in evaluation order;
+    /// the first whose conditions all match applies. Patterns may contain `*`. `%cn` and `%san` expand to values from
+    /// the certificate. These rules are evaluated first, then the listener's `username_from`.
     CertificateKeys {
         /// Pattern for the subject's common name. Empty: any, or none.
         cn: Option<String> = "", Kind::Text;
         /// Pattern for one of the alternative names (DNS, e-mail, URI).
         san: Option<String> = "", Kind::Text;
-        /// Parts of the subject that must all be there, such as "O=acme" or "OU=dev-*".
+        /// Parts of the subject that must all be present, such as "O=acme" or "OU=dev-*".
         subject: Vec<String> = "", Kind::List;
         /// Tenant of the client. Empty: the listener's, or `tenants.default`.
         tenant: Option<String> = "", Kind::Text;
@@ -60,41 +62,46 @@ section! {
 }
 
 section! {
-    /// JSON web tokens in the password field of CONNECT. A token must have an expiry, and the connection ends with it.
+    /// JSON web tokens in the password field of CONNECT. A token must have an expiry, and the connection is closed
+    /// when it expires.
     Jwt {
-        /// Algorithms that are accepted: HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA. Must be named where tokens are used.
+        /// Accepted algorithms: HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA.
+        /// Required for JWT authentication.
         algorithms: Vec<String> = "", Kind::List;
-        /// File with the secret of the HS algorithms, at least 32 bytes; a line end behind it does not count.
+        /// File with the secret of the HS algorithms, at least 32 bytes; a trailing newline is ignored.
         secret_file: Option<PathBuf> = "", Kind::Text;
         /// PEM file with the public key of the other algorithms.
         key_file: Option<PathBuf> = "", Kind::Text;
-        /// File with a set of keys (JWKS), chosen by the token's `kid`. Read again when it changes, at the next token.
+        /// File with a key set (JWKS); the token's `kid` selects the key. A changed file is reloaded when the next
+        /// token arrives.
         jwks_file: Option<PathBuf> = "", Kind::Text;
-        /// Address of a set of keys (JWKS), fetched at the start, at intervals, and where a token names a key that is not known. Until the first time that it could be fetched, its tokens are refused.
+        /// URL of a key set (JWKS), fetched at startup, periodically, and when a token refers to an unknown key. Its
+        /// tokens are refused until the first successful fetch.
         jwks_url: Option<String> = "", Kind::Text;
-        /// PEM file with the authorities that the server at `jwks_url` may be signed by. Empty: those of the system.
+        /// PEM file with CA certificates for verifying the server at `jwks_url`. Empty: the system's CAs.
         jwks_ca_file: Option<PathBuf> = "", Kind::Text;
-        /// How often it is fetched.
+        /// Interval between fetches of `jwks_url`.
         jwks_refresh: Duration = "5m", Kind::Time { min_ms: 1000, max_ms: 86_400_000 };
-        /// Shortest time between two fetches, however many tokens name keys that are not known.
+        /// Minimum time between fetches, however many tokens refer to unknown keys.
         jwks_pause: Duration = "10s", Kind::Time { min_ms: 100, max_ms: 3_600_000 };
         /// Claim with the user name.
         user_claim: String = "sub", Kind::Text;
         /// Claim with the tenant; a token without it is refused. Empty: clients belong to the listener's tenant, or to `tenants.default`.
         tenant_claim: String = "tenant", Kind::Text;
-        /// Claim that is `true` for superusers, to whom the rules of their tenant don't apply. Empty: tokens make none.
+        /// Claim that is `true` for superusers, to whom the rules of their tenant don't apply. Empty: tokens never
+        /// grant superuser status.
         superuser_claim: Option<String> = "", Kind::Text;
-        /// Claim with an object of attributes for rules: texts, numbers, truth values. Empty: none.
+        /// Claim with an object of attributes for rules: strings, numbers or booleans. Empty: none.
         attributes_claim: Option<String> = "", Kind::Text;
         /// Claim with a list of groups for rules. Empty: none.
         groups_claim: Option<String> = "", Kind::Text;
         /// Claim with an ACL in EMQX's format, usually `acl`. Empty: none.
         acl_claim: Option<String> = "", Kind::Text;
-        /// What the claim `iss` must be. Empty: anything.
+        /// Required value of the `iss` claim. Empty: any.
         issuer: Option<String> = "", Kind::Text;
-        /// What the claim `aud` must be, or contain, one of. Empty: anything.
+        /// Accepted audiences; the `aud` claim must equal or contain one of them. Empty: any.
         audience: Vec<String> = "", Kind::List;
-        /// How far clocks may differ.
+        /// Allowed clock skew.
         leeway: Duration = "0s", Kind::Time { min_ms: 0, max_ms: 600_000 };
     }
 }
@@ -134,7 +141,7 @@ pub(super) fn tenants(layers: &mut Layers, tenants: &Tenants) -> (Vec<String>, B
         match (check_name(&name), Tenant::build(&layers.section(&["tenant", &name], Tenant::KEYS))) {
             (Err(error), _) => invalid(layers, &["tenant", &name], name_problem(&name, error)),
             (Ok(()), Err(key)) => {
-                invalid(layers, &["tenant", &name, key], "the value does not fit its key".into())
+                invalid(layers, &["tenant", &name, key], "invalid value for this key".into())
             }
             (Ok(()), Ok(section)) => {
                 if !names.contains(&name) {
@@ -170,7 +177,7 @@ pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<
             Err(_) => invalid(
                 layers,
                 &["certificate", &name],
-                "rules have numbers, or stand as [[certificate]]".into(),
+                "rules must be numbered or written as [[certificate]]".into(),
             ),
         }
     }
@@ -182,7 +189,7 @@ pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<
             match CertificateKeys::build(&layers.section(&["certificate", &name], CertificateKeys::KEYS)) {
                 Ok(keys) => keys,
                 Err(key) => {
-                    invalid(layers, &at(key), "the value does not fit its key".into());
+                    invalid(layers, &at(key), "invalid value for this key".into());
                     continue;
                 }
             };
@@ -192,7 +199,7 @@ pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<
         }
         if let Some(before) = rules.iter().position(CertificateRule::matches_all) {
             let what = format!(
-                "rule {} before it matches every certificate, so this one is never tried",
+                "the earlier rule {} matches every certificate, so this one is never tried",
                 before + 1
             );
             invalid(layers, &["certificate", &name], what);
@@ -214,7 +221,7 @@ pub(super) fn check_jwt(layers: &mut Layers, jwt: &Jwt) {
         let what = if name.eq_ignore_ascii_case("none") {
             "tokens without a signature are never accepted".to_owned()
         } else {
-            format!("\"{name}\" is no algorithm{}", meant(name, &ALGORITHMS))
+            format!("\"{name}\" is not a supported algorithm{}", meant(name, &ALGORITHMS))
         };
         invalid(layers, &["jwt", "algorithms"], what);
     }
@@ -224,20 +231,20 @@ pub(super) fn check_jwt(layers: &mut Layers, jwt: &Jwt) {
     }
     let by_secret = |name: &String| name.starts_with("HS");
     if jwt.secret_file.is_some() && !jwt.algorithms.iter().any(by_secret) {
-        invalid(layers, &["jwt", "secret_file"], "no HS algorithm is accepted, so it has no use".into());
+        invalid(layers, &["jwt", "secret_file"], "has no effect because no HS algorithm is accepted".into());
     }
     if jwt.key_file.is_some() && jwt.algorithms.iter().all(by_secret) {
         invalid(
             layers,
             &["jwt", "key_file"],
-            "no algorithm with public keys is accepted, so it has no use".into(),
+            "has no effect because no public-key algorithm is accepted".into(),
         );
     }
     if let Some(Err(problem)) = jwt.jwks_url.as_deref().map(check_url) {
         invalid(layers, &["jwt", "jwks_url"], problem);
     }
     if jwt.user_claim.is_empty() {
-        invalid(layers, &["jwt", "user_claim"], "name a claim".into());
+        invalid(layers, &["jwt", "user_claim"], "a claim name is required".into());
     }
 }
 
@@ -252,7 +259,7 @@ pub(super) fn check_url(url: &str) -> Result<(), String> {
     if good {
         Ok(())
     } else {
-        Err("this is no address such as \"https://auth.example/mqtt\" (without a user)".to_owned())
+        Err("expected an address such as \"https://auth.example/mqtt\" (without a user)".to_owned())
     }
 }
 
@@ -270,11 +277,11 @@ impl Available {
         match authenticator {
             Authenticator::Certificate => (
                 self.certificate,
-                "the listener asks for no client certificates: set client_ca of its TLS section",
+                "the listener does not request client certificates: set client_ca in its TLS section",
             ),
             Authenticator::Jwt => (
                 self.jwt,
-                "there are no keys: set jwt.secret_file, jwt.key_file, jwt.jwks_file or jwt.jwks_url",
+                "no keys are configured: set jwt.secret_file, jwt.key_file, jwt.jwks_file or jwt.jwks_url",
             ),
             Authenticator::Http => (self.http, "there is no server to ask: set http_auth.url"),
             // Users may come at any time, by the API.
@@ -297,17 +304,17 @@ pub(super) fn chain(
     let mut chain = Vec::new();
     for name in named {
         let Some(authenticator) = Authenticator::ALL.into_iter().find(|a| a.as_str() == name) else {
-            let what = format!("\"{name}\" is no authenticator{}", meant(name, Authenticator::WORDS));
+            let what = format!("\"{name}\" is not an authenticator{}", meant(name, Authenticator::WORDS));
             invalid(layers, &at, what);
             continue;
         };
         let (there, way_out) = available.has(authenticator);
         if chain.contains(&authenticator) {
-            invalid(layers, &at, format!("\"{name}\" stands there twice"));
+            invalid(layers, &at, format!("\"{name}\" is listed twice"));
         } else if there {
             chain.push(authenticator);
         } else {
-            invalid(layers, &at, format!("\"{name}\" can't be asked: {way_out}"));
+            invalid(layers, &at, format!("\"{name}\" cannot be used: {way_out}"));
         }
     }
     chain

@@ -51,19 +51,19 @@ choice! {
 }
 
 section! {
-    /// This process.
+    /// Settings for this process.
     Node {
         /// Name of this node, in the first log line and in `mast_build_info`. Empty: the host name.
         name: Option<String> = "", Kind::Text;
         /// Directory of the store. Empty: the service manager's state directory, `/var/lib/mast` as root, else `$XDG_STATE_HOME/mast`.
         data_dir: Option<PathBuf> = "", Kind::Text;
-        /// Number of shard threads; 0 means one for each core.
+        /// Number of shard threads; 0 means one per CPU core.
         shards: usize = "0", Kind::Int { min: 0, max: 1024 };
-        /// Least severe level that is logged.
+        /// Minimum log level.
         log_level: LogLevel = "info", Kind::Choice(LogLevel::WORDS);
-        /// Form of log lines; `auto` is text on a terminal and JSON otherwise.
+        /// Log format; `auto` is text on a terminal and JSON otherwise.
         log_format: LogFormat = "auto", Kind::Choice(LogFormat::WORDS);
-        /// At SIGTERM: time to hand clients their DISCONNECT and flush cursors before the process ends.
+        /// Time allowed after SIGTERM to send DISCONNECT to clients and flush cursors before the process exits.
         drain_timeout: Duration = "30s", Kind::Time { min_ms: 0, max_ms: HOUR };
     }
 }
@@ -74,27 +74,32 @@ section! {
     ListenerKeys {
         /// `mqtt` is TCP, `ws` is WebSocket, `unix` is a unix socket.
         kind: ListenerKind = "mqtt", Kind::Choice(ListenerKind::WORDS);
-        /// IP addresses or `localhost` to listen on, each with an optional port. Empty: all of them, or 127.0.0.1 and ::1 alone where no authentication is configured.
+        /// IP addresses or `localhost` to listen on, each with an optional port. Empty: all of them, or only
+        /// 127.0.0.1 and ::1 if no authentication is configured.
         bind: Vec<String> = "", Kind::List;
-        /// TCP port; 0 means any free one, which the log names; `auto` is 1883, 8883 with TLS, 8083 for `ws`, 8084 for `ws` with TLS.
+        /// TCP port; 0 means any free one, which is logged; `auto` is 1883, 8883 with TLS, 8083 for `ws`, 8084 for
+        /// `ws` with TLS.
         port: Option<u16> = "auto", Kind::Port;
         /// Path of the unix socket.
         socket: Option<PathBuf> = "", Kind::Text;
         /// Permissions of the unix socket.
         socket_mode: u32 = "0660", Kind::Mode;
-        /// Speak TLS with the certificate of the section `[tls]`. A certificate of the listener's own turns it on as well.
+        /// Enable TLS with the certificate from `[tls]`. Giving the listener its own certificate also enables TLS.
         secure: bool = "false", Kind::Bool;
         /// Path of the WebSocket endpoint. Empty: any path.
         path: String = "", Kind::Text;
         /// Values of the Origin header that are accepted. Empty: any; `same` means the request's own host.
         origins: Vec<String> = "", Kind::List;
-        /// Greatest number of connections on this listener; 0 means only `limits.max_connections` counts.
+        /// Maximum number of connections on this listener; 0 means only `limits.max_connections` applies.
         max_connections: usize = "0", Kind::Int { min: 0, max: 100_000_000 };
         /// Whether clients without a user name may connect here; `auto` takes the value of `auth.allow_anonymous`.
         allow_anonymous: Switch = "auto", Kind::Switch;
-        /// The one tenant of this listener: anonymous clients, and users whose proof names no tenant, are of it; users of other tenants are refused. Empty: what the proof names, else `tenants.default`.
+        /// Restricts the listener to one tenant. Anonymous clients and users whose credentials specify no tenant
+        /// belong to it; users of other tenants are refused. Empty: the tenant from the credentials, otherwise
+        /// `tenants.default`.
         tenant: Option<String> = "", Kind::Text;
-        /// Who says who a client is, in this order: `certificate`, `jwt`, `password`, `http`. Each lets in, refuses, or hands on what is not its own. Empty: all that are configured, in this order.
+        /// Authenticator chain, in evaluation order: `certificate`, `jwt`, `password`, `http`. Each accepts the
+        /// client, refuses it, or defers to the next. Empty: all configured authenticators, in the order shown.
         authenticators: Vec<String> = "", Kind::List;
     }
 }
@@ -106,9 +111,9 @@ section! {
         cert: Option<PathBuf> = "", Kind::Text;
         /// PEM file with the private key.
         key: Option<PathBuf> = "", Kind::Text;
-        /// PEM file with the authorities that sign client certificates. Empty: clients are not asked for one.
+        /// PEM file with the CAs that sign client certificates. Empty: clients are not asked for one.
         client_ca: Option<PathBuf> = "", Kind::Text;
-        /// PEM file with certificate revocation lists of those authorities.
+        /// PEM file with certificate revocation lists of those CAs.
         crl: Option<PathBuf> = "", Kind::Text;
         /// Refuse clients without a certificate.
         require_client_cert: bool = "true", Kind::Bool;
@@ -128,9 +133,9 @@ section! {
     Proxy {
         /// `required` expects a header (version 1 or 2) as the first bytes of every connection.
         mode: ProxyMode = "off", Kind::Choice(ProxyMode::WORDS);
-        /// Networks whose headers are believed, such as "10.0.0.0/8". Connections from elsewhere are closed.
+        /// Networks whose headers are trusted, such as "10.0.0.0/8". Connections from elsewhere are closed.
         trusted: Vec<String> = "", Kind::List;
-        /// Greatest length of a version 2 header's body.
+        /// Maximum length of a version 2 header's body.
         max_header: u32 = "536B", Kind::Size { min: 36, max: 16_384 };
         /// Use the common name of a client certificate that the proxy has verified (the SSL TLV of version 2) as the user name and in certificate rules.
         client_identity: bool = "false", Kind::Bool;
@@ -138,57 +143,61 @@ section! {
 }
 
 section! {
-    /// Who may connect and what they may do.
+    /// Authentication and authorization.
     Auth {
-        /// Password file in mosquitto's format, written by `mast passwd` or `mosquitto_passwd`. Its users are of the listener's tenant, or of `tenants.default`.
+        /// Password file in mosquitto's format, written by `mast passwd` or `mosquitto_passwd`. Its users belong to
+        /// the listener's tenant, or to `tenants.default`.
         password_file: Option<PathBuf> = "", Kind::Text;
         /// Access control list in mosquitto's format, for tenants without one of their own. Empty: every client may use every topic of its tenant.
         acl_file: Option<PathBuf> = "", Kind::Text;
-        /// What holds in a tenant for which there are rules, its own or the node's, where none of them matches. Where an access control list stands, it decides: no.
+        /// Decision when tenant or node rules apply to a tenant but none matches. If the tenant has an access control
+        /// list, the list decides, and denies by default.
         default_access: DefaultAccess = "deny", Kind::Choice(DefaultAccess::WORDS);
-        /// Tell MQTT 5 clients in a Reason String which rule denied them something.
+        /// Report the denying rule to MQTT 5 clients in a Reason String.
         explain_denials: bool = "false", Kind::Bool;
-        /// Denied attempts (of one client, action and topic) that each shard remembers of a tenant; 0 means none.
+        /// Denied attempts (distinct by client, action and topic) that each shard tracks per tenant; 0 means none.
         denials_kept: u16 = "64", Kind::Int { min: 0, max: 65_535 };
         /// Whether clients without a user name may connect; `auto` means only on loopback and only while no authentication is configured.
         allow_anonymous: Switch = "auto", Kind::Switch;
-        /// How long a successful password check is remembered, so that a reconnect storm costs no hashing; 0 never. Clients that say the same at the same time share one check in any case.
+        /// How long a successful password check is cached, to avoid hashing during a reconnect storm; 0 disables the
+        /// cache. Concurrent logins with identical credentials always share one check.
         hash_cache_ttl: Duration = "5m", Kind::Time { min_ms: 0, max_ms: DAY };
-        /// Number of remembered checks.
+        /// Maximum number of cached password checks.
         hash_cache_entries: usize = "10000", Kind::Int { min: 0, max: 10_000_000 };
-        /// Password checks that run at the same time; 0 means one less than there are cores.
+        /// Maximum concurrent password checks; 0 means the number of CPU cores minus one.
         hash_parallel: usize = "0", Kind::Int { min: 0, max: 256 };
-        /// Password checks that may wait. Tenants take turns. When the queue is full, a tenant that has more than an equal share of it gets CONNACK 0x97 (quota exceeded).
+        /// Maximum queued password checks. Tenants take turns. When the queue is full, a tenant that has more than an
+        /// equal share of it gets CONNACK 0x97 (quota exceeded).
         hash_queue: usize = "10000", Kind::Int { min: 0, max: 65_536 };
     }
 }
 
 section! {
-    /// What the broker offers and accepts in the protocol.
+    /// MQTT protocol features and limits.
     Mqtt {
         /// Largest packet a client may send, header included.
         max_packet_size: u32 = "4MiB", Kind::Size { min: 128, max: 268_435_460 };
-        /// QoS 1 and 2 messages that a client may have unacknowledged towards the broker.
+        /// Maximum unacknowledged QoS 1 and 2 messages from a client.
         receive_maximum: u16 = "64", Kind::Int { min: 1, max: 65_535 };
-        /// QoS 1 and 2 messages that the broker keeps unacknowledged towards a client, which may ask for fewer.
+        /// Maximum unacknowledged QoS 1 and 2 messages to a client; the client may request fewer.
         max_inflight: u16 = "64", Kind::Int { min: 1, max: 65_535 };
         /// Highest QoS offered.
         max_qos: u8 = "2", Kind::Int { min: 0, max: 2 };
-        /// Topic aliases that a client may use towards the broker.
+        /// Maximum inbound topic aliases per client.
         topic_alias_max: u16 = "16", Kind::Int { min: 0, max: 65_535 };
-        /// Topic aliases that the broker uses towards a client, which may ask for fewer.
+        /// Maximum outbound topic aliases per client; the client may request fewer.
         topic_alias_max_out: u16 = "16", Kind::Int { min: 0, max: 65_535 };
         /// Longest keep alive; a longer one, or none, is replaced by it. MQTT 3.x clients cannot be informed, so a longer one is cut short only if this key differs from its default.
         keep_alive_max: Duration = "1h", Kind::Time { min_ms: SECOND, max_ms: 65_535 * SECOND };
         /// Whether a client may turn keep alive off.
         keep_alive_off: bool = "false", Kind::Bool;
-        /// Longest session expiry; a longer one is replaced by it.
+        /// Maximum session expiry; longer values are capped.
         session_expiry_max: Duration = "7d", Kind::Time { min_ms: 0, max_ms: 4_294_967_294 * SECOND };
-        /// Longest message expiry, also for messages that have none; 0 means no bound.
+        /// Maximum message expiry, also applied to messages without one; 0 means no limit.
         message_expiry_max: Duration = "0s", Kind::Time { min_ms: 0, max_ms: 4_294_967_294 * SECOND };
-        /// Levels in a topic or filter.
+        /// Maximum levels in a topic or filter.
         max_topic_levels: u16 = "128", Kind::Int { min: 1, max: 65_535 };
-        /// Bytes in a topic or filter.
+        /// Maximum bytes in a topic or filter.
         max_topic_bytes: u16 = "4KiB", Kind::Size { min: 1, max: 65_535 };
         /// Offer retained messages.
         retain_available: bool = "true", Kind::Bool;
@@ -198,7 +207,7 @@ section! {
         shared_available: bool = "true", Kind::Bool;
         /// Offer subscription identifiers.
         subscription_id_available: bool = "true", Kind::Bool;
-        /// Refuse payloads that say they are UTF-8 and are not.
+        /// Refuse payloads that are declared as UTF-8 but are not valid UTF-8.
         payload_format_check: bool = "true", Kind::Bool;
         /// Accept MQTT 3.1 and 3.1.1.
         accept_v3: bool = "true", Kind::Bool;
@@ -217,17 +226,20 @@ choice! {
 }
 
 section! {
-    /// Messages for sessions whose client is away. The limits apply to each session.
+    /// Messages stored for offline sessions. The limits apply to each session.
     Offline {
-        /// Greatest number of messages.
+        /// Maximum number of messages.
         max_messages: u64 = "10000", Kind::Int { min: 0, max: u64::MAX };
-        /// Greatest number of payload and topic bytes.
+        /// Maximum number of payload and topic bytes.
         max_bytes: u64 = "64MiB", Kind::Size { min: 0, max: u64::MAX };
-        /// What happens beyond: `drop-oldest` drops the session's oldest messages when its client returns, and counts them; `refuse-new` refuses publishes of QoS 1 and 2 that the session would get with 0x97 (MQTT 3.x: disconnected).
+        /// Behaviour at the limit: `drop-oldest` drops the session's oldest messages when its client reconnects, and
+        /// counts them; `refuse-new` refuses publishes of QoS 1 and 2 that the session would get with 0x97 (MQTT 3.x:
+        /// disconnected).
         when_full: WhenFull = "drop-oldest", Kind::Choice(WhenFull::WORDS);
-        /// Greatest age.
+        /// Maximum message age.
         max_age: Duration = "7d", Kind::Time { min_ms: SECOND, max_ms: 3_650 * DAY };
-        /// Keep QoS 0 messages for subscriptions of QoS 1 and 2 as well. After a crash, or at another edge of a cluster, some may come again.
+        /// Store QoS 0 messages for subscriptions of QoS 1 and 2 as well. After a crash, or at another edge of a
+        /// cluster, some may be redelivered.
         keep_qos0: bool = "false", Kind::Bool;
     }
 }
@@ -235,23 +247,25 @@ section! {
 section! {
     /// The embedded store.
     Store {
-        /// What holds when a publish is acknowledged: with `memory` and `stored` it is written to a file, with `synced` the file is on the disk. Single node only.
+        /// Guarantee for an acknowledged publish: with `memory` and `stored` it is written to a file; with `synced`
+        /// the file is also synced to disk. Single node only.
         durability: Durability = "synced", Kind::Choice(Durability::WORDS);
         /// Size of a journal file.
         segment_size: u64 = "64MiB", Kind::Size { min: MIB, max: GIB };
-        /// A checkpoint of keyed state follows after this many journal bytes.
+        /// Journal bytes written between checkpoints of keyed state.
         checkpoint_bytes: u64 = "32MiB", Kind::Size { min: MIB, max: 4 * GIB };
-        /// A checkpoint of keyed state follows at the latest after this time.
+        /// Maximum time between checkpoints of keyed state.
         checkpoint_interval: Duration = "5s", Kind::Time { min_ms: 100, max_ms: HOUR };
-        /// Greatest size of the journal on disk; beyond it publishes that must be stored are answered with 0x97. At least four journal files; 0 means until the disk is full.
+        /// Maximum size of the journal on disk; beyond it publishes that must be stored are refused with 0x97. At
+        /// least four journal files; 0 means until the disk is full.
         max_bytes: u64 = "0", Kind::Size { min: 0, max: u64::MAX };
-        /// Free space on the disk that the store leaves alone.
+        /// Disk space that the store leaves free.
         reserve_bytes: u64 = "128MiB", Kind::Size { min: 0, max: u64::MAX };
-        /// Memory for messages that sessions read again soon.
+        /// Size of the in-memory cache of recent messages that sessions read again.
         tail_ring: u64 = "32MiB", Kind::Size { min: MIB, max: 64 * GIB };
-        /// Time that the log keeps messages even when every session has them.
+        /// Minimum time that messages stay in the log, even if every session has received them.
         min_age: Duration = "10m", Kind::Time { min_ms: 0, max_ms: 3_650 * DAY };
-        /// Time after which an operation of the store counts as unknown.
+        /// Timeout for a store operation, after which its outcome is treated as unknown.
         deadline: Duration = "15s", Kind::Time { min_ms: 100, max_ms: HOUR };
     }
 }
@@ -259,24 +273,27 @@ section! {
 section! {
     /// Metrics, health and administration over HTTP.
     Admin {
-        /// Addresses with port. Empty: no such endpoint.
+        /// Listen addresses, each with a port. Empty: the endpoint is disabled.
         bind: Vec<String> = "127.0.0.1:18083", Kind::List;
-        /// Bearer token that `/metrics` asks for. Empty: none.
+        /// Bearer token that `/metrics` requires. Empty: none.
         token: Option<String> = "", Kind::Secret;
     }
 }
 
 section! {
-    /// A recording of all that goes into the core, which `mast replay` plays again (docs/replay.md). It begins with the process;
-    /// `mast record` turns one on and off later.
+    /// Records all input to the core for `mast replay` (docs/replay.md), from process startup. Use `mast record` to
+    /// start and stop a recording at runtime.
     Record {
-        /// Directory for the recordings, one for each shard thread and start. Empty: nothing is recorded from the start, and what `mast record` makes is in `recordings` in the data directory.
+        /// Directory for recordings, one per shard thread and process start. Empty: nothing is recorded at startup,
+        /// and `mast record` writes to `recordings` in the data directory.
         dir: Option<PathBuf> = "", Kind::Text;
-        /// Greatest size of all recordings in the directory, those of earlier starts included. When it is reached the recording ends, and the broker goes on.
+        /// Maximum total size of the recordings in the directory, including those of earlier runs. At the limit,
+        /// recording stops and the broker keeps running.
         max_bytes: u64 = "256MiB", Kind::Size { min: MIB, max: u64::MAX };
-        /// Keep the last of a recording in place of the first: it goes on in a new file, and the oldest in the directory are deleted.
+        /// Keep the newest data instead of the oldest: recording continues in a new file, and the oldest files in the
+        /// directory are deleted.
         ring: bool = "false", Kind::Bool;
-        /// Record the payloads of messages too. Else other bytes stand for them.
+        /// Also record message payloads. Otherwise they are replaced with placeholder bytes.
         payloads: bool = "false", Kind::Bool;
     }
 }
@@ -286,13 +303,13 @@ section! {
     Tenants {
         /// Names of the tenants, besides those that have a section `[tenant.<name>]`.
         names: Vec<String> = "default", Kind::List;
-        /// Tenant of clients for whom authentication names none. Empty: they are refused.
+        /// Tenant for clients that authentication does not assign to one. Empty: they are refused.
         default: Option<String> = "default", Kind::Text;
     }
 }
 
-const RULES_OF_TENANTS: &str = "Rules of a tenant (`[[tenant.<name>.rule]]`); they are asked after those of the node (`[[rule]]`) and before its \
-     access control list.";
+const RULES_OF_TENANTS: &str = "Rules of a tenant (`[[tenant.<name>.rule]]`); they are evaluated after those of \
+ the node (`[[rule]]`) and before its access control list.";
 
 /// All sections, in the order of the reference.
 pub const SECTIONS: &[SectionDef] = &[

@@ -220,7 +220,7 @@ impl Kind {
                 let quoted: Vec<_> = words.iter().map(|w| format!("\"{w}\"")).collect();
                 format!("one of {}", quoted.join(", "))
             }
-            Kind::List => "a list of texts (such as [\"a\", \"b\"])".into(),
+            Kind::List => "a list of strings (such as [\"a\", \"b\"])".into(),
             Kind::Qos => "a QoS from 0 to 2, or a list of them (such as [0, 1])".into(),
             Kind::Mode => "permission bits in octal (such as \"0660\")".into(),
             Kind::Port => "a port from 0 to 65535, or \"auto\"".into(),

@@ -142,7 +142,7 @@ pub(super) fn build(
         match (keys, tls, proxy) {
             (Ok(keys), Ok(tls), Ok(proxy)) => raw.push(RawListener { name, keys, tls, proxy }),
             (Err(key), _, _) | (_, Err(key), _) | (_, _, Err(key)) => {
-                problem(layers, &[&at[..], &[key]].concat(), "the value does not fit its key".into());
+                problem(layers, &[&at[..], &[key]].concat(), "invalid value for this key".into());
             }
         }
     }
@@ -156,13 +156,13 @@ pub(super) fn build(
             None => problem(
                 layers,
                 &["listener"],
-                "--port names the port of the plain MQTT listener, and there is none".into(),
+                "--port sets the port of the plain MQTT listener, but none is configured".into(),
             ),
         }
     }
     if shared.tls.cert.is_some() && !raw.iter().any(|l| l.is_secure() && !l.has_own_tls()) {
         remarks.push(
-            "no listener uses the certificate of tls.cert: set secure = true for the listeners that are to speak TLS"
+            "no listener uses the certificate of tls.cert: set secure = true for the listeners that should use TLS"
                 .to_owned(),
         );
     }
@@ -174,8 +174,10 @@ pub(super) fn build(
     for listener in raw {
         let Some(listener) = finish(layers, listener, shared, authenticated) else { continue };
         if let Some(other) = listeners.iter().find(|l| l.endpoint.excludes(&listener.endpoint)) {
-            let what =
-                format!("listener \"{}\" listens there already; give one of them another port", other.name);
+            let what = format!(
+                "listener \"{}\" already uses this address; give one of them another port",
+                other.name
+            );
             let key = if matches!(listener.endpoint, Endpoint::Tcp { .. }) { "port" } else { "socket" };
             problem(layers, &["listener", &listener.name, key], what);
         }
@@ -258,7 +260,7 @@ fn finish(
     let ws = (raw.keys.kind == ListenerKind::Ws)
         .then(|| WsSettings { path: raw.keys.path.clone(), origins: raw.keys.origins.clone() });
     if ws.as_ref().is_some_and(|w| !w.path.is_empty() && !w.path.starts_with('/')) {
-        problem(layers, &[&at[..], &["path"]].concat(), "the path begins with \"/\"".into());
+        problem(layers, &[&at[..], &["path"]].concat(), "the path must begin with \"/\"".into());
     }
     if let Some(tenant) = raw.keys.tenant.as_ref().filter(|t| !shared.tenants.contains(t)) {
         let known = shared.tenants.join(", ");
@@ -297,7 +299,7 @@ fn finish(
             layers,
             &[&at[..], &["bind"]].concat(),
             "this address can be reached from other machines and no authentication is configured: set \
-             auth.password_file, or auth.allow_anonymous = true if everybody may connect"
+             auth.password_file, or auth.allow_anonymous = true to let anyone connect"
                 .into(),
         );
     }
@@ -360,7 +362,7 @@ fn tls_files(layers: &mut Layers, at: &[&str; 2], raw: &RawListener, shared: &Tl
         let mut path = place.clone();
         path.push(key);
         let name = at.join(".");
-        problem(layers, &path, format!("{name} speaks TLS and needs both cert and key"));
+        problem(layers, &path, format!("{name} uses TLS and needs both cert and key"));
         None
     };
     let Some(cert) = section.cert.clone() else { return missing(layers, "cert") };
@@ -368,7 +370,7 @@ fn tls_files(layers: &mut Layers, at: &[&str; 2], raw: &RawListener, shared: &Tl
     if section.client_ca.is_none() && (section.crl.is_some() || section.username_from != UsernameFrom::None) {
         let mut path = place.clone();
         path.push("client_ca");
-        problem(layers, &path, "crl and username_from have no meaning without client_ca".into());
+        problem(layers, &path, "crl and username_from require client_ca".into());
     }
     Some(TlsFiles {
         cert,

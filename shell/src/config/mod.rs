@@ -177,7 +177,7 @@ impl Sources {
                 match <$ty>::build(&layers.section(&[$name], <$ty>::KEYS)) {
                     Ok(section) => section,
                     Err(key) => {
-                        invalid(layers, &[$name, key], "the value does not fit its key".into());
+                        invalid(layers, &[$name, key], "invalid value for this key".into());
                         return None;
                     }
                 }
@@ -237,7 +237,7 @@ impl Sources {
         };
         let data_dir = node.data_dir.clone().or_else(|| self.place.data_dir());
         if data_dir.is_none() {
-            let what = "there is no home directory to put the data in; name a directory";
+            let what = "there is no home directory to put the data in; specify a directory";
             invalid(layers, &["node", "data_dir"], what.into());
         }
         Some(Config {

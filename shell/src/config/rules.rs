@@ -34,26 +34,27 @@ choice! {
 }
 
 section! {
-    /// Rules for all tenants, which come before those of a tenant, as an array of tables (`[[rule]]`) in the order in
-    /// which they are asked; the first one that matches decides. In topics and patterns `%c` stands for the client id,
-    /// `%u` for the user, `%t` for the tenant, `${name}` for an attribute, `%%` for a percent sign; patterns may contain
-    /// `*`. The whole meaning is in docs/rights.md.
+    /// Rules for all tenants, which come before those of a tenant, as an array of tables (`[[rule]]`) in evaluation
+    /// order; the first one that matches decides. In topics and patterns `%c` stands for the client id, `%u` for the
+    /// user, `%t` for the tenant, `${name}` for an attribute, `%%` for a percent sign; patterns may contain `*`. See
+    /// docs/rights.md for details.
     RuleKeys {
         /// Name of the rule. Empty: its number.
         name: Option<String> = "", Kind::Text;
-        /// What the rule says; must be there.
+        /// Whether the rule allows or denies; required.
         effect: RuleEffect = "deny", Kind::Choice(RuleEffect::WORDS);
-        /// What it is about: `publish` (wills too), `subscribe` (and receiving what comes of it), `receive` alone, or `all`.
+        /// Action that the rule covers: `publish` (including wills), `subscribe` (including the resulting
+        /// deliveries), `receive` only, or `all`.
         action: RuleAction = "all", Kind::Choice(RuleAction::WORDS);
-        /// Topic filters, one of which must match. Empty: every topic, those that begin with `$` as well.
+        /// Topic filters, one of which must match. Empty: every topic, including those that begin with `$`.
         topics: Vec<String> = "", Kind::List;
-        /// Patterns of tenants; only for rules of the node. Empty: all.
+        /// Tenant name patterns; for node rules only. Empty: all.
         tenants: Vec<String> = "", Kind::List;
         /// Patterns of user names; "" is for clients without a user name. Empty: all clients.
         users: Vec<String> = "", Kind::List;
         /// Patterns of client ids. Empty: all.
         client_ids: Vec<String> = "", Kind::List;
-        /// Patterns of groups, one of which the user must be in. Empty: no group is asked for.
+        /// Patterns of groups, one of which the user must be in. Empty: no group is required.
         groups: Vec<String> = "", Kind::List;
         /// Networks, such as "10.0.0.0/8", in one of which the client's address must be. Empty: anywhere.
         sources: Vec<String> = "", Kind::List;
@@ -61,7 +62,7 @@ section! {
         attributes: Vec<String> = "", Kind::List;
         /// QoS of a publish, or QoS that SUBSCRIBE asks for, such as [0, 1]. Empty: any.
         qos: Vec<String> = "", Kind::Qos;
-        /// RETAIN of a publish; `auto` is both. For `action = "publish"` alone.
+        /// RETAIN flag of a publish; `auto` matches both values. Only for `action = "publish"`.
         retain: Switch = "auto", Kind::Switch;
     }
 }
@@ -106,7 +107,7 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
             Ok(keys) => keys,
             Err(key) => {
                 let at = [&place[..], &[key]].concat();
-                invalid(layers, &at, "the value does not fit its key".into());
+                invalid(layers, &at, "invalid value for this key".into());
                 continue;
             }
         };
@@ -155,10 +156,10 @@ fn rule(
         return Err(("retain", "only a publish has RETAIN: set action = \"publish\"".into()));
     }
     if !keys.qos.is_empty() && action == Action::Receive {
-        return Err(("qos", "it is asked of publishes and of SUBSCRIBE, not of deliveries".into()));
+        return Err(("qos", "QoS is a condition of publishes and of SUBSCRIBE, not of deliveries".into()));
     }
     if !keys.tenants.is_empty() && place.first() == Some(&"tenant") {
-        return Err(("tenants", "the rules of a tenant are for that tenant: leave it away".into()));
+        return Err(("tenants", "a tenant's rules apply only to that tenant: leave it away".into()));
     }
     for tenant in keys.tenants.iter().filter(|t| !t.contains(['*', '%', '$'])) {
         if !tenants.contains(tenant) {
@@ -189,7 +190,7 @@ fn topic(text: &str) -> Result<Template, String> {
     }
     if text.is_empty() || !is_filter(&template.sample()) {
         return Err(format!(
-            "\"{text}\" is no topic filter: + and # stand alone in their level, # at the end"
+            "\"{text}\" is no topic filter: + and # must fill a whole level, and # must be last"
         ));
     }
     Ok(template)
@@ -207,7 +208,7 @@ fn conditions(keys: &RuleKeys) -> Result<Conditions, Problem> {
     let mut attributes = Vec::new();
     for text in &keys.attributes {
         let Some((name, value)) = text.split_once('=').filter(|(name, _)| !name.is_empty()) else {
-            return Err(("attributes", format!("\"{text}\" is not like \"name=value\"")));
+            return Err(("attributes", format!("\"{text}\" is not of the form \"name=value\"")));
         };
         let value = Template::parse(value).map_err(|e| ("attributes", format!("\"{text}\": {e}")))?;
         attributes.push((name.into(), value));

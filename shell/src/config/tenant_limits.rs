@@ -12,16 +12,17 @@ use super::{
 };
 
 /// Description of the section for all tenants.
-pub const DOC_ALL: &str = "Limits of every tenant, where it has none of its own. `docs/limits.md` says what clients \
-     see of each. They tighten what the rest of the configuration allows, and never widen it, except for what is kept \
-     for absent sessions (`offline_*`, `log_bytes`). \"none\" is no limit.";
+pub const DOC_ALL: &str = "Default limits for tenants that do not set their own. `docs/limits.md` describes how \
+     each affects clients. They can only tighten the rest of the configuration, except for \
+     the storage limits of offline sessions (`offline_*`, `log_bytes`). \"none\" means \
+     unlimited.";
 
 /// Description of a tenant's own section.
-pub const DOC_OWN: &str =
-    "Limits of one tenant; what is not set is as in `[tenant_limits]`. \"none\" lifts that.";
+pub const DOC_OWN: &str = "Limits of one tenant; unset keys are inherited from `[tenant_limits]`. \
+     \"none\" removes an inherited limit.";
 
-const OBSERVE: &str = "Names of limits that only count: nothing is refused or slowed, and \
-     `mast_tenant_limit_hits_total{mode=\"observed\"}` tells what would have been.";
+const OBSERVE: &str = "Limits to observe without enforcing: nothing is refused or throttled, and \
+     `mast_tenant_limit_hits_total{mode=\"observed\"}` counts the violations.";
 
 const KEY_COUNT: usize = LIMITS.len() + 1;
 
@@ -60,7 +61,7 @@ pub(super) fn build(layers: &mut Layers, path: &[&str]) -> TenantLimits {
                     || "`mast limits reference` lists them".to_owned(),
                     |near| format!("did you mean \"{near}\"?"),
                 );
-                invalid(layers, &at, format!("\"{}\" is no limit; {meant}", name.escape_debug()));
+                invalid(layers, &at, format!("\"{}\" is not a limit; {meant}", name.escape_debug()));
             }
             Some(row) if limits.rows[row as usize].is_none() => {
                 let what = format!("{name} is to be observed, but this section sets no value for it");
@@ -80,7 +81,7 @@ pub fn value_of(name: &str, text: &str) -> Result<u64, String> {
     let Some(row) = Row::named(name) else {
         let meant = nearest(name, LIMITS.iter().map(|l| l.name));
         let meant = meant.map(|near| format!("; did you mean \"{near}\"?")).unwrap_or_default();
-        return Err(format!("\"{}\" is no limit{meant}", name.escape_debug()));
+        return Err(format!("\"{}\" is not a limit{meant}", name.escape_debug()));
     };
     let kind = Kind::Limit(LIMITS[row as usize].unit);
     match kind.parse(&Raw::Untyped(text.to_owned())) {

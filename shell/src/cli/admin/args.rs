@@ -3,25 +3,25 @@
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
-/// Where the broker is, and how to show what it says.
+/// Admin API connection and output options.
 #[derive(Debug, Args)]
 pub struct Access {
     /// HOST:PORT or URL of the admin API. Default: MAST_ADMIN, then admin.bind.
     #[arg(long, global = true, value_name = "ADDRESS")]
     pub address: Option<String>,
-    /// File with the token; else MAST_TOKEN.
+    /// File containing the API token. Default: the token in MAST_TOKEN.
     #[arg(long, global = true, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Configuration file that tells the address.
+    /// Configuration file to read the address from.
     // By an id of its own: it would be taken for the flag of the same name before the command.
     #[arg(id = "access_config", short = 'c', long = "config", global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Print the answer as JSON.
+    /// Print the response as JSON.
     #[arg(long, global = true)]
     pub json: bool,
 }
 
-/// The tenant that a command is about.
+/// The tenant that a command applies to.
 #[derive(Debug, Args)]
 pub struct Of {
     /// Tenant. Default: MAST_TENANT, then the token's tenant, then `default`.
@@ -39,25 +39,34 @@ pub struct TenantArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum TenantCommand {
-    /// The tenants.
+    /// List tenants.
     List,
-    /// One tenant.
-    Show { name: String },
-    /// Make a tenant.
-    Create {
+    /// Show a tenant.
+    Show {
+        /// Tenant name.
         name: String,
+    },
+    /// Create a tenant.
+    Create {
+        /// Tenant name.
+        name: String,
+        /// Free-form description.
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Delete a tenant with all that is kept of it.
+    /// Delete a tenant and all its stored data.
     Delete {
+        /// Tenant name.
         name: String,
-        /// Come back when nothing of it is left.
+        /// Wait until the deletion is complete.
         #[arg(long)]
         wait: bool,
     },
-    /// What a tenant uses.
-    Usage { name: String },
+    /// Show a tenant's resource usage.
+    Usage {
+        /// Tenant name.
+        name: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -72,34 +81,39 @@ pub struct UserArgs {
 
 #[derive(Debug, Args)]
 pub struct UserFields {
-    /// A ready hash, instead of a password on the standard input.
+    /// Precomputed password hash, instead of a password on standard input.
     #[arg(long)]
     pub hash: Option<String>,
-    /// What the client id must match: `*` is any text, `%u` the user name.
+    /// Pattern that the client id must match: `*` is any text, `%u` the user name.
     #[arg(long, value_name = "PATTERN")]
     pub client_id: Option<String>,
-    /// A value for rules, as NAME=VALUE; may be repeated.
+    /// Attribute for access rules, as NAME=VALUE; may be repeated.
     #[arg(long, value_name = "NAME=VALUE")]
     pub attribute: Vec<String>,
-    /// Rules do not bind it.
+    /// Exempt the user from the tenant's access rules.
     #[arg(long)]
     pub superuser: Option<bool>,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// The users of a tenant.
+    /// List a tenant's users.
     List,
-    /// One user.
-    Show { name: String },
-    /// Make a user; its password is read from the standard input.
+    /// Show a user.
+    Show {
+        /// User name.
+        name: String,
+    },
+    /// Create a user; the password is read from standard input.
     Create {
+        /// User name.
         name: String,
         #[command(flatten)]
         fields: UserFields,
     },
-    /// Change a user.
+    /// Update a user.
     Set {
+        /// User name.
         name: String,
         #[command(flatten)]
         fields: UserFields,
@@ -107,12 +121,21 @@ pub enum UserCommand {
         #[arg(long)]
         password: bool,
     },
-    /// Let a user log in again.
-    Enable { name: String },
-    /// Let a user not log in.
-    Disable { name: String },
+    /// Allow a user to log in again.
+    Enable {
+        /// User name.
+        name: String,
+    },
+    /// Prevent a user from logging in.
+    Disable {
+        /// User name.
+        name: String,
+    },
     /// Delete a user.
-    Delete { name: String },
+    Delete {
+        /// User name.
+        name: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -125,24 +148,26 @@ pub struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// The tokens, without their secrets.
+    /// List tokens, without their secrets.
     List,
-    /// Make a token and print it.
+    /// Create a token and print it.
     Create {
-        /// Limit it to this tenant. Default: MAST_TENANT.
+        /// Restrict the token to this tenant. Default: MAST_TENANT.
         #[arg(short, long)]
         tenant: Option<String>,
-        /// It may not change anything.
+        /// Allow read access only.
         #[arg(long)]
         read_only: bool,
         /// Lifetime, in seconds or with units, such as 1d or 1h30m.
         #[arg(long, value_name = "DURATION", value_parser = seconds)]
         expires_in: Option<u64>,
+        /// Free-form description.
         #[arg(long, default_value = "")]
         description: String,
     },
     /// Revoke a token.
     Revoke {
+        /// Token id.
         #[arg(allow_hyphen_values = true)]
         id: String,
     },
@@ -166,26 +191,38 @@ pub struct SessionArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum SessionCommand {
-    /// The sessions of a tenant.
+    /// List a tenant's sessions.
     List {
-        /// The client id begins so.
+        /// Filter by client id prefix.
         #[arg(long)]
         client_prefix: Option<String>,
-        /// The user that owns it.
+        /// Filter by the user that owns the session.
         #[arg(long)]
         user: Option<String>,
-        /// With a connection, or without.
+        /// List only connected (true) or offline (false) sessions.
         #[arg(long)]
         connected: Option<bool>,
     },
-    /// One session.
-    Show { client: String },
-    /// Its subscriptions.
-    Subscriptions { client: String },
-    /// Disconnect a client; its session stays.
-    Disconnect { client: String },
+    /// Show a session.
+    Show {
+        /// Client id.
+        client: String,
+    },
+    /// List a session's subscriptions.
+    Subscriptions {
+        /// Client id.
+        client: String,
+    },
+    /// Disconnect a client without deleting its session.
+    Disconnect {
+        /// Client id.
+        client: String,
+    },
     /// Delete the session of a client that is not connected.
-    Delete { client: String },
+    Delete {
+        /// Client id.
+        client: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -200,23 +237,29 @@ pub struct RetainedArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum RetainedCommand {
-    /// The retained messages of a tenant.
+    /// List a tenant's retained messages.
     List {
         /// Topic filter.
         #[arg(default_value = "#")]
         filter: String,
     },
-    /// The payload of a retained message.
-    Get { topic: String },
+    /// Print the payload of a retained message.
+    Get {
+        /// Topic name.
+        topic: String,
+    },
     /// Delete a retained message.
-    Delete { topic: String },
+    Delete {
+        /// Topic name.
+        topic: String,
+    },
 }
 
 #[derive(Debug, Args)]
 pub struct RuleArgs {
     #[command(flatten)]
     pub access: Access,
-    /// Rules of this tenant; without, those of the node.
+    /// Use this tenant's rules. Default: the node's rules.
     #[arg(short, long, global = true)]
     pub tenant: Option<String>,
     #[command(subcommand)]
@@ -225,13 +268,16 @@ pub struct RuleArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum RuleCommand {
-    /// The rules in their order.
+    /// List rules in evaluation order.
     List,
-    /// Put the rules of a JSON file ({"rules": [...]}) in place of the former ones; `-` is the standard input.
-    Set { file: PathBuf },
-    /// Remove all of them.
+    /// Replace all rules with those in a JSON file ({"rules": [...]}); `-` reads standard input.
+    Set {
+        /// JSON file with the rules.
+        file: PathBuf,
+    },
+    /// Delete all rules.
     Delete,
-    /// What clients of the tenant were denied, and by which rule.
+    /// List a tenant's denied attempts and the rule that denied each.
     Denied,
 }
 
@@ -251,46 +297,53 @@ pub struct TlsFields {
     /// Key file, on the broker's machine.
     #[arg(long, requires = "cert")]
     pub key: Option<String>,
-    /// Both files are here: send what stands in them.
+    /// Read the certificate and key from local files and upload their contents.
     #[arg(long, requires = "cert")]
     pub send: bool,
-    /// File of the authorities of client certificates, on the broker's machine.
+    /// CA file for verifying client certificates, on the broker's machine.
     #[arg(long, requires = "cert")]
     pub client_ca: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ListenerCommand {
-    /// All listeners.
+    /// List listeners.
     List,
     /// Open a listener.
     Create {
+        /// Listener name.
         name: String,
         /// IP address; may be repeated.
         #[arg(long, required = true)]
         bind: Vec<String>,
+        /// TCP port.
         #[arg(long)]
         port: u16,
-        /// MQTT in WebSocket.
+        /// Use MQTT over WebSocket.
         #[arg(long)]
         ws: bool,
-        /// Tenant of all its clients.
+        /// Tenant for all clients of this listener.
         #[arg(short, long)]
         tenant: Option<String>,
+        /// Accept clients without a user name.
         #[arg(long)]
         allow_anonymous: bool,
         #[command(flatten)]
         tls: TlsFields,
     },
-    /// Put another certificate in place; connections stay.
+    /// Replace a listener's certificate; existing connections stay open.
     Certificate {
+        /// Listener name.
         name: String,
         #[command(flatten)]
         tls: TlsFields,
     },
-    /// Close a listener; who came in by it stays.
-    Delete { name: String },
-    /// The authenticators, and which listeners ask them.
+    /// Close a listener; existing connections stay open.
+    Delete {
+        /// Listener name.
+        name: String,
+    },
+    /// List authenticators and the listeners that use them.
     Authenticators,
 }
 
@@ -300,19 +353,19 @@ pub struct DropsArgs {
     pub access: Access,
     #[command(flatten)]
     pub of: Of,
-    /// Only for this reason, as in mast_dropped_total.
+    /// Filter by reason, as in mast_dropped_total.
     #[arg(long)]
     pub reason: Option<String>,
-    /// Only of this client id.
+    /// Filter by client id.
     #[arg(long)]
     pub client: Option<String>,
-    /// Only of topics that match this filter.
+    /// Show only topics that match this filter.
     #[arg(long, value_name = "FILTER")]
     pub topic: Option<String>,
-    /// What was dropped most often first, not what was dropped last.
+    /// Sort by number of drops instead of most recent first.
     #[arg(long)]
     pub biggest: bool,
-    /// The exact totals by reason, and nothing else.
+    /// Show only the exact totals by reason.
     #[arg(long, conflicts_with_all = ["reason", "client", "topic", "biggest"])]
     pub totals: bool,
 }
@@ -321,7 +374,7 @@ pub struct DropsArgs {
 pub struct AuditArgs {
     #[command(flatten)]
     pub access: Access,
-    /// Show the last so many changes.
+    /// Number of recent changes to show.
     #[arg(short = 'n', long, default_value_t = 50)]
     pub last: u64,
 }

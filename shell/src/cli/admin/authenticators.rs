@@ -17,23 +17,38 @@ pub struct AuthenticatorArgs {
 
 #[derive(Debug, Subcommand)]
 enum AuthenticatorCommand {
-    /// The authenticators, and which listeners ask them.
+    /// List authenticators and the listeners that use them.
     List,
-    /// Set `jwt` or `http` where the configuration file does not.
+    /// Configure `jwt` or `http`, unless the configuration file already does.
     Set {
+        /// Authenticator name.
         name: String,
         /// Settings, as KEY=VALUE with the keys of [jwt] and [http_auth]; all others get their default values.
         #[arg(required = true, value_name = "KEY=VALUE")]
         settings: Vec<String>,
     },
-    /// Turn it on again.
-    On { name: String },
-    /// Turn it off; its settings stay.
-    Off { name: String },
-    /// Take its settings back.
-    Remove { name: String },
-    /// Say whom a listener asks, in order; nobody named: all that there are.
-    Chain { listener: String, authenticators: Vec<String> },
+    /// Re-enable an authenticator.
+    On {
+        /// Authenticator name.
+        name: String,
+    },
+    /// Disable an authenticator without removing its settings.
+    Off {
+        /// Authenticator name.
+        name: String,
+    },
+    /// Remove an authenticator's settings.
+    Remove {
+        /// Authenticator name.
+        name: String,
+    },
+    /// Set a listener's authenticators, in order; if none is given, it uses all that are available.
+    Chain {
+        /// Listener name.
+        listener: String,
+        /// Authenticator names, in evaluation order.
+        authenticators: Vec<String>,
+    },
 }
 
 pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {

@@ -17,12 +17,13 @@ pub struct BanArgs {
 
 #[derive(Debug, Subcommand)]
 enum BanCommand {
-    /// The bans in force, also those of the configuration and of the broker itself.
+    /// List active bans, including configured and automatic ones.
     List,
-    /// Let a client in no more, and disconnect it.
+    /// Ban a client and disconnect it.
     Add(AddArgs),
     /// Lift a ban.
     Remove {
+        /// Ban id.
         #[arg(allow_hyphen_values = true)]
         id: String,
     },
@@ -32,16 +33,16 @@ enum BanCommand {
 struct AddArgs {
     #[command(flatten)]
     who: WhoArgs,
-    /// In this tenant alone; without, in that of the token, or with a global token in all.
+    /// Ban in this tenant only. Default: the token's tenant, or all tenants with a global token.
     #[arg(short, long)]
     tenant: Option<String>,
-    /// Why, for people.
+    /// Human-readable reason for the ban.
     #[arg(long, default_value = "")]
     reason: String,
-    /// How long it lasts, in seconds or with units, such as 1d or 1h30m.
+    /// Ban duration, in seconds or with units, such as 1d or 1h30m.
     #[arg(long, value_name = "DURATION", conflicts_with = "until", value_parser = super::args::seconds)]
     expires_in: Option<u64>,
-    /// It ends then, such as 2027-01-31T12:00:00Z.
+    /// Expiry time, such as 2027-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
 }
@@ -49,10 +50,10 @@ struct AddArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct WhoArgs {
-    /// A client id; `*` stands for any text.
+    /// Client id; `*` matches any text.
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
-    /// A user.
+    /// User name.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// An address, or a network such as 192.0.2.0/24.
@@ -69,8 +70,9 @@ pub fn run(args: BanArgs) -> Result<(), Failure> {
         }
         BanCommand::Add(new) => {
             let time = |text: &String| {
-                let bad =
-                    || Failure::usage(format!("--until {text}: write a time such as 2027-01-31T12:00:00Z"));
+                let bad = || {
+                    Failure::usage(format!("--until {text}: expected a time such as 2027-01-31T12:00:00Z"))
+                };
                 wall(text).map(|at| at.0).ok_or_else(bad)
             };
             let until = new.until.as_ref().map(time).transpose()?;

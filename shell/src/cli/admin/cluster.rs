@@ -21,9 +21,9 @@ pub struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// The members, the stream with its leader and copies, and what is wrong.
+    /// Show the members, the stream's leader and replicas, and any problems.
     Status,
-    /// A core is gone for good, or has another name: it no longer counts for the majority.
+    /// Remove a permanently lost or renamed core, so that it no longer counts towards the quorum.
     Remove {
         /// Name of the core, as `mast cluster status` shows it.
         core: String,
@@ -36,16 +36,16 @@ pub struct DrainArgs {
     access: Access,
     /// Name of the edge, as `mast cluster status` shows it.
     node: String,
-    /// Clients that are sent away in a second; cluster.drain_rate of the edge if it is not given.
+    /// Clients to disconnect per second. Default: the edge's cluster.drain_rate.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Come back when no client is left there.
+    /// Wait until the edge has no clients.
     #[arg(long, conflicts_with = "undo")]
     wait: bool,
-    /// Also if no other edge takes clients.
+    /// Drain even if no other edge accepts clients.
     #[arg(long, conflicts_with = "undo")]
     force: bool,
-    /// Let clients stay and come in again.
+    /// Cancel the drain and accept clients again.
     #[arg(long, conflicts_with = "rate")]
     undo: bool,
 }
@@ -107,7 +107,7 @@ fn clients(job: &Job, node: &str) -> Result<u64, Failure> {
     let mut nodes = status["nodes"].as_array().into_iter().flatten();
     let found = nodes.find(|n| n["name"] == node && n["role"] == "edge");
     found.and_then(|n| n["clients"].as_u64()).ok_or_else(|| {
-        Failure::new(format!("{node} does not say how many clients it has; look at `mast cluster status`"))
+        Failure::new(format!("{node} did not report its client count; check `mast cluster status`"))
     })
 }
 

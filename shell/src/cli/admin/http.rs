@@ -45,7 +45,7 @@ impl Client {
             }
             let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
             if value["code"].is_null() {
-                return Err(Failure::new(format!("{} answers with status {status}", self.address)));
+                return Err(Failure::new(format!("{} returned status {status}", self.address)));
             }
             return Err(Failure::new(format!("{}; {} ({})", text("what"), text("way_out"), text("code"))));
         }
@@ -73,7 +73,7 @@ impl Client {
         value.map(|value| (status, value)).or_else(|_| {
             let success = (200..300).contains(&status);
             if success {
-                Err(Failure::new(format!("{} does not answer as mast", self.address)))
+                Err(Failure::new(format!("{} did not return a mast API response", self.address)))
             } else {
                 Ok((status, Value::Null))
             }

@@ -20,24 +20,27 @@ pub struct LimitArgs {
 
 #[derive(Debug, Subcommand)]
 enum LimitCommand {
-    /// The limits of a tenant, what it uses, and how often each was met.
+    /// List a tenant's limits, its usage, and how often each limit was hit.
     List {
-        /// Also those that are neither set nor used.
+        /// Include limits that are neither set nor used.
         #[arg(long)]
         all: bool,
     },
     /// Set a limit.
     Set {
-        /// As `mast limit list --all` names it.
+        /// Limit name, as shown by `mast limit list --all`.
         name: String,
-        /// Such as 100, 64KiB or true; `none` lifts what holds for all tenants.
+        /// Value, such as 100, 64KiB or true; `none` exempts the tenant from the default limit.
         value: String,
-        /// Only count what it would have refused.
+        /// Count violations without enforcing the limit.
         #[arg(long)]
         observe: bool,
     },
-    /// Take a limit back: what holds for all tenants holds again.
-    Remove { name: String },
+    /// Remove a limit, so that the default for all tenants applies again.
+    Remove {
+        /// Limit name.
+        name: String,
+    },
 }
 
 pub fn limit(args: LimitArgs) -> Result<(), Failure> {
@@ -78,9 +81,9 @@ pub struct LoginsArgs {
 
 #[derive(Debug, Subcommand)]
 enum LoginsCommand {
-    /// Logins that were refused since the start, and what each authenticator said.
+    /// List logins refused since startup, with each authenticator's result.
     Refused {
-        /// Of this tenant; without, those of which nothing told the tenant.
+        /// Show this tenant's logins. Default: logins with no known tenant.
         #[arg(short, long)]
         tenant: Option<String>,
     },

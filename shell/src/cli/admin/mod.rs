@@ -52,7 +52,7 @@ impl Access {
                 let config = self.config()?;
                 let first = config.admin_addresses.first().ok_or_else(|| {
                     Failure::usage(
-                        "admin.bind is empty, so this broker has no API; or name another with --address",
+                        "admin.bind is empty, so this broker has no API; use --address to reach another broker",
                     )
                 })?;
                 first.to_string()
@@ -72,7 +72,7 @@ impl Access {
         };
         let token = token.trim().to_owned();
         if token.contains(char::is_control) || token.is_empty() {
-            return Err(Failure::usage("this is no token: it is one line of text"));
+            return Err(Failure::usage("invalid token: expected a single line of text"));
         }
         self.with_token(token)
     }
@@ -154,14 +154,14 @@ impl Job {
 /// Names edges that gave no answer.
 fn say_missing(nodes: &BTreeSet<String>) {
     for node in nodes {
-        eprintln!("mast: {node} gave no answer: what it has is missing here");
+        eprintln!("mast: no answer from {node}: its data is missing from this result");
     }
 }
 
 /// A password from the standard input: one line.
 fn read_password() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
-        eprint!("password (it is shown): ");
+        eprint!("password (input is visible): ");
     }
     let mut text = String::new();
     let mut line = std::io::stdin().take(4096);
@@ -343,7 +343,7 @@ pub fn retained(args: RetainedArgs) -> Result<(), Failure> {
             let message = job.client.send("GET", &at(&topic), None)?;
             let payload = message["payload"].as_str().unwrap_or_default();
             let bytes = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, payload)
-                .map_err(|_| Failure::new("the payload did not come as base64"))?;
+                .map_err(|_| Failure::new("the payload in the response is not base64"))?;
             print(&bytes)
         }
         RetainedCommand::Delete { topic } => job.send("DELETE", &at(&topic), None),
@@ -394,7 +394,7 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
         }
         RuleCommand::Delete => job.send("DELETE", &rules, None),
         RuleCommand::Denied if tenant.is_none() => {
-            Err(Failure::usage("denied attempts are of a tenant: name it with --tenant"))
+            Err(Failure::usage("denied attempts are listed per tenant: specify one with --tenant"))
         }
         RuleCommand::Denied => job.list(
             &format!("{base}/denied"),
@@ -434,7 +434,7 @@ pub fn listener(args: ListenerArgs) -> Result<(), Failure> {
         ListenerCommand::Certificate { name, tls } => {
             let path = format!("{listeners}/{}/certificate", escape(&name));
             if tls.cert.is_none() {
-                return Err(Failure::usage("name the new certificate with --cert and --key"));
+                return Err(Failure::usage("specify the new certificate with --cert and --key"));
             }
             job.send("PUT", &path, Some(&tls.body()?))
         }

@@ -16,32 +16,32 @@ pub struct RecordArgs {
 
 #[derive(Debug, Subcommand)]
 enum RecordCommand {
-    /// The recordings of the node, and which of them goes on.
+    /// List the node's recordings and show which are in progress.
     List,
-    /// Record from now on. Prints the files, which `mast replay` plays.
+    /// Start recording and print the file names for `mast replay`.
     Start(StartArgs),
-    /// End what is being recorded.
+    /// Stop recording.
     Stop,
 }
 
 #[derive(Debug, Args)]
 struct StartArgs {
-    /// Only the shards that have this tenant's clients, and of payloads only this tenant's.
+    /// Record only the shards that serve this tenant, and no other tenant's payloads.
     #[arg(short, long)]
     tenant: Option<String>,
-    /// Only the shard that has this client of the tenant.
+    /// Record only the shard that serves this client of the tenant.
     #[arg(long, value_name = "ID", requires = "tenant")]
     client_id: Option<String>,
     /// Record payloads too.
     #[arg(long)]
     payloads: bool,
-    /// How long it lasts, in seconds or with units, such as 1d or 1h30m.
+    /// Recording duration, in seconds or with units, such as 1d or 1h30m.
     #[arg(long, value_name = "DURATION", value_parser = super::args::seconds)]
     seconds: Option<u64>,
-    /// Bytes that all recordings in the directory may take together; record.max_bytes without it.
+    /// Maximum total bytes of all recordings in the directory. Default: record.max_bytes.
     #[arg(long, value_name = "BYTES")]
     max_bytes: Option<u64>,
-    /// Keep the last of the recording in place of the first.
+    /// At the size limit, discard the oldest data instead of stopping.
     #[arg(long)]
     ring: bool,
 }
