@@ -72,7 +72,7 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
         .collect();
     if !open.is_empty() {
         advice.push(format!(
-            "everybody who reaches listener {} may connect: allow_anonymous is set",
+            "anyone who can reach listener {} may connect: allow_anonymous is set",
             open.join(", ")
         ));
     } else if config.cluster.role.has_clients()
@@ -132,7 +132,7 @@ mod tests {
             ("MAST__STORE__DURABILITY", "memory"),
             ("MAST__ADMIN__BIND", "0.0.0.0:18083"),
         ]);
-        assert!(advice[0].contains("everybody who reaches listener mqtt, ws"), "{advice:?}");
+        assert!(advice[0].contains("anyone who can reach listener mqtt, ws"), "{advice:?}");
         assert!(advice[1].contains("do not survive the process"), "{advice:?}");
         assert!(advice[2].contains("admin.token"), "{advice:?}");
     }

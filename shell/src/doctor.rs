@@ -228,7 +228,7 @@ fn endpoint(listener: &Listener, found: &mut Findings) {
                     found.add(Grade::Bad, "ports", text);
                 }
                 (Err(_), Ok(file)) if !std::os::unix::fs::FileTypeExt::is_socket(&file.file_type()) => {
-                    let text = format!("{place}: a file that is no socket is in the way; remove it");
+                    let text = format!("{place}: the path exists and is not a socket; remove it");
                     found.add(Grade::Bad, "ports", text);
                 }
                 (Err(_), _) if !parent.is_dir() => {
@@ -288,7 +288,7 @@ fn store(config: &Config, found: &mut Findings) {
             above = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         }
         return match rustix::fs::access(above, rustix::fs::Access::WRITE_OK) {
-            Ok(()) => found.add(Grade::Good, "store", format!("{place} will be made at the first start")),
+            Ok(()) => found.add(Grade::Good, "store", format!("{place} will be created at the first start")),
             Err(_) => {
                 let text = format!(
                     "{place} cannot be created: no permission to write to {}; choose another with --data-dir or \

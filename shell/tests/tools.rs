@@ -86,7 +86,7 @@ fn doctor_finds_nothing_wrong_where_nothing_is() {
     let dir = dir();
     let (code, out) = doctor(dir.path(), &quiet(""));
     assert_eq!(code, 0, "{out}");
-    assert!(out.contains("is free") && out.contains("will be made at the first start"), "{out}");
+    assert!(out.contains("is free") && out.contains("will be created at the first start"), "{out}");
     assert!(!dir.path().join("data").exists(), "looking makes nothing");
 }
 
@@ -106,7 +106,7 @@ fn doctor_names_the_holder_of_a_port_and_open_doors_and_wrong_keys() {
     );
     let open = quiet("allow_anonymous = true\n").replace("127.0.0.1\"]\nport", "0.0.0.0\"]\nport");
     let (_, out) = doctor(dir.path(), &open);
-    assert!(out.contains("everybody who reaches listener main may connect"), "{out}");
+    assert!(out.contains("anyone who can reach listener main may connect"), "{out}");
     let (code, out) = doctor(dir.path(), "[mqtt]\nmax_qso = 1\n");
     assert!(code == 1 && out.contains("did you mean `mqtt.max_qos`?"), "{out}");
 }

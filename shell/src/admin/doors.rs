@@ -392,7 +392,9 @@ impl Admin {
             return;
         }
         match self.prepare_door(door).and_then(|open| self.open_door(open)) {
-            Ok(()) => tracing::info!(listener = door.name, port = door.port, "listening, by the API"),
+            Ok(()) => {
+                tracing::info!(listener = door.name, port = door.port, "listening (created through the API)")
+            }
             Err(problem) => {
                 tracing::error!(listener = door.name, problem = problem.what, "failed to open listener")
             }

@@ -229,7 +229,7 @@ impl LoginGate {
             // A name that nothing can check is no name: rules for users must not apply to it.
             (false, true) => Ok(Identity::Anonymous),
             (false, false) => {
-                trail.say("anonymous", "not taken by this listener");
+                trail.say("anonymous", "not allowed on this listener");
                 Err(Denial::NotAuthorized)
             }
         }

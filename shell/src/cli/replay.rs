@@ -55,7 +55,7 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let file = File::open(&args.file).map_err(failed)?;
     let opened = Blocks::open(BufReader::new(file)).map_err(failed)?;
     let Some((head, mut blocks)) = opened else {
-        return Err(Failure::new(format!("{}: this is no recording of mast", args.file.display())));
+        return Err(Failure::new(format!("{}: this is not a mast recording", args.file.display())));
     };
     let Head { format, version, .. } = &head;
     if *format != FORMAT {
@@ -185,15 +185,13 @@ impl Report {
             Stop::End(End::Slow) => {
                 "end: the disk was too slow for the recording; the broker kept running\n".to_owned()
             }
-            Stop::End(End::Stopped) => {
-                "end: somebody ended the recording; the broker kept running\n".to_owned()
-            }
+            Stop::End(End::Stopped) => "end: the recording was stopped; the broker kept running\n".to_owned(),
             Stop::End(End::Next) => {
-                "end: it goes on in the next file, unless the shard has outgrown the ring\n".to_owned()
+                "end: continued in the next file, unless the shard has outgrown the ring\n".to_owned()
             }
             Stop::Until => "end: --until\n".to_owned(),
             Stop::Silent(Ends::Here) => {
-                "end: without a word: the broker was killed or crashed, or it is still recording\n".to_owned()
+                "end: no end marker: the broker was killed or crashed, or it is still recording\n".to_owned()
             }
             Stop::Silent(Ends::Cut) => {
                 format!(

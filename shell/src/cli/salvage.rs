@@ -24,7 +24,7 @@ fn store_in(data_dir: &Path) -> Result<Arc<dyn Files>, Failure> {
 
 pub fn run(args: SalvageArgs) -> Result<(), Failure> {
     if !args.data_dir.join("store").is_dir() {
-        return Err(Failure::new(format!("{}: there is no store in it", args.data_dir.display())));
+        return Err(Failure::new(format!("{}: no store found", args.data_dir.display())));
     }
     let entropy = crate::entropy::entropy().map_err(|e| Failure::new(e.to_string()))?;
     let (from, to) = (store_in(&args.data_dir)?, store_in(&args.to)?);

@@ -157,7 +157,7 @@ pub async fn start_link(
         tokio::time::sleep(BEAT).await;
     }
     component.ready();
-    tracing::info!(servers = link.servers.join(", "), replicas = link.replicas, "the cluster answers");
+    tracing::info!(servers = link.servers.join(", "), replicas = link.replicas, "connected to the cluster");
     Ok((link, guard))
 }
 

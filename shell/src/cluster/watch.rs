@@ -291,7 +291,7 @@ impl Watch {
                         tracing::info!(
                             leader = seen.leader,
                             cores = seen.cores,
-                            "the cluster takes messages"
+                            "the cluster accepts messages"
                         );
                     }
                     Some(why) => tracing::warn!("the cluster is not accepting messages: {why}"),

@@ -37,7 +37,11 @@ pub fn http(settings: &Settings) -> Result<HttpAuth, ConfigErrors> {
     if let Ok(http) = &http {
         http_auth::check(&mut layers, http);
         if http.url.is_none() {
-            invalid(&mut layers, &["http_auth", "url"], "there is no server to ask: set its address".into());
+            invalid(
+                &mut layers,
+                &["http_auth", "url"],
+                "there is no authentication server: set its address".into(),
+            );
         }
     }
     finish(layers, "http_auth", http)
@@ -94,7 +98,7 @@ mod tests {
         let http = http(&settings(good)).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!((http.max_requests, http.timeout.as_secs(), http.headers.len()), (8, 2, 1));
         for (bad, words) in [
-            (json!({}), "no server to ask"),
+            (json!({}), "no authentication server"),
             (json!({ "url": "x" }), "http_auth.url"),
             (json!({ "url": "http://a/", "timeot": "1s" }), "did you mean"),
             (json!({ "url": "http://a/", "max_requests": 0 }), "max_requests"),

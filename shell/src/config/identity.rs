@@ -132,7 +132,7 @@ pub(super) fn tenants(layers: &mut Layers, tenants: &Tenants) -> (Vec<String>, B
         if let Err(error) = check_name(name) {
             invalid(layers, &["tenants", "names"], name_problem(name, error));
         } else if tenants.names[..at].contains(name) {
-            invalid(layers, &["tenants", "names"], format!("\"{name}\" stands there twice"));
+            invalid(layers, &["tenants", "names"], format!("\"{name}\" is listed twice"));
         }
     }
     let mut names = tenants.names.clone();
@@ -283,7 +283,7 @@ impl Available {
                 self.jwt,
                 "no keys are configured: set jwt.secret_file, jwt.key_file, jwt.jwks_file or jwt.jwks_url",
             ),
-            Authenticator::Http => (self.http, "there is no server to ask: set http_auth.url"),
+            Authenticator::Http => (self.http, "there is no authentication server: set http_auth.url"),
             // Users may come at any time, by the API.
             Authenticator::Password => (true, ""),
         }

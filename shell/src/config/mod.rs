@@ -275,11 +275,11 @@ fn check_memory(layers: &mut Layers, limits: &Limits) {
     let (refuse, pause) = (limits.memory_refuse_percent, limits.memory_pause_percent);
     let cut = limits.memory_cut_percent;
     if pause > cut {
-        let what = format!("pausing publishers ({pause}) comes before cutting consumers ({cut})");
+        let what = format!("pausing publishers ({pause}) must precede disconnecting consumers ({cut})");
         invalid(layers, &["limits", "memory_pause_percent"], what);
     }
     if refuse > pause {
-        let what = format!("refusing connections ({refuse}) comes before pausing publishers ({pause})");
+        let what = format!("refusing connections ({refuse}) must precede pausing publishers ({pause})");
         invalid(layers, &["limits", "memory_refuse_percent"], what);
     }
 }

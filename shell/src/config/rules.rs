@@ -134,7 +134,7 @@ fn rule(
 ) -> Result<OrderedRule, Problem> {
     let set = |key| layers.is_set(&[place, &[key]].concat());
     if !set("effect") {
-        return Err(("effect", "must be there: \"allow\" or \"deny\"".into()));
+        return Err(("effect", "is required: \"allow\" or \"deny\"".into()));
     }
     let number = place.last().copied().unwrap_or_default();
     let name = keys.name.as_deref().unwrap_or(number);
@@ -159,7 +159,7 @@ fn rule(
         return Err(("qos", "QoS is a condition of publishes and of SUBSCRIBE, not of deliveries".into()));
     }
     if !keys.tenants.is_empty() && place.first() == Some(&"tenant") {
-        return Err(("tenants", "a tenant's rules apply only to that tenant: leave it away".into()));
+        return Err(("tenants", "a tenant's rules apply only to that tenant: remove this key".into()));
     }
     for tenant in keys.tenants.iter().filter(|t| !t.contains(['*', '%', '$'])) {
         if !tenants.contains(tenant) {
@@ -186,11 +186,11 @@ fn rule(
 fn topic(text: &str) -> Result<Template, String> {
     let template = Template::parse(text).map_err(|e| format!("\"{text}\": {e}"))?;
     if text.starts_with("$share/") {
-        return Err(format!("\"{text}\": name the filter behind the group; it counts for groups as well"));
+        return Err(format!("\"{text}\": omit the $share prefix; rules also apply to shared subscriptions"));
     }
     if text.is_empty() || !is_filter(&template.sample()) {
         return Err(format!(
-            "\"{text}\" is no topic filter: + and # must fill a whole level, and # must be last"
+            "\"{text}\" is not a valid topic filter: + and # must fill a whole level, and # must be last"
         ));
     }
     Ok(template)

@@ -42,9 +42,9 @@ fn every_mistake_in_a_rule_names_its_place_and_the_way_out() {
     let rule = |keys: &str| mistakes(&format!("[[rule]]\neffect = \"deny\"\n{keys}\n"));
     for (keys, place, words) in [
         ("topics = [\"a/%x\"]", "mast.toml:3: `rule.1.topics`", "\"%x\" is no placeholder"),
-        ("topics = [\"a/#/b\"]", "`rule.1.topics`", "is no topic filter"),
-        ("topics = [\"\"]", "`rule.1.topics`", "is no topic filter"),
-        ("topics = [\"$share/g/a\"]", "`rule.1.topics`", "behind the group"),
+        ("topics = [\"a/#/b\"]", "`rule.1.topics`", "is not a valid topic filter"),
+        ("topics = [\"\"]", "`rule.1.topics`", "is not a valid topic filter"),
+        ("topics = [\"$share/g/a\"]", "`rule.1.topics`", "omit the $share prefix"),
         ("users = [\"%\"]", "`rule.1.users`", "%%"),
         ("client_ids = [\"${\"]", "`rule.1.client_ids`", "${name}"),
         ("sources = [\"10.0.0.1/8\"]", "`rule.1.sources`", "10.0.0.0/8"),
@@ -60,11 +60,11 @@ fn every_mistake_in_a_rule_names_its_place_and_the_way_out() {
         let said = rule(keys);
         assert!(said.contains(place) && said.contains(words), "{keys}: {said}");
     }
-    assert!(mistakes("[[rule]]\ntopics = [\"a\"]\n").contains("`rule.1.effect`: must be there"));
+    assert!(mistakes("[[rule]]\ntopics = [\"a\"]\n").contains("`rule.1.effect`: is required"));
     assert!(mistakes("[rule.first]\neffect = \"deny\"\n").contains("stand as [[rule]]"));
     assert!(mistakes("[tenant.a]\nrule = 5\n").contains("`tenant.a.rule` is a section"));
     let tenants = "[[tenant.acme.rule]]\neffect = \"deny\"\ntenants = [\"acme\"]\n";
-    assert!(mistakes(tenants).contains("leave it away"), "{}", mistakes(tenants));
+    assert!(mistakes(tenants).contains("remove this key"), "{}", mistakes(tenants));
 }
 
 #[test]

@@ -180,8 +180,8 @@ fn what_contradicts_itself_is_refused() {
         ("[tenants]\ndefault = \"other\"", "no tenant \"other\"; there are: default"),
         ("[admin]\nbind = \"18083\"", "not an address with a port"),
         ("[mqtt]\naccept_v3 = false\naccept_v5 = false", "no MQTT version is left"),
-        ("[limits]\nmemory_refuse_percent = 99", "comes before pausing"),
-        ("[limits]\nmemory_pause_percent = 99", "comes before cutting"),
+        ("[limits]\nmemory_refuse_percent = 99", "must precede pausing"),
+        ("[limits]\nmemory_pause_percent = 99", "must precede disconnecting"),
         ("[store]\nmax_bytes = \"100MiB\"", "fewer than four journal files"),
     ] {
         let error = mistakes(text);
@@ -192,7 +192,7 @@ fn what_contradicts_itself_is_refused() {
 #[test]
 fn a_tenant_named_twice_is_refused_by_its_key() {
     let text = mistakes("[tenants]\nnames = [\"default\", \"acme\", \"acme\"]");
-    assert!(text.contains("tenants.names") && text.contains("\"acme\" stands there twice"), "{text}");
+    assert!(text.contains("tenants.names") && text.contains("\"acme\" is listed twice"), "{text}");
     // Named in the list and in a section of its own is one tenant.
     let config = load("[tenants]\nnames = [\"default\", \"acme\"]\n[tenant.acme]");
     assert_eq!(config.tenants, ["default", "acme"]);

@@ -150,10 +150,7 @@ fn bound(address: SocketAddr) -> io::Result<TcpListener> {
 pub fn unix(path: &Path, mode: u32) -> io::Result<BoundUnix> {
     if let Ok(metadata) = std::fs::symlink_metadata(path) {
         if !metadata.file_type().is_socket() {
-            return Err(io::Error::new(
-                io::ErrorKind::AlreadyExists,
-                "a file that is no socket is in the way",
-            ));
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket"));
         }
         match UnixStream::connect(path) {
             Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
@@ -297,7 +294,7 @@ mod tests {
         std::fs::write(&path, "data").expect("write");
         let endpoint = Endpoint::Unix { path: path.clone(), mode: 0o660 };
         let error = open(&listener(endpoint)).expect_err("in the way").to_string();
-        assert!(error.contains("no socket is in the way"), "{error}");
+        assert!(error.contains("is not a socket"), "{error}");
         assert_eq!(std::fs::read_to_string(&path).expect("still there"), "data");
     }
 }

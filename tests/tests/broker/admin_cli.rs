@@ -40,7 +40,7 @@ fn tenants_users_and_rules_are_made_and_shown_from_the_command_line() {
     let token = run(&["token", "create", "-t", "acme"], "");
     let token = token.lines().find_map(|line| line.strip_prefix("token: ")).expect("a token");
     let (good, _, err) = api.with(token).command(&["tenant", "create", "x"], "");
-    assert!(!good && err.contains("this token is for one tenant alone") && err.contains("(scope)"), "{err}");
+    assert!(!good && err.contains("this token is limited to one tenant") && err.contains("(scope)"), "{err}");
     run(&["tenant", "delete", "acme", "--wait"], "");
     let (good, _, err) = api.command(&["tenant", "show", "acme"], "");
     assert!(!good && err.contains("(missing)"), "{err}");

@@ -54,7 +54,7 @@ fn a_refused_login_is_told_to_the_tenant_that_it_was_for_and_to_no_other() {
     let (_, got) = Connect::v5("c4").attempt_on(ws::tcp(broker.at(1884)));
     assert_eq!(got.reason(), 0x87);
     let entry = |id: &str, user: &str, why: &str, count| (id.into(), user.into(), why.into(), count);
-    let anonymous = entry("c4", "", "not taken by this listener", 1);
+    let anonymous = entry("c4", "", "not allowed on this listener", 1);
     assert_eq!(refused(&acme, "/tenants/acme"), [anonymous, entry("c1", "ann", "wrong password", 3)]);
     assert_eq!(refused(&globex, "/tenants/globex"), [entry("c3", "ann", "no such user", 1)]);
     assert_eq!(refused(&api, ""), [entry("c2", "nobody", "no such user", 1)]);

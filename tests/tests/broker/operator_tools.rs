@@ -97,7 +97,7 @@ fn a_salvage_says_what_is_wrong_with_its_directories() {
     assert!(broker.terminate().success());
     let nothing = mast(&dir, &["salvage", "--data-dir", "nowhere", "--to", "new2"]);
     assert!(
-        nothing.status.code() == Some(1) && said(&nothing).contains("no store in it"),
+        nothing.status.code() == Some(1) && said(&nothing).contains("no store found"),
         "{}",
         said(&nothing)
     );

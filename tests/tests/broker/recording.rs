@@ -55,7 +55,7 @@ fn a_broker_s_life_is_the_same_when_it_is_played_again_and_no_secret_is_in_its_r
     let files = recordings(&broker);
     assert_eq!(files.len(), 2, "the first one is kept");
     let report = said(&replay(&files[1], &[]));
-    assert!(report.contains("\nidentical: ") && report.contains("end: without a word"), "{report}");
+    assert!(report.contains("\nidentical: ") && report.contains("end: no end marker"), "{report}");
     assert!(report.contains("restored ") && report.contains("connections 1,"), "{report}");
 }
 
@@ -111,7 +111,7 @@ fn a_load_is_played_again_and_damage_ends_the_replay_where_it_stands() {
     for cut in [0, 5, 40, whole.len() / 3, whole.len() - 1] {
         fs::write(&part, &whole[..cut]).expect("written");
         let report = said(&replay(&part, &[]));
-        let told = ["no recording of mast", "before its first step", "the file is cut off", "without a word"];
+        let told = ["not a mast recording", "before its first step", "the file is cut off", "no end marker"];
         assert!(told.iter().any(|t| report.contains(t)), "cut at {cut}: {report}");
         assert!(cut < 1000 || report.contains("\nidentical: "), "cut at {cut}: {report}");
         let mut damaged = whole.clone();
@@ -119,7 +119,7 @@ fn a_load_is_played_again_and_damage_ends_the_replay_where_it_stands() {
         fs::write(&part, &damaged).expect("written");
         let report = said(&replay(&part, &[]));
         let told =
-            ["no recording of mast", "before its first step", "the file is damaged", "the file is cut off"];
+            ["not a mast recording", "before its first step", "the file is damaged", "the file is cut off"];
         assert!(told.iter().any(|t| report.contains(t)), "damaged at {cut}: {report}");
     }
 }

@@ -69,7 +69,7 @@ fn a_recording_begins_amid_the_life_of_sessions_and_is_played_by_itself() {
     let mut connections = 0;
     for file in &begun {
         let report = replay(file);
-        assert!(report.contains("end: somebody ended the recording"), "{report}");
+        assert!(report.contains("end: the recording was stopped"), "{report}");
         connections += report.matches("connections ").count();
         let bytes = fs::read(file).expect("the recording");
         for secret in ["pass-word-of-ann", "last-words-of-ann", "payload-of-ann", "$argon2"] {
@@ -160,7 +160,7 @@ fn a_ring_keeps_the_last_of_a_recording_also_after_a_kill() {
     assert!(size <= 5 << 20, "{size}");
     let reports: Vec<String> = kept.iter().map(|file| replay(file)).collect();
     assert_eq!(
-        reports.iter().filter(|r| r.contains("end: it goes on in the next file")).count(),
+        reports.iter().filter(|r| r.contains("end: continued in the next file")).count(),
         kept.len() - 1
     );
 }

@@ -27,7 +27,7 @@ fn a_listener_changes_at_all_edges_and_stays_open() {
         json!({ "cert_pem": pair.cert, "key_pem": pair.key })
     };
     let door = |tls: Value| json!({ "name": "secure", "kind": "mqtt", "bind": ["0.0.0.0"], "port": PORT, "allow_anonymous": true, "tls": tls });
-    let opened = || edges[1].log().matches("listening, by the API").count();
+    let opened = || edges[1].log().matches("listening (created through the API)").count();
 
     apis[0].post("/api/v1/listeners", &door(tls(&first))).ok();
     edges[1].until("the listener at the other edge", || greets(&edges[1], &first));

@@ -56,7 +56,7 @@ fn the_three_cores_of_the_example_keep_three_copies_and_edges_find_them() {
 
     let mut edge = member(&example("edge1.toml"), ip);
     edge.spawn();
-    edge.until("the edge's link", || edge.log().contains("the cluster answers"));
+    edge.until("the edge's link", || edge.log().contains("connected to the cluster"));
     assert!(edge.log().contains("replicas=3"), "{}", edge.log());
     edge.kill();
 

@@ -64,7 +64,10 @@ fn case(kind: &str) -> Case {
             api(node, first).get("/api/v1/audit").items("object").contains(&"tenant/globex".to_owned())
         }),
         "drops" => owned("mast pub -h $HOST -u probe -P pw -t secret -m x", |node, first| {
-            api(node, first).get("/api/v1/tenants/acme/drops").ok().to_string().contains("secret")
+            // Other edges see a drop only once it is stored, after up to a minute.
+            [node, first].iter().any(|node| {
+                api(node, first).get("/api/v1/tenants/acme/drops").ok().to_string().contains("secret")
+            })
         }),
         _ => panic!("add a case for the resource {kind}"),
     }

@@ -109,7 +109,7 @@ limits! {
         "Connected clients. One that takes over its own session's connection takes its place."
         v5 "CONNACK 0x97." v3 "CONNACK 0x03.";
     ConnectsPerSecond "connects_per_second" PerSecond "none" false
-        "CONNECTs that were authenticated, whatever became of them."
+        "Authenticated CONNECT packets, whether accepted or not."
         v5 "CONNACK 0x9F." v3 "CONNACK 0x03.";
     PersistentSessions "persistent_sessions" Count "none" true
         "Sessions that outlive their connection, connected or not. One that comes back counts once."
@@ -145,13 +145,13 @@ limits! {
         "Topics, properties and payloads of retained messages. Replacing a message counts the difference."
         v5 "PUBACK or PUBREC 0x97; QoS 0 is dropped and counted." v3 "The connection ends; QoS 0 is dropped and counted.";
     OfflineMessages "offline_messages" Count "offline.max_messages" false
-        "Messages kept for one absent session; what happens beyond is `offline.when_full`."
+        "Messages stored for one offline session; what happens beyond is `offline.when_full`."
         v5 "The oldest are missing on return; with `refuse-new` its publishers get 0x97." v3 "The oldest are missing on return; with `refuse-new` its publishers are disconnected.";
     OfflineBytes "offline_bytes" Bytes "offline.max_bytes" false
-        "Bytes kept for one absent session, as above."
+        "Bytes stored for one offline session, as above."
         v5 "The oldest are missing on return; with `refuse-new` its publishers get 0x97." v3 "The oldest are missing on return; with `refuse-new` its publishers are disconnected.";
     LogBytes "log_bytes" Bytes "limits.max_offline_bytes_per_tenant" true
-        "Bytes of the tenant's messages in the log. Beyond it the oldest go, whoever may need them."
+        "Bytes of the tenant's messages in the log. Above it the oldest are deleted, even if a session still needs them."
         v5 "The oldest are missing on return." v3 "The oldest are missing on return.";
     PacketSize "packet_size" PacketBytes "mqtt.max_packet_size" false
         "Bytes of one packet from a client, for connections made from now on."
@@ -170,10 +170,10 @@ limits! {
         v5 "Session Expiry Interval in CONNACK." v3 "Session present 0 on a late return.";
     KeepAliveMin "keep_alive_min" KeepAlive "none" false
         "Shortest keep alive; a shorter one counts as this."
-        v5 "Server Keep Alive in CONNACK." v3 "The connection is cut later than it asked for.";
+        v5 "Server Keep Alive in CONNACK." v3 "The connection is closed later than it asked for.";
     KeepAliveMax "keep_alive_max" KeepAlive "mqtt.keep_alive_max" false
         "Longest keep alive; a longer one, or none, counts as this."
-        v5 "Server Keep Alive in CONNACK." v3 "The connection is cut after one and a half times this without a packet.";
+        v5 "Server Keep Alive in CONNACK." v3 "The connection is closed after one and a half times this without a packet.";
     ReceiveMaximum "receive_maximum" Window "mqtt.receive_maximum" false
         "Unacknowledged publishes of QoS 1 and 2 of one client, for connections made from now on."
         v5 "Receive Maximum in CONNACK; DISCONNECT 0x93." v3 "Acknowledgements come later: further packets are not read.";

@@ -136,7 +136,7 @@ async fn nodes(edge: &Edge) -> Vec<NodeView> {
     let heard = members.ask(Whom::All, &Question::Status, PATIENCE).await;
     let silent = remembered.into_iter().map(|(member, silent_for, stopped)| {
         let state = if stopped { NodeState::Stopped } else { NodeState::CutOff };
-        let silent = format!("it was last heard of {} s ago", silent_for.as_secs());
+        let silent = format!("last seen {} s ago", silent_for.as_secs());
         let problems = if stopped { Vec::new() } else { vec![silent] };
         let view = NodeView { version: None, problems, ..NodeView::new(&member.name, member.part, state) };
         ((member.part, member.name), view)

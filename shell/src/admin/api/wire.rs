@@ -132,7 +132,7 @@ impl Caller {
     pub fn is_global(&self) -> Result<(), Problem> {
         if self.tenant.is_some() {
             let way_out = "use a global token";
-            return Err(Problem::new(403, "scope", "this token is for one tenant alone", way_out));
+            return Err(Problem::new(403, "scope", "this token is limited to one tenant", way_out));
         }
         Ok(())
     }

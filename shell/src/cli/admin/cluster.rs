@@ -120,7 +120,7 @@ mod tests {
         let status = json!({
             "nodes": [ { "name": "e1", "role": "edge", "state": "draining", "clients": 2 } ],
             "stream": { "name": "MAST_0", "leader": null, "messages": 1, "bytes": 2, "max_bytes": 3, "replicas": [] },
-            "problems": ["core c2: it was last heard of 9 s ago"],
+            "problems": ["core c2: last seen 9 s ago"],
         });
         let text = text(&status);
         assert!(text.contains("e1    edge  draining"), "{text}");
