@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn mistakes_name_what_there_is() {
         let error = |text: &str| parse(&words(text)).err().map(|e| e.to_string()).unwrap_or_default();
-        assert!(error("pub content-type x").contains("there are connect, publish"));
+        assert!(error("pub content-type x").contains("one of connect, publish"));
         assert!(error("publish will-delay-interval 1").contains("no such property"));
         assert!(error("connect receive-maximum 0").contains("out of range"));
         assert!(error("publish user-property a").contains("a name and a value"));

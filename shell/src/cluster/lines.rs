@@ -105,7 +105,7 @@ mod tests {
     fn complaints_are_said_in_the_words_of_the_configuration() {
         let said = |line: &str| hint(split(line).1);
         let name = "[1] [ERR] 10.0.0.1:6222 - rid:14 - Rejecting connection, cluster name \"b\" does not match \"a\"";
-        assert!(said(name).is_some_and(|h| h.contains("at 10.0.0.1 belongs") && h.contains("cluster.name")));
+        assert!(said(name).is_some_and(|h| h.contains("at 10.0.0.1 has") && h.contains("cluster.name")));
         let secret = "[1] [ERR] 10.0.0.1:6222 - rid:12 - Route Error 'Authorization Violation'";
         assert!(said(secret).is_some_and(|h| h.contains("cluster.secret")));
         assert_eq!(said("[1] [WRN] JetStream has not established contact with a meta leader"), None);

@@ -26,7 +26,7 @@ fn a_core_with_a_new_name_is_one_too_many_until_the_old_one_is_removed() {
 
     // The machine of the one that leads dies and is replaced, and nobody sets the name. Its successor never hears of it.
     let leads =
-        |n: &usize| cluster.cores[0].log().contains(&format!("takes messages leader=\"core{}\"", n + 1));
+        |n: &usize| cluster.cores[0].log().contains(&format!("accepts messages leader=\"core{}\"", n + 1));
     let old = (0..3).find(leads).expect("one leads");
     cluster.cores.remove(old).kill();
     let old = format!("core{}", old + 1);
@@ -61,7 +61,7 @@ fn a_core_with_a_new_name_is_one_too_many_until_the_old_one_is_removed() {
 
 #[test]
 fn an_edge_waits_while_another_one_has_its_name() {
-    const SAYS: &str = "another edge is called edge1 and runs";
+    const SAYS: &str = "another edge is called edge1 and is running";
     let mut cluster = Cluster::start();
     let mut twin = member(&example("edge2.toml").replace("\"edge2\"", "\"edge1\""), cluster.ip);
     twin.env("MAST__CLUSTER__CLIENT_PORT", "4399");

@@ -275,7 +275,7 @@ mod tests {
         assert_eq!((view.leader.as_deref(), view.messages, view.replicas.len()), (Some("a"), 3, 3));
         let problems = view.problems();
         assert!(problems[0].contains("80 %") && problems[2].contains("on c"), "{problems:?}");
-        assert!(problems[1].contains("4 of 5 copies"), "{problems:?}");
+        assert!(problems[1].contains("4 of 5 replicas"), "{problems:?}");
         assert_eq!(problems.len(), 3);
     }
 }

@@ -55,6 +55,7 @@ impl Client {
     pub fn has(&self, path: &str) -> Result<bool, Failure> {
         match self.ask("GET", path, None)? {
             (404, _) => Ok(false),
+            (200..300, _) => Ok(true),
             _ => self.send("GET", path, None).map(|_| true),
         }
     }
