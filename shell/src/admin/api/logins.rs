@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::nodes;
-use super::wire::Door;
+use super::wire::AdminHandle;
 use super::wire::{Caller, Names, Page, answer};
 use crate::admin::problem::Problem;
 use crate::auth::Attempts;
@@ -59,7 +59,7 @@ fn list(caller: &Caller, tenant: Option<&str>) -> Response {
     answer(200, &Page::<RefusedLogin> { items, next: None })
 }
 
-pub(super) fn routes(handle: &Door) -> Routes {
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
         .routes(routes!(refused).layer(from_fn_with_state(handle.clone(), nodes::merged)))
         .routes(routes!(refused_without_tenant).layer(from_fn_with_state(handle.clone(), nodes::merged)))

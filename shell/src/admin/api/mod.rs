@@ -31,7 +31,7 @@ use std::sync::LazyLock;
 use utoipa::OpenApi;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa_axum::router::OpenApiRouter;
-use wire::{Caller, Door, answer};
+use wire::{AdminHandle, Caller, answer};
 
 /// The document that describes the API.
 #[derive(OpenApi)]
@@ -53,10 +53,10 @@ impl utoipa::Modify for Bearer {
 }
 
 /// Routes together with their OpenAPI description.
-type Routes = OpenApiRouter<Door>;
+type Routes = OpenApiRouter<AdminHandle>;
 
 /// Modules whose responses cover all edges take the handle for their middleware.
-fn routes(handle: &Door) -> Routes {
+fn routes(handle: &AdminHandle) -> Routes {
     Routes::with_openapi(Document::openapi())
         .merge(audit::routes())
         .merge(authenticators::routes())
@@ -77,14 +77,14 @@ fn routes(handle: &Door) -> Routes {
 }
 
 /// The routes.
-pub fn router(door: Door) -> Router {
-    Router::from(routes(&door))
+pub fn router(handle: AdminHandle) -> Router {
+    Router::from(routes(&handle))
         .route("/api/v1/openapi.json", get(document))
         .route("/api/{*rest}", any(|| async { no_such_path() }))
         .method_not_allowed_fallback(|| async {
             Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
         })
-        .with_state(door)
+        .with_state(handle)
 }
 
 fn no_such_path() -> Problem {
@@ -96,7 +96,7 @@ async fn document(_caller: Caller) -> Response {
 }
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::to_value(routes(&Door::default()).into_openapi())
+    serde_json::to_value(routes(&AdminHandle::default()).into_openapi())
         .expect("it has no maps with keys other than texts")
 });
 

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::nodes;
-use super::wire::Door;
+use super::wire::AdminHandle;
 use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
@@ -211,7 +211,7 @@ async fn page(
     Ok((items, (place.shard < admin.desk.shards()).then_some(place)))
 }
 
-pub(super) fn routes(handle: &Door) -> Routes {
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
         .routes(routes!(list).layer(from_fn_with_state(handle.clone(), nodes::listed)))
         .routes(routes!(read, delete).layer(from_fn_with_state(handle.clone(), nodes::wherever)))

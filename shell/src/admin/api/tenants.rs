@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::nodes;
-use super::wire::Door;
+use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, page_of};
 use crate::admin::problem::Problem;
 use crate::admin::records::{TenantObject, UserObject};
@@ -90,7 +90,7 @@ fn look(admin: &Admin, name: &str) -> Option<TenantView> {
     (of_file || made.is_some()).then(|| view(name, made, of_file))
 }
 
-pub(super) fn routes(handle: &Door) -> Routes {
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
         .routes(routes!(list, create))
         .routes(routes!(read, change, delete))

@@ -21,7 +21,10 @@ const PAGE: usize = 100;
 pub const PAGE_MAX: usize = 1000;
 
 /// Where the API finds the broker: empty until it runs.
-pub type Door = Arc<ArcSwapOption<Admin>>;
+pub type AdminHandle = Arc<ArcSwapOption<Admin>>;
+
+/// The released name of [`AdminHandle`].
+pub type Door = AdminHandle;
 
 /// Who calls, by its token.
 pub struct Caller {
