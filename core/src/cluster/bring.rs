@@ -44,6 +44,11 @@ impl Shard {
     /// A CONNECT was admitted. Whether its session is somewhere is known for sure once this shard has seen all that was
     /// written before.
     pub(crate) fn arrive(&mut self, id: ConnId, admission: Box<Admission>) {
+        // If the barrier fails, the CONNECT is still newer than everything this shard has seen.
+        let seen = self.plane.head.get(crate::shard::EMBEDDED);
+        if let Some(conn) = self.plane.conn(id).filter(|_| self.cluster.is_some()) {
+            conn.arrived = conn.arrived.max(seen);
+        }
         if self.is_cut_off() {
             self.arrive_alone(id, &admission);
             return;

@@ -37,7 +37,8 @@ impl Shard {
         let Some(session) = self.plane.session(id).filter(|s| s.stored.revision.is_none()) else { return };
         let (tenant, client, at) = (session.mount.tenant(), session.client_id.clone(), session.stored.since);
         let principal = session.principal.clone();
-        if self.has_neighbours() {
+        // Other nodes may exist even if their leases are not visible yet.
+        if self.cluster.is_some() {
             self.effects.push(Effect::Cast(Cast::Claim { tenant, client, principal, at }));
         }
     }
