@@ -3,13 +3,13 @@
 //! Every question names its tenant: nothing of another one can come back. Only [`Ask::DropSums`], [`Ask::Connections`]
 //! and [`Ask::Nodes`] are about all: they bring bare numbers, for administration itself.
 
-mod read;
+pub(crate) mod read;
 mod tenant;
 
 use crate::authz::Denied;
 use crate::codec::{Reason, SubOptions, Version};
 use crate::conn::Phase;
-use crate::ids::{ConnId, NodeId, SessionId, TenantId};
+use crate::ids::{ConnId, NodeId, TenantId};
 use crate::message::Message;
 use crate::shard::Shard;
 use crate::shard::input::Effect;
@@ -288,44 +288,51 @@ impl Shard {
         let answer = match ask {
             Ask::Fence => Some(Answer::Done),
             Ask::Connections => {
-                let open = self.plane.conns.iter().flatten().filter(|c| c.phase != Phase::Closing);
+                let open = self.cx.plane.conns.iter().flatten().filter(|c| c.phase != Phase::Closing);
                 Some(Answer::Connections(open.count() as u64))
             }
-            Ask::Nodes => Some(self.cluster.as_ref().map_or(Answer::Missing, |cluster| Answer::Nodes {
-                own: cluster.config.node,
-                there: cluster.nodes.keys().copied().collect(),
+            Ask::Nodes => Some(self.cx.membership.as_ref().map_or(Answer::Missing, |membership| {
+                Answer::Nodes { own: membership.config().node, there: membership.nodes().collect() }
             })),
             Ask::Sessions { tenant, from, max, filter } => {
-                Some(self.list_sessions(tenant, from, max, &filter))
+                Some(read::list_sessions(&mut self.cx, tenant, from, max, &filter))
             }
-            Ask::SessionWithBacklog { tenant, client } => self.count_backlog(token, tenant, &client),
+            Ask::SessionWithBacklog { tenant, client } => {
+                read::count_backlog(&mut self.cx, &self.quotas, token, tenant, &client)
+            }
             Ask::Orphans => Some(Answer::Left { count: self.orphans() as u64 }),
-            Ask::Session { tenant, client } => Some(self.one_session(tenant, &client)),
+            Ask::Session { tenant, client } => Some(read::one_session(&mut self.cx, tenant, &client)),
             Ask::Subscriptions { tenant, client, after, max } => {
-                Some(self.list_subscriptions(tenant, &client, after.as_deref(), max))
+                Some(read::list_subscriptions(&mut self.cx, tenant, &client, after.as_deref(), max))
             }
             Ask::Disconnect { tenant, client, reason } => {
                 Some(self.disconnect_client(tenant, &client, reason))
             }
             Ask::EndSession { tenant, client } => self.end_absent(token, tenant, &client),
-            Ask::Retained { tenant, cursor, max } => Some(self.list_retained(tenant, cursor, max)),
-            Ask::RemoveRetained { tenant, topic } => self.remove_retained(token, tenant, &topic),
-            Ask::Limits { tenant } => {
-                Some(self.usage_of(tenant).map_or(Answer::Missing, |usage| Answer::Limits(Box::new(usage))))
+            Ask::Retained { tenant, cursor, max } => {
+                Some(read::list_retained(&mut self.cx, tenant, cursor, max))
             }
-            Ask::Usage { tenant } => Some(match self.tenant(tenant) {
+            Ask::RemoveRetained { tenant, topic } => self.remove_retained(token, tenant, &topic),
+            Ask::Limits { tenant } => Some(
+                self.quotas
+                    .usage_of(&self.cx, tenant)
+                    .map_or(Answer::Missing, |usage| Answer::Limits(Box::new(usage))),
+            ),
+            Ask::Usage { tenant } => Some(match self.cx.tenant(tenant) {
                 Some(tenant) => Answer::Usage(Box::new(tenant.counters.clone())),
                 None => Answer::Missing,
             }),
-            Ask::Denials { tenant } => Some(match self.tenant(tenant) {
+            Ask::Denials { tenant } => Some(match self.cx.tenant(tenant) {
                 Some(tenant) => {
                     let denials = tenant.denials.iter().flat_map(|denials| denials.iter());
                     Answer::Denials(denials.cloned().collect())
                 }
                 None => Answer::Missing,
             }),
-            Ask::Drops { tenant } => Some(Answer::Drops(self.plane.drops.of(tenant).cloned().map(Box::new))),
-            Ask::DropSums => Some(Answer::DropSums(self.plane.drops.sums().collect())),
+            Ask::Drops { tenant } => {
+                Some(Answer::Drops(self.cx.plane.drops.of(tenant).cloned().map(Box::new)))
+            }
+            Ask::DropSums => Some(Answer::DropSums(self.cx.plane.drops.sums().collect())),
             Ask::EndTenant { tenant } => {
                 self.end_tenant(token, tenant);
                 None
@@ -336,13 +343,13 @@ impl Shard {
             }
         };
         if let Some(answer) = answer {
-            self.effects.push(Effect::Answer { token, answer });
+            self.cx.effects.push(Effect::Answer { token, answer });
         }
     }
 
     /// Commits what was asked for; the answer follows the store's.
-    fn commit_asked(&mut self, token: u64, then: Asked, writes: Vec<Write>) {
-        self.commit(Op::Asked { token, then }, writes, Durability::Synced);
+    pub(crate) fn commit_asked(&mut self, token: u64, then: Asked, writes: Vec<Write>) {
+        self.cx.commit(Op::Asked { token, then }, writes, Durability::Synced);
     }
 
     /// What was asked for is stored (or not).
@@ -354,16 +361,12 @@ impl Shard {
             }
             (CommitResult::Refused(_) | CommitResult::Unknown, _) => Answer::Failed(result.clone()),
         };
-        self.effects.push(Effect::Answer { token, answer });
-    }
-
-    fn client(&mut self, tenant: TenantId, client: &str) -> Option<SessionId> {
-        self.tenant(tenant)?.clients.get(client).copied()
+        self.cx.effects.push(Effect::Answer { token, answer });
     }
 
     fn disconnect_client(&mut self, tenant: TenantId, client: &str, reason: Reason) -> Answer {
-        let Some(id) = self.client(tenant, client) else { return Answer::Missing };
-        match self.plane.session(id).and_then(|s| s.conn) {
+        let Some(id) = self.cx.client(tenant, client) else { return Answer::Missing };
+        match self.cx.plane.session(id).and_then(|s| s.conn) {
             Some(conn) => {
                 self.disconnect(conn, reason);
                 Answer::Done
@@ -373,8 +376,8 @@ impl Shard {
     }
 
     fn end_absent(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
-        let Some(id) = self.client(tenant, client) else { return Some(Answer::Missing) };
-        let Some(session) = self.plane.session(id) else { return Some(Answer::Missing) };
+        let Some(id) = self.cx.client(tenant, client) else { return Some(Answer::Missing) };
+        let Some(session) = self.cx.plane.session(id) else { return Some(Answer::Missing) };
         if session.conn.is_some() || session.busy {
             return Some(Answer::Busy);
         }
@@ -387,7 +390,7 @@ impl Shard {
     }
 
     fn remove_retained(&mut self, token: u64, tenant: TenantId, topic: &str) -> Option<Answer> {
-        let there = self.tenant(tenant).is_some_and(|t| t.retained.get(topic).is_some());
+        let there = self.cx.tenant(tenant).is_some_and(|t| t.retained.get(topic).is_some());
         if !there {
             return Some(Answer::Missing);
         }

@@ -4,11 +4,14 @@ use crate::ask::{
     Answer, ConnectionInfo, LOOKED_AT, NAMES_LOOKED_AT, SessionFilter, SessionInfo, SubscriptionInfo,
 };
 use crate::ids::{SessionId, TenantId};
+use crate::quota::Quotas;
 use crate::session::Session;
+use crate::session::pages;
 use crate::settings::WhenFull;
+use crate::shard::EMBEDDED;
+use crate::shard::context::Context;
 use crate::shard::input::Effect;
 use crate::shard::ops::Op;
-use crate::shard::{EMBEDDED, Shard};
 use crate::store::port::{Read, ReadResult};
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
@@ -27,133 +30,136 @@ impl SessionFilter {
     }
 }
 
-impl Shard {
-    pub(super) fn list_sessions(
-        &mut self,
-        tenant: TenantId,
-        from: u32,
-        max: u32,
-        filter: &SessionFilter,
-    ) -> Answer {
-        let mut found = Vec::new();
-        let mut next = None;
-        for (looked_at, (idx, generation, session)) in self.plane.sessions.iter_from(from).enumerate() {
-            if found.len() >= max as usize || looked_at >= LOOKED_AT {
-                next = Some(idx);
-                break;
-            }
-            if session.mount.tenant() == tenant && filter.admits(session) {
-                found.push(SessionId { idx, generation });
-            }
+pub(super) fn list_sessions(
+    cx: &mut Context,
+    tenant: TenantId,
+    from: u32,
+    max: u32,
+    filter: &SessionFilter,
+) -> Answer {
+    let mut found = Vec::new();
+    let mut next = None;
+    for (looked_at, (idx, generation, session)) in cx.plane.sessions.iter_from(from).enumerate() {
+        if found.len() >= max as usize || looked_at >= LOOKED_AT {
+            next = Some(idx);
+            break;
         }
-        let sessions = found.into_iter().filter_map(|id| self.session_info(id)).collect();
-        Answer::Sessions { sessions, next }
-    }
-
-    pub(super) fn one_session(&mut self, tenant: TenantId, client: &str) -> Answer {
-        let info = self.client(tenant, client).and_then(|id| self.session_info(id));
-        info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)))
-    }
-
-    /// Returns `None` if the response has to wait for the store.
-    pub(super) fn count_backlog(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
-        let behind =
-            self.client(tenant, client).filter(|id| self.plane.session(*id).is_some_and(|s| s.feed.behind));
-        let Some((id, read)) = behind.and_then(|id| Some((id, self.log_read(id)?))) else {
-            return Some(self.one_session(tenant, client));
-        };
-        let limits = self.offline_limits(tenant);
-        let limited = limits.when_full == WhenFull::DropOldest && !self.plane.is_attached(id);
-        // Without any limit a cluster would read every message instead of counting.
-        let (max_count, max_bytes) =
-            if limited { (limits.max_messages, limits.max_bytes) } else { (u64::from(u32::MAX), u64::MAX) };
-        self.read(Op::Count { session: id, token }, Read::Bound { read, max_count, max_bytes });
-        None
-    }
-
-    /// If the store failed, `lag` remains the distance in the log, which is an upper bound.
-    pub(crate) fn backlog_counted(&mut self, token: u64, id: SessionId, result: &ReadResult) {
-        let mut info = self.session_info(id);
-        if let (Some(info), ReadResult::Bound { kept, kept_bytes, .. }) = (&mut info, result) {
-            info.lag = Some(*kept);
-            info.queued = info.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
-            info.queued_bytes = info.queued_bytes.saturating_add(*kept_bytes);
+        if session.mount.tenant() == tenant && filter.admits(session) {
+            found.push(SessionId { idx, generation });
         }
-        let answer = info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)));
-        self.effects.push(Effect::Answer { token, answer });
     }
+    let sessions = found.into_iter().filter_map(|id| session_info(cx, id)).collect();
+    Answer::Sessions { sessions, next }
+}
 
-    fn session_info(&mut self, id: SessionId) -> Option<SessionInfo> {
-        let head = self.plane.head.get(EMBEDDED);
-        let session = self.plane.session(id)?;
-        let conn = session.conn;
-        let mut info = SessionInfo {
-            client: session.client_id.clone(),
-            user: session.principal.clone(),
-            connection: None,
-            away_since: session.away.map(|away| away.since),
-            persistent: session.persistent,
-            expiry_secs: session.expiry_secs,
-            subscriptions: session.subscriptions.len() as u32,
-            inflight: session.out.inflight.len() as u32,
-            inflight_max: session.out.quota,
-            inbound: session.inbound.len() as u32,
-            queued: session.feed.pending.len() as u32,
-            queued_bytes: session.feed.pending_bytes as u64,
-            lag: session.feed.behind.then(|| head.0.saturating_sub(session.feed.read_pos.get(EMBEDDED).0)),
-            will: session.will.is_some(),
-            epoch: session.epoch,
-        };
-        info.connection = conn.and_then(|id| self.plane.conn(id)).map(|conn| ConnectionInfo {
-            id: conn.id,
-            version: conn.version,
-            keep_alive: (conn.keep_alive_micros / 1_500_000) as u32,
-            since: conn.since,
-            expires: conn.expires,
-            out_bytes: conn.out.len() as u64,
-        });
-        Some(info)
-    }
+pub(super) fn one_session(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
+    let info = cx.client(tenant, client).and_then(|id| session_info(cx, id));
+    info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)))
+}
 
-    pub(super) fn list_subscriptions(
-        &mut self,
-        tenant: TenantId,
-        client: &str,
-        after: Option<&str>,
-        max: u32,
-    ) -> Answer {
-        let Some(id) = self.client(tenant, client) else { return Answer::Missing };
-        let Some(session) = self.plane.session(id) else { return Answer::Missing };
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut rest = session.subscriptions.range::<str, _>((from, Bound::Unbounded));
-        let page = rest.by_ref().take(max as usize);
-        let subscriptions = page
-            .map(|(filter, s)| SubscriptionInfo { filter: filter.clone(), options: s.options, id: s.id })
-            .collect();
-        Answer::Subscriptions { subscriptions, more: rest.next().is_some() }
-    }
+/// Returns `None` if the response has to wait for the store.
+pub(super) fn count_backlog(
+    cx: &mut Context,
+    quotas: &Quotas,
+    token: u64,
+    tenant: TenantId,
+    client: &str,
+) -> Option<Answer> {
+    let behind = cx.client(tenant, client).filter(|id| cx.plane.session(*id).is_some_and(|s| s.feed.behind));
+    let Some((id, read)) = behind.and_then(|id| Some((id, pages::log_read(cx, id)?))) else {
+        return Some(one_session(cx, tenant, client));
+    };
+    let limits = quotas.offline_limits(cx, tenant);
+    let limited = limits.when_full == WhenFull::DropOldest && !cx.plane.is_attached(id);
+    // Without any limit a cluster would read every message instead of counting.
+    let (max_count, max_bytes) =
+        if limited { (limits.max_messages, limits.max_bytes) } else { (u64::from(u32::MAX), u64::MAX) };
+    cx.read(Op::Count { session: id, token }, Read::Bound { read, max_count, max_bytes });
+    None
+}
 
-    pub(super) fn list_retained(
-        &mut self,
-        tenant: TenantId,
-        mut cursor: Box<RetainedCursor>,
-        max: u32,
-    ) -> Answer {
-        let now = self.plane.now.wall;
-        let Some(state) = self.tenant(tenant) else { return Answer::Missing };
-        let mut budget = NAMES_LOOKED_AT;
-        let (mut messages, mut bytes) = (Vec::new(), 0);
-        let step = state.retained.scan_with(&mut cursor, &mut budget, |_, retained| {
-            if !retained.message.is_expired(now) {
-                bytes += retained.message.size();
-                messages.push(Arc::clone(&retained.message));
-            }
-            if messages.len() >= max as usize || bytes >= PAGE_BYTES {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        });
-        Answer::Retained { messages, next: (step == ScanStep::More).then_some(cursor) }
+/// If the store failed, `lag` remains the distance in the log, which is an upper bound.
+pub(crate) fn backlog_counted(cx: &mut Context, token: u64, id: SessionId, result: &ReadResult) {
+    let mut info = session_info(cx, id);
+    if let (Some(info), ReadResult::Bound { kept, kept_bytes, .. }) = (&mut info, result) {
+        info.lag = Some(*kept);
+        info.queued = info.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
+        info.queued_bytes = info.queued_bytes.saturating_add(*kept_bytes);
     }
+    let answer = info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)));
+    cx.effects.push(Effect::Answer { token, answer });
+}
+
+fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
+    let head = cx.plane.head.get(EMBEDDED);
+    let session = cx.plane.session(id)?;
+    let conn = session.conn;
+    let mut info = SessionInfo {
+        client: session.client_id.clone(),
+        user: session.principal.clone(),
+        connection: None,
+        away_since: session.away.map(|away| away.since),
+        persistent: session.persistent,
+        expiry_secs: session.expiry_secs,
+        subscriptions: session.subscriptions.len() as u32,
+        inflight: session.out.inflight.len() as u32,
+        inflight_max: session.out.quota,
+        inbound: session.inbound.len() as u32,
+        queued: session.feed.pending.len() as u32,
+        queued_bytes: session.feed.pending_bytes as u64,
+        lag: session.feed.behind.then(|| head.0.saturating_sub(session.feed.read_pos.get(EMBEDDED).0)),
+        will: session.will.is_some(),
+        epoch: session.epoch,
+    };
+    info.connection = conn.and_then(|id| cx.plane.conn(id)).map(|conn| ConnectionInfo {
+        id: conn.id,
+        version: conn.version,
+        keep_alive: (conn.keep_alive_micros / 1_500_000) as u32,
+        since: conn.since,
+        expires: conn.expires,
+        out_bytes: conn.out.len() as u64,
+    });
+    Some(info)
+}
+
+pub(super) fn list_subscriptions(
+    cx: &mut Context,
+    tenant: TenantId,
+    client: &str,
+    after: Option<&str>,
+    max: u32,
+) -> Answer {
+    let Some(id) = cx.client(tenant, client) else { return Answer::Missing };
+    let Some(session) = cx.plane.session(id) else { return Answer::Missing };
+    let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+    let mut rest = session.subscriptions.range::<str, _>((from, Bound::Unbounded));
+    let page = rest.by_ref().take(max as usize);
+    let subscriptions = page
+        .map(|(filter, s)| SubscriptionInfo { filter: filter.clone(), options: s.options, id: s.id })
+        .collect();
+    Answer::Subscriptions { subscriptions, more: rest.next().is_some() }
+}
+
+pub(super) fn list_retained(
+    cx: &mut Context,
+    tenant: TenantId,
+    mut cursor: Box<RetainedCursor>,
+    max: u32,
+) -> Answer {
+    let now = cx.plane.now.wall;
+    let Some(state) = cx.tenant(tenant) else { return Answer::Missing };
+    let mut budget = NAMES_LOOKED_AT;
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let step = state.retained.scan_with(&mut cursor, &mut budget, |_, retained| {
+        if !retained.message.is_expired(now) {
+            bytes += retained.message.size();
+            messages.push(Arc::clone(&retained.message));
+        }
+        if messages.len() >= max as usize || bytes >= PAGE_BYTES {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    });
+    Answer::Retained { messages, next: (step == ScanStep::More).then_some(cursor) }
 }

@@ -43,25 +43,25 @@ impl Shard {
             return;
         }
         let mut writes = self.end_sessions(tenant);
-        if self.cluster.is_some() {
+        if self.cx.is_clustered() {
             writes.clear();
             self.bring_none(tenant);
         } else {
             writes.extend(self.end_retained(tenant));
         }
-        let name = self.tenant(tenant).map(|t| t.name.clone()).unwrap_or_default();
-        let key = Key::new(Space::Watermark, &name, &[&self.me.0.to_be_bytes()]);
+        let name = self.cx.tenant(tenant).map(|t| t.name.clone()).unwrap_or_default();
+        let key = Key::new(Space::Watermark, &name, &[&self.cx.me.0.to_be_bytes()]);
         writes.push(Write::Delete { key, expect: Expect::Any });
         self.commit_asked(token, Asked::Tenant(tenant), writes);
     }
 
     fn end_sessions(&mut self, tenant: TenantId) -> Vec<Write> {
-        let of = self.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == tenant);
+        let of = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == tenant);
         let ids: Vec<SessionId> =
             of.map(|(idx, generation, _)| SessionId { idx, generation }).take(SESSIONS).collect();
         let mut writes = Vec::new();
         for id in ids {
-            let Some(session) = self.plane.session(id) else { continue };
+            let Some(session) = self.cx.plane.session(id) else { continue };
             // A will of a tenant that is no more is nobody's.
             session.will = None;
             let (conn, waiting) = (session.conn, session.waiting.take());
@@ -73,7 +73,7 @@ impl Shard {
                 self.disconnect(conn, Reason::ADMINISTRATIVE_ACTION);
             }
             // It may have ended with its connection; or its record is being written, and the next piece ends it.
-            if self.plane.session(id).is_some_and(|s| !s.busy && s.conn.is_none()) {
+            if self.cx.plane.session(id).is_some_and(|s| !s.busy && s.conn.is_none()) {
                 writes.extend(self.end_session_writes(id));
             }
         }
@@ -82,10 +82,10 @@ impl Shard {
     }
 
     fn end_retained(&mut self, tenant: TenantId) -> Vec<Write> {
-        if self.home(tenant) != self.me {
+        if self.cx.home(tenant) != self.cx.me {
             return Vec::new();
         }
-        let Some(state) = self.tenant(tenant) else { return Vec::new() };
+        let Some(state) = self.cx.tenant(tenant) else { return Vec::new() };
         let topics: Vec<Box<str>> = state.retained.iter().take(TOPICS).map(|(t, _)| Box::from(t)).collect();
         let mut writes = Vec::new();
         for topic in topics {
@@ -100,34 +100,25 @@ impl Shard {
     }
 
     pub(super) fn left_of_tenant(&mut self, tenant: TenantId) -> u64 {
-        let sessions = self.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == tenant).count();
+        let sessions = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == tenant).count();
         let others = match &self.cluster {
-            Some(cluster) => cluster.bringing.keys().filter(|client| client.0 == tenant).count(),
-            None => self.tenant(tenant).map_or(0, |t| t.retained.len()),
+            Some(cluster) => cluster.loading().filter(|client| client.0 == tenant).count(),
+            None => self.cx.tenant(tenant).map_or(0, |t| t.retained.len()),
         };
         (sessions + others) as u64
     }
 
     pub(super) fn forget_tenant(&mut self, tenant: TenantId) {
-        let groups: Vec<(u32, u32)> = self
-            .groups
-            .slab
-            .iter()
-            .filter(|(_, _, group)| group.tenant == tenant)
-            .map(|(idx, generation, _)| (idx, generation))
-            .collect();
-        for (idx, generation) in groups {
-            self.groups.slab.remove(idx, generation);
-        }
-        self.groups.by_name.retain(|(owner, ..), _| *owner != tenant);
-        self.groups.restored.retain(|(owner, ..), _| *owner != tenant);
-        self.plane.drops.forget(tenant);
+        self.groups.forget_tenant(tenant);
+        self.quotas.forget_tenant(tenant);
+        self.cx.links.forget_tenant(tenant);
+        self.cx.plane.drops.forget(tenant);
         if let Some(cluster) = &mut self.cluster {
             cluster.forget_tenant(tenant);
         }
-        let seeds = (self.hash_seed, self.interest_seed);
-        let shards = self.shards;
-        if let Some(state) = self.tenant(tenant) {
+        let seeds = (self.cx.hash_seed, self.cx.interest_seed);
+        let shards = self.cx.shards;
+        if let Some(state) = self.cx.tenant(tenant) {
             *state = TenantState::new("", seeds.0, seeds.1, shards);
         }
     }

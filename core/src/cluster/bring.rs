@@ -19,9 +19,6 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Pause before what failed is tried again, ms.
-const AGAIN_MS: u64 = 200;
-
 /// A session on its way here.
 #[derive(Debug, Default)]
 pub(crate) struct Bringing {
@@ -45,19 +42,21 @@ impl Shard {
     /// written before.
     pub(crate) fn arrive(&mut self, id: ConnId, admission: Box<Admission>) {
         // If the barrier fails, the CONNECT is still newer than everything this shard has seen.
-        let seen = self.plane.head.get(crate::shard::EMBEDDED);
-        if let Some(conn) = self.plane.conn(id).filter(|_| self.cluster.is_some()) {
+        let seen = self.cx.plane.head.get(crate::shard::EMBEDDED);
+        if self.cx.is_clustered()
+            && let Some(conn) = self.cx.plane.conn(id)
+        {
             conn.arrived = conn.arrived.max(seen);
         }
-        if self.is_cut_off() {
+        if self.cx.is_cut_off() {
             self.arrive_alone(id, &admission);
             return;
         }
         let client: ClientKey = (admission.identity.tenant, Box::from(&*admission.client_id));
-        if self.cluster.is_none() || self.is_owned(&client) {
+        if !self.cx.is_clustered() || self.is_owned(&client) {
             self.choose(id, &admission);
         } else {
-            self.read(Op::Arrive { conn: id, admission }, Read::Barrier);
+            self.cx.read(Op::Arrive { conn: id, admission }, Read::Barrier);
         }
     }
 
@@ -66,14 +65,14 @@ impl Shard {
         if !self.still_connecting(id) {
             return;
         }
-        if at.is_none() && self.is_cut_off() {
+        if at.is_none() && self.cx.is_cut_off() {
             self.arrive_alone(id, &admission);
             return;
         }
         let client: ClientKey = (admission.identity.tenant, Box::from(&*admission.client_id));
         // It may have come here while this waited.
         let owned = self.is_owned(&client);
-        if let (Some(conn), Some(at)) = (self.plane.conn(id), at) {
+        if let (Some(conn), Some(at)) = (self.cx.plane.conn(id), at) {
             conn.arrived = at;
         }
         let Some(cluster) = &self.cluster else { return };
@@ -93,10 +92,10 @@ impl Shard {
             .cluster
             .as_ref()
             .is_some_and(|c| c.elsewhere.contains_key(&client) || c.bringing.contains_key(&client));
-        let here = self.session_of(&client).and_then(|id| self.plane.session(id));
+        let here = self.cx.session_of(&client).and_then(|id| self.cx.plane.session(id));
         let is_kept = here.is_some_and(|s| s.persistent || s.busy || s.stored.revision.is_some());
-        let caps = self.caps(tenant);
-        let default = self.plane.settings.v3_session_expiry;
+        let caps = self.quotas.caps(&self.cx, tenant);
+        let default = self.cx.plane.settings.v3_session_expiry;
         let needs = |connect: &Connect<'_>| connect.will.is_some() || caps.expiry(connect, default) > 0;
         if is_elsewhere || is_kept || admission.packet().is_ok_and(|connect| needs(&connect)) {
             self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
@@ -107,13 +106,13 @@ impl Shard {
 
     /// Whether a client's session is here, under a record of this node.
     fn is_owned(&mut self, client: &ClientKey) -> bool {
-        let here = self.session_of(client).and_then(|id| self.plane.session(id));
+        let here = self.cx.session_of(client).and_then(|id| self.cx.plane.session(id));
         here.is_some_and(|s| s.stored.revision.is_some())
     }
 
     fn choose(&mut self, id: ConnId, admission: &Admission) {
         // Its tenant may have ended while this waited for the store.
-        if self.still_connecting(id) && !self.serves(admission.identity.tenant) {
+        if self.still_connecting(id) && !self.cx.serves(admission.identity.tenant) {
             self.refuse_admission(id, Reason::NOT_AUTHORIZED);
             return;
         }
@@ -142,23 +141,12 @@ impl Shard {
     pub(crate) fn bring_later(&mut self, client: ClientKey) {
         let Some(cluster) = &mut self.cluster else { return };
         cluster.bringing.entry(client).or_default();
-        self.arm_look();
-    }
-
-    pub(crate) fn arm_look(&mut self) {
-        let at = self.plane.now.mono.after_millis(AGAIN_MS);
-        if let Some(cluster) = &mut self.cluster
-            && !core::mem::replace(&mut cluster.looking, true)
-        {
-            self.at(at, Timer::Bring);
-        }
+        self.cx.arm_retry();
     }
 
     /// What has to be tried again.
     pub(crate) fn bring_due(&mut self) {
-        let Some(cluster) = &mut self.cluster else { return };
-        cluster.looking = false;
-        self.stand_again();
+        self.groups.retry_elections(&mut self.cx);
         let Some(cluster) = &mut self.cluster else { return };
         let idle: Vec<ClientKey> =
             cluster.bringing.iter().filter(|(_, b)| !b.asked).map(|(client, _)| client.clone()).collect();
@@ -177,7 +165,7 @@ impl Shard {
     }
 
     fn look_up(&mut self, client: ClientKey) {
-        if !self.serves(client.0) {
+        if !self.cx.serves(client.0) {
             self.bring_refused(&client, Reason::NOT_AUTHORIZED);
             return;
         }
@@ -185,7 +173,7 @@ impl Shard {
         bringing.asked = true;
         let at_least = bringing.claimed.unwrap_or_default();
         let read = Read::Client { tenant: client.0, client: client.1.clone(), at_least };
-        self.read(Op::Bring { client }, read);
+        self.cx.read(Op::Bring { client }, read);
     }
 
     fn bringing(&mut self, client: &ClientKey) -> Option<&mut Bringing> {
@@ -197,7 +185,7 @@ impl Shard {
         let Some(bringing) = self.bringing(&client) else { return };
         bringing.asked = false;
         let claimed = bringing.claimed;
-        if !self.serves(client.0) {
+        if !self.cx.serves(client.0) {
             self.bring_refused(&client, Reason::NOT_AUTHORIZED);
             return;
         }
@@ -205,12 +193,12 @@ impl Shard {
             self.bring_failed(&client);
             return;
         };
-        if let Some(id) = self.session_of(&client)
+        if let Some(id) = self.cx.session_of(&client)
             && !self.makes_way(&client, id)
         {
             return;
         }
-        let key = self.key(client.0, Space::Session, &[client.1.as_bytes()]);
+        let key = self.cx.key(client.0, Space::Session, &[client.1.as_bytes()]);
         let record = records.iter().find(|(k, ..)| *k == key).map(|(_, value, revision)| (value, *revision));
         match (record, claimed) {
             (None, _) => self.bring_ended(&client, None),
@@ -231,11 +219,11 @@ impl Shard {
 
     /// A session of the client came to be here while the store was asked. True if it goes, for the one in the store.
     fn makes_way(&mut self, client: &ClientKey, id: SessionId) -> bool {
-        let here = self.plane.session(id).map(|s| (s.busy, s.stored.revision.is_some()));
+        let here = self.cx.plane.session(id).map(|s| (s.busy, s.stored.revision.is_some()));
         match here {
             // A CONNECT is with the store, and one of the two will be refused there: after that it is clear.
             Some((true, _)) => {
-                self.arm_look();
+                self.cx.arm_retry();
                 false
             }
             Some((false, true)) => {
@@ -252,10 +240,10 @@ impl Shard {
 
     /// Writes the record under this node's name.
     fn claim(&mut self, client: ClientKey, key: Key, value: &Bytes, revision: Seq) {
-        let (wall, shard) = (self.plane.now.wall, self.me.0);
-        let Some(me) = self.node() else { return };
+        let (wall, shard) = (self.cx.plane.now.wall, self.cx.me.0);
+        let Some(me) = self.cx.node() else { return };
         let Some(mut record) = SessionRecord::decode(value) else {
-            self.log(LogEvent::BadRecord { space: "session" });
+            self.cx.log(LogEvent::BadRecord { space: "session" });
             self.bring_refused(&client, Reason::IMPLEMENTATION_SPECIFIC_ERROR);
             return;
         };
@@ -273,7 +261,7 @@ impl Shard {
             return;
         }
         // Its client was sent here, and maybe faster than the word that it left there.
-        record.moved |= record.away_since.is_none() && self.is_leaving(record.node);
+        record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
         record.node = me;
         record.owner = shard;
         record.epoch += 1;
@@ -284,8 +272,8 @@ impl Shard {
             // A wall clock that was set back tells nothing.
             bringing.moves = wall >= away_since && wall.millis_since(away_since) < JUST_MS;
         }
-        let class = self.class();
-        self.commit(Op::Bring { client }, alloc::vec![put], class);
+        let class = self.cx.class();
+        self.cx.commit(Op::Bring { client }, alloc::vec![put], class);
     }
 
     /// The record is ours, or not.
@@ -308,7 +296,7 @@ impl Shard {
         if let Some((conn, _)) = waiting {
             self.refuse_admission(conn, Reason::SERVER_UNAVAILABLE);
         }
-        self.arm_look();
+        self.cx.arm_retry();
     }
 
     fn bring_refused(&mut self, client: &ClientKey, reason: Reason) {
@@ -328,16 +316,16 @@ impl Shard {
             cluster.elsewhere.remove(client);
         }
         let lives = cluster.elsewhere.get(client).map(|e| e.uid);
-        let here = id.and_then(|id| self.plane.session(id)).map(|s| s.uid);
-        self.settle_strays(client, here.or(lives));
+        let here = id.and_then(|id| self.cx.plane.session(id)).map(|s| s.uid);
+        self.groups.settle_orphans(&mut self.cx, client, here.or(lives));
         match wanted {
             Some((conn, admission)) if self.still_connecting(conn) => {
-                if let Some(conn) = self.plane.conn(conn) {
+                if let Some(conn) = self.cx.plane.conn(conn) {
                     conn.quota.moved = moves;
                 }
                 if let Some(id) = id {
-                    let at = self.plane.now.mono.after_millis(self.plane.settings.gate_deadline_ms);
-                    self.at(at, Timer::Brought(id));
+                    let at = self.cx.plane.now.mono.after_millis(self.cx.plane.settings.gate_deadline_ms);
+                    self.cx.at(at, Timer::Brought(id));
                 }
                 self.choose(conn, &admission);
             }
@@ -351,7 +339,7 @@ impl Shard {
 
     /// A session was brought here for a connection. If that was refused, the session is away, and here from now on.
     pub(crate) fn brought_for(&mut self, id: SessionId) {
-        if self.plane.session(id).is_some_and(|s| s.conn.is_none() && !s.busy) {
+        if self.cx.plane.session(id).is_some_and(|s| s.conn.is_none() && !s.busy) {
             self.after_restart(id);
         }
     }
@@ -359,7 +347,7 @@ impl Shard {
     /// A write of a session's record had no answer, or met another: what the store holds of the session is found out
     /// by reading it. Its connection, if it has one, ends.
     pub(crate) fn doubt_session(&mut self, id: SessionId) {
-        let Some(client) = self.client_of(id) else { return };
+        let Some(client) = self.cx.client_of(id) else { return };
         self.bring_later(client);
         self.lose_session(id);
     }

@@ -1,8 +1,16 @@
-//! Who is there. Each node writes its record again and again; one that is silent for too long is struck off by whoever
-//! notices first. The other nodes divide its sessions by hash: offline ones at once, the rest after a grace period.
+//! Renews this node's lease and reacts when nodes join, drain or depart. The remaining nodes divide a departed node's
+//! sessions by hash: offline ones at once, the rest after a grace period.
 
+use crate::cluster::links::Epoch;
+use crate::cluster::mail::Letter;
+use crate::cluster::moving::MOVE_MS;
+use crate::cluster::moving::MoveOrder;
 use crate::cluster::{ClientKey, Elsewhere};
+use crate::codec::Reason;
+use crate::conn::Phase;
+use crate::ids::ConnId;
 use crate::ids::{NodeId, ShardIx};
+use crate::quota::nodes;
 use crate::shard::Shard;
 use crate::shard::ops::Op;
 use crate::shard::peer::PeerMsg;
@@ -11,10 +19,9 @@ use crate::store::key::{Key, Space};
 use crate::store::port::{Expect, Write};
 use crate::store::position::Seq;
 use crate::tenant::registry::OWN;
-use crate::time::Mono;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::hash::BuildHasher;
 
 /// Format of a node's record.
 const FORMAT: u8 = 1;
@@ -27,216 +34,136 @@ const TAKE_MS: u64 = 100;
 /// The same interval while there is nothing to take over before a grace period ends.
 const IDLE_MS: u64 = 1000;
 
-/// Another node, or this one.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Neighbour {
-    revision: Seq,
-    heard: Mono,
-    /// It sends its clients to others.
-    pub leaving: bool,
-}
-
-crate::field::fields! { Neighbour { revision, heard, leaving } }
-
-/// A node that is gone.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Departure {
-    /// From when on its sessions are taken over.
-    at: Mono,
-    /// Whether the other shards of this node know of sessions that it has left.
-    peers: Peers,
-}
-
-crate::field::fields! { Departure { at, peers } }
-
-/// What the other shards of this node say of a node that is gone: each follows the clients that would be its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Peers {
-    /// Not asked, or one had some.
-    Unknown,
-    /// So many have not answered.
-    Asked(u16),
-    /// None has any, since then.
-    Bare(Mono),
-}
-
-crate::field::variants! { Peers { 0 Unknown, 1 Asked(left), 2 Bare(since) } }
-
 impl Shard {
-    /// The shard that speaks for the node.
-    fn speaks(&self) -> bool {
-        self.cluster.is_some() && self.me == ShardIx(0)
+    pub(crate) fn link_message(&mut self, from: NodeId, shard: ShardIx, letter: Letter) {
+        let now = self.cx.plane.now.mono;
+        match self.cx.links.check_epoch((from, shard), &letter, now) {
+            Epoch::Current => {}
+            Epoch::Contested => return,
+            Epoch::Replaced(former) => self.groups.link_reset(&mut self.cx, &self.quotas, former),
+        }
+        if let Some((sender, msg)) = self.cx.links.receive((from, shard), letter, now, &mut self.cx.effects) {
+            self.peer(sender, msg);
+        }
     }
 
-    /// The first sign of life, once this shard knows what there is.
-    pub(crate) fn begin_lease(&mut self) {
-        let Some(cluster) = &self.cluster else { return };
-        let grace = self.plane.now.mono.after_millis(cluster.config.grace_ms);
-        let known: alloc::collections::BTreeSet<NodeId> = cluster
-            .elsewhere
-            .values()
-            .map(|e| e.owner)
-            .chain(cluster.led.values().map(|l| l.leader))
-            .collect();
-        let lost: Vec<NodeId> = known.into_iter().filter(|node| !cluster.nodes.contains_key(node)).collect();
-        for node in lost {
-            self.depart(node, grace);
+    /// Announces new link epochs to a node that has returned. It may have missed the deletion of its lease.
+    fn reopen_links(&mut self, node: NodeId) {
+        for shard in self.cx.links.shards_of(node) {
+            let number = self.cx.number_of(node, shard);
+            self.cx.send_remote(number, None);
         }
-        self.begin_sharing();
+    }
+
+    /// The shard that speaks for the node.
+    fn speaks(&self) -> bool {
+        self.cx.is_clustered() && self.cx.me == ShardIx(0)
+    }
+
+    /// Starts renewing the lease, once the stored state is restored.
+    pub(crate) fn begin_lease(&mut self) {
+        let (Some(cluster), Some(membership)) = (&self.cluster, &self.cx.membership) else { return };
+        let owners = cluster.elsewhere.values().map(|e| e.owner).chain(self.groups.leaders());
+        let departed: BTreeSet<NodeId> = owners.filter(|node| !membership.is_live(*node)).collect();
+        for node in departed {
+            self.depart(node);
+        }
+        nodes::schedule_report(&mut self.cx);
         if self.speaks() {
             self.lease_due();
         }
     }
 
-    fn depart(&mut self, node: NodeId, at: Mono) {
-        if let Some(cluster) = &mut self.cluster {
-            let begins = cluster.departed.is_empty();
-            cluster.departed.insert(node, Departure { at, peers: Peers::Unknown });
-            if begins {
-                self.at(self.plane.now.mono, Timer::Inherit);
-            }
+    fn depart(&mut self, node: NodeId) {
+        let now = self.cx.plane.now.mono;
+        if self.cx.membership.as_mut().is_some_and(|membership| membership.depart(node, now)) {
+            self.cx.at(now, Timer::Inherit);
         }
     }
 
-    /// Renews this node's record, and strikes off who was not heard of.
+    /// Renews this node's lease and deletes the expired ones.
     pub(crate) fn lease_due(&mut self) {
-        let now = self.plane.now.mono;
-        let Some(cluster) = &self.cluster else { return };
-        let (me, lease) = (cluster.config.node, cluster.config.lease_ms * 1000);
-        // Who does not hear of itself cannot judge others; nor do they count as silent for the time when it did not.
-        let hears = cluster.nodes.get(&me).is_some_and(|n| now.micros_since(n.heard) < lease / 2);
-        let silence = |n: &Neighbour| now.micros_since(n.heard.max(cluster.hears_since));
-        let silent: Vec<(NodeId, Seq)> = cluster
-            .nodes
-            .iter()
-            .filter(|(node, n)| **node != me && hears && silence(n) > lease)
-            .map(|(node, n)| (*node, n.revision))
-            .collect();
-        self.at(now.after_micros(lease / 4), Timer::Lease);
+        let now = self.cx.plane.now.mono;
+        let Some(membership) = &self.cx.membership else { return };
+        let (expired, period) = (membership.expired(now), membership.config().lease_ms * 1000);
+        self.cx.at(now.after_micros(period / 4), Timer::Lease);
         self.renew_lease();
-        for (node, revision) in silent {
+        for (node, revision) in expired {
             let delete = Write::Delete { key: node_key(node), expect: Expect::Revision(revision) };
-            let class = self.class();
-            self.commit(Op::Lease, alloc::vec![delete], class);
+            self.cx.commit(Op::Lease, alloc::vec![delete], self.cx.class());
         }
-    }
-
-    /// True if this node has not heard of its own signs of life for longer than any answer is waited for, though it could
-    /// have: the store does not reach it, and may well reach others.
-    pub(crate) fn is_cut_off(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| self.is_unheard_since(cluster.woke))
-    }
-
-    /// The same, and also true where it stood still for so long.
-    pub(crate) fn knows_little(&self) -> bool {
-        self.is_unheard_since(Mono::default())
-    }
-
-    fn is_unheard_since(&self, woke: Mono) -> bool {
-        let Some(cluster) = &self.cluster else { return false };
-        let patience = self.plane.settings.gate_deadline_ms + cluster.config.lease_ms / 4;
-        let own = cluster.nodes.get(&cluster.config.node);
-        own.is_some_and(|own| self.plane.now.mono.micros_since(own.heard.max(woke)) > patience * 1000)
     }
 
     /// Writes this node's record.
     pub(crate) fn renew_lease(&mut self) {
-        let Some(cluster) = self.cluster.as_ref().filter(|_| self.speaks() && !self.draining) else { return };
-        let leaving = cluster.moving.is_on();
+        let Some(node) = self.cx.node().filter(|_| self.speaks() && !self.cx.draining) else { return };
+        let leaving = self.moving.is_on();
         let value = Bytes::from_static(if leaving { &[FORMAT, LEAVING] } else { &[FORMAT] });
-        let put = Write::Put { key: node_key(cluster.config.node), value, expect: Expect::Any };
-        let class = self.class();
-        self.commit(Op::Lease, alloc::vec![put], class);
+        let put = Write::Put { key: node_key(node), value, expect: Expect::Any };
+        let class = self.cx.class();
+        self.cx.commit(Op::Lease, alloc::vec![put], class);
     }
 
-    /// A node's record was written, or removed.
+    /// A node's lease was written or deleted.
     pub(crate) fn node_seen(&mut self, number: &[u8], value: Option<&[u8]>, seq: Seq) {
-        let Ok(number) = number.try_into() else { return };
+        let (Ok(number), Some(membership)) = (number.try_into(), &mut self.cx.membership) else { return };
         let node = NodeId(u64::from_be_bytes(number));
-        let now = self.plane.now.mono;
-        let Some(cluster) = &mut self.cluster else { return };
-        let grace = now.after_millis(cluster.config.grace_ms);
+        let own = node == membership.config().node;
         if let Some(value) = value {
-            if node == cluster.config.node {
-                let before = cluster.nodes.get(&node).map(|n| n.heard);
-                // Renewals come at every quarter.
-                if before.is_none_or(|heard| now.micros_since(heard) > cluster.config.lease_ms * 500) {
-                    cluster.hears_since = now;
-                }
-            }
             let leaving = value.get(1) == Some(&LEAVING);
-            let is_back =
-                cluster.nodes.insert(node, Neighbour { revision: seq, heard: now, leaving }).is_none();
-            cluster.departed.remove(&node);
-            if leaving && self.node() == Some(node) {
+            let joined = membership.renewed(node, seq, leaving, self.cx.plane.now.mono);
+            if leaving && own {
                 self.begin_moving();
             }
-            if is_back && self.node() != Some(node) {
-                self.write_again(node);
-                self.members_are_back(node);
-                self.repeat_usage();
+            if joined && !own {
+                self.reopen_links(node);
+                self.groups.node_returned(&mut self.cx, &self.quotas, node);
+                self.quotas.repeat_usage();
             }
-        } else if node == cluster.config.node {
-            self.was_forgotten();
-        } else if let Some(gone) = cluster.nodes.remove(&node) {
-            self.depart(node, grace);
-            self.forget_node(node, gone.revision);
+        } else if own {
+            // The next renewal restores the lease. Each session that another node takes meanwhile is noticed by its record.
+            self.groups.lease_lost(&mut self.cx, &self.quotas);
+        } else if let Some(last_renewal) = membership.revoke(node) {
+            self.depart(node);
+            self.groups.forget_node(&mut self.cx, &mut self.quotas, node, last_renewal);
         }
-        // This node's own record comes back with the next renewal; until then its sessions are still its own, and
-        // each that another takes is noticed by itself.
     }
 
     /// Takes over sessions of nodes that are gone.
     pub(crate) fn inherit_due(&mut self) {
-        let now = self.plane.now.mono;
-        let Some(cluster) = &self.cluster else { return };
+        let now = self.cx.plane.now.mono;
+        let (Some(cluster), Some(membership)) = (&self.cluster, &self.cx.membership) else { return };
         let room = AT_ONCE.saturating_sub(cluster.bringing.len());
-        let due = |e: &Elsewhere| cluster.departed.get(&e.owner).is_some_and(|d| e.offline || d.at <= now);
+        let due = |e: &Elsewhere| membership.may_take_over(e.owner, e.offline, now);
         let soon = now.after_millis(IDLE_MS);
-        let busy = cluster.departed.values().any(|d| d.at <= soon) || cluster.elsewhere.values().any(due);
+        let busy =
+            membership.first_grace_end().is_some_and(|at| at <= soon) || cluster.elsewhere.values().any(due);
         let ours: Vec<ClientKey> = cluster
             .elsewhere
             .iter()
             .filter(|(client, e)| due(e) && !cluster.bringing.contains_key(client))
-            .filter(|(client, _)| self.serves(client.0))
-            .filter(|(client, _)| self.heir_of(client) == self.node() && self.session_of(client).is_none())
+            .filter(|(client, _)| self.cx.serves(client.0))
+            .filter(|(client, _)| {
+                self.cx.heir_of(client) == self.cx.node() && self.cx.session_of(client).is_none()
+            })
             .take(room)
             .map(|(client, _)| client.clone())
             .collect();
         // Of whom nobody has anything left there is nothing to wait for.
         let owners: alloc::collections::BTreeSet<NodeId> =
             cluster.elsewhere.values().map(|e| e.owner).collect();
-        let (mut over, mut ask) = (false, Vec::new());
-        let others = self.shards - 1;
-        if let Some(cluster) = &mut self.cluster {
-            let grace = cluster.config.grace_ms * 1000;
-            cluster.departed.retain(|node, departure| {
-                if departure.at > now || owners.contains(node) {
-                    departure.peers = Peers::Unknown;
-                    return true;
-                }
-                if departure.peers == Peers::Unknown {
-                    departure.peers = if others == 0 { Peers::Bare(now) } else { Peers::Asked(others) };
-                    ask.push(*node);
-                }
-                // Sessions that were taken over last join their groups about now.
-                let waits =
-                    !matches!(departure.peers, Peers::Bare(since) if now.micros_since(since) >= grace);
-                over |= !waits;
-                waits
-            });
-            over |= cluster.departed.is_empty();
-            if !cluster.departed.is_empty() {
-                self.at(if busy { now.after_millis(TAKE_MS) } else { soon }, Timer::Inherit);
-            }
+        let Some(membership) = &mut self.cx.membership else { return };
+        let (over, ask) = membership.review_departures(&owners, self.cx.shards - 1, now);
+        if membership.first_grace_end().is_some() {
+            self.cx.at(if busy { now.after_millis(TAKE_MS) } else { soon }, Timer::Inherit);
         }
         for node in ask {
-            for peer in self.peers() {
-                self.send(peer, PeerMsg::Remains { node, any: None });
+            for peer in self.cx.peers() {
+                self.cx.send(peer, PeerMsg::Remains { node, any: None });
             }
         }
         if over {
-            self.forget_groups();
+            self.groups.delete_abandoned(&mut self.cx, &self.quotas);
         }
         for client in ours {
             self.bring(client, None);
@@ -246,42 +173,70 @@ impl Shard {
     /// Offline sessions of departed nodes, and sessions that are being loaded here.
     pub(crate) fn orphans(&self) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
-        let orphaned =
-            cluster.elsewhere.iter().filter(|(_, e)| e.offline && !cluster.nodes.contains_key(&e.owner));
-        orphaned.filter(|(client, _)| self.serves(client.0)).count() + cluster.bringing.len()
+        let orphaned = cluster.elsewhere.iter().filter(|(_, e)| e.offline && !self.cx.is_live(e.owner));
+        orphaned.filter(|(client, _)| self.cx.serves(client.0)).count() + cluster.bringing.len()
     }
 
     pub(crate) fn remains_asked(&mut self, from: ShardIx, node: NodeId) {
         let any = self.cluster.as_ref().is_some_and(|c| c.elsewhere.values().any(|e| e.owner == node));
-        self.send(from, PeerMsg::Remains { node, any: Some(any) });
+        self.cx.send(from, PeerMsg::Remains { node, any: Some(any) });
     }
 
     pub(crate) fn remains_told(&mut self, node: NodeId, any: bool) {
-        let now = self.plane.now.mono;
-        let Some(departure) = self.cluster.as_mut().and_then(|c| c.departed.get_mut(&node)) else { return };
-        let Peers::Asked(left) = departure.peers else { return };
-        departure.peers = match left {
-            // Asked again in a moment.
-            _ if any => Peers::Unknown,
-            0 | 1 => Peers::Bare(now),
-            _ => Peers::Asked(left - 1),
-        };
+        if let Some(membership) = &mut self.cx.membership {
+            membership.remains_reported(node, any, self.cx.plane.now.mono);
+        }
     }
 
     /// Whether a session that `owner` had is to be taken over here.
     pub(crate) fn inherits(&self, client: &ClientKey, owner: NodeId) -> bool {
-        self.cluster.as_ref().is_some_and(|c| !c.nodes.contains_key(&owner))
-            && self.heir_of(client) == self.node()
+        !self.cx.is_live(owner) && self.cx.heir_of(client) == self.cx.node()
     }
 
-    /// The node that takes over a client's session: all nodes choose the same.
-    pub(crate) fn heir_of(&self, client: &ClientKey) -> Option<NodeId> {
-        let name = self.tenants.get(client.0.0 as usize).map(|t| &*t.name)?;
-        let hasher = foldhash::fast::FixedState::with_seed(0);
-        let nodes = &self.cluster.as_ref()?.nodes;
-        let rank =
-            |(node, n): &(&NodeId, &Neighbour)| (!n.leaving, hasher.hash_one((node.0, name, &*client.1)));
-        nodes.iter().max_by_key(rank).map(|(node, _)| *node)
+    /// Starts or cancels draining this node's clients to other nodes.
+    pub(crate) fn move_clients(&mut self, order: Option<MoveOrder>) {
+        if self.cx.is_clustered() {
+            self.moving.set_order(order);
+            self.renew_lease();
+            self.begin_moving();
+        }
+    }
+
+    fn begin_moving(&mut self) {
+        if self.moving.try_start(&mut self.cx) {
+            self.move_some();
+        }
+    }
+
+    pub(crate) fn move_some(&mut self) {
+        let Some(due) = self.moving.take_due(&mut self.cx) else { return };
+        for id in due {
+            self.move_away(id);
+        }
+        // A connection whose CONNACK waits for the store moves afterwards.
+        if self.cx.plane.conns.iter().flatten().any(|c| c.phase != Phase::Closing) {
+            self.cx.arm_once(Timer::Move, MOVE_MS);
+        }
+    }
+
+    fn move_away(&mut self, id: ConnId) {
+        let session = self.cx.plane.conn(id).map(|c| c.session);
+        if let Some(session) = session.and_then(|s| self.cx.plane.session(s)).filter(|s| s.conn == Some(id)) {
+            session.moved = true;
+        }
+        self.cx.plane.counters.moved += 1;
+        let reference = self.moving.next_reference(&mut self.cx);
+        self.disconnect_saying(id, Reason::USE_ANOTHER_SERVER, reference.as_props());
+    }
+
+    /// Refuses a CONNECT that has to go to another node. False if it may stay.
+    pub(crate) fn sends_elsewhere(&mut self, id: ConnId) -> bool {
+        if !self.moving.is_on() {
+            return false;
+        }
+        let reference = self.moving.next_reference(&mut self.cx);
+        self.refuse_saying(id, Reason::USE_ANOTHER_SERVER, reference.as_props());
+        true
     }
 }
 

@@ -12,32 +12,26 @@ pub mod moving;
 pub mod wire;
 
 pub(crate) mod bring;
-pub(crate) mod groups;
 pub(crate) mod lease;
-pub(crate) mod rejoin;
-pub(crate) mod strays;
+pub(crate) mod links;
+pub(crate) mod membership;
 
+use crate::cluster::cast::Cast;
+use crate::shard::input::Effect;
 pub use lease::node_key;
 
 use crate::cluster::bring::Bringing;
-use crate::cluster::groups::{Candidacy, Led};
-use crate::cluster::lease::{Departure, Neighbour};
-use crate::cluster::mail::Link;
-use crate::cluster::moving::Moving;
-use crate::cluster::strays::Strays;
 use crate::codec::Reason;
-use crate::group::GroupName;
 use crate::ids::{ConnId, NodeId, SessionId, SessionUid, TenantId};
-use crate::planted::{Planted, is_planted};
+use crate::session::ClientKey;
 use crate::session::record::{SessionRecord, decode_watermark};
+use crate::session::sharing;
 use crate::shard::Shard;
 use crate::shard::input::LogEvent;
-use crate::shard::ops::Op;
-use crate::shard::peer::{GroupJoin, GroupRef, Settled};
-use crate::store::key::{Key, Space};
-use crate::store::port::{CommittedRecord, Expect, Write};
+use crate::shard::peer::{GroupRef, Settled};
+use crate::store::key::Space;
+use crate::store::port::CommittedRecord;
 use crate::store::position::{Position, Seq};
-use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -57,9 +51,6 @@ pub struct ClusterConfig {
 /// Watermarks of one shard's life that are remembered: one a second is written.
 const MARKS_KEPT: usize = 64;
 
-/// A client: its tenant and its id.
-pub(crate) type ClientKey = (TenantId, Box<str>);
-
 /// A session that another node owns.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Elsewhere {
@@ -70,72 +61,21 @@ pub(crate) struct Elsewhere {
     pub offline: bool,
 }
 
-/// See the module. Each shard follows the clients that would be its own.
-#[derive(Debug)]
+/// Sessions that other nodes own. Each shard tracks the clients that would be its own.
+#[derive(Debug, Default)]
 pub(crate) struct Cluster {
-    pub config: ClusterConfig,
-    pub elsewhere: BTreeMap<ClientKey, Elsewhere>,
-    /// Watermarks by the run of the shard that wrote them, with their place in the order.
+    elsewhere: BTreeMap<ClientKey, Elsewhere>,
+    /// Watermarks by the run of the shard that wrote them, with their revisions.
     marks: BTreeMap<u64, VecDeque<(Seq, Position)>>,
-    pub nodes: BTreeMap<NodeId, Neighbour>,
-    /// Since when this node hears of its own renewals without a break.
-    pub hears_since: Mono,
-    /// When it went on after it had stood still.
-    pub woke: Mono,
-    /// Nodes that are gone and have left something.
-    pub departed: BTreeMap<NodeId, Departure>,
-    pub bringing: BTreeMap<ClientKey, Bringing>,
-    /// The timer that looks after what is brought here is armed.
-    pub looking: bool,
-    /// What the records of groups say.
-    pub led: BTreeMap<GroupName, Led>,
-    /// Groups that this shard wants to lead.
-    pub candidacies: BTreeMap<GroupName, Candidacy>,
-    /// Groups without members whose record could not be removed yet.
-    pub unleading: Vec<GroupName>,
-    /// Joins of this shard's sessions that are not answered, by token.
-    pub joins: BTreeMap<u64, GroupJoin>,
-    /// The timer that sends them again is armed.
-    pub joining: bool,
-    /// Places in groups of sessions that went from here.
-    pub strays: Strays,
-    /// Shards of other nodes, by their number here.
-    pub links: Vec<Link>,
-    /// The timer that sends letters again is armed.
-    pub resending: bool,
-    /// Of this node's clients to others.
-    pub moving: Moving,
+    bringing: BTreeMap<ClientKey, Bringing>,
 }
 
-crate::field::fields! {
-    Cluster {
-        config, elsewhere, marks, nodes, hears_since, woke, departed, bringing, looking, led, candidacies, unleading, joins,
-        joining, strays, links, resending, moving,
-    }
-}
+crate::field::fields! { Cluster { elsewhere, marks, bringing } }
 
 impl Cluster {
-    pub fn new(config: ClusterConfig) -> Cluster {
-        Cluster {
-            config,
-            elsewhere: BTreeMap::new(),
-            marks: BTreeMap::new(),
-            nodes: BTreeMap::new(),
-            hears_since: Mono::default(),
-            woke: Mono::default(),
-            departed: BTreeMap::new(),
-            bringing: BTreeMap::new(),
-            looking: false,
-            led: BTreeMap::new(),
-            candidacies: BTreeMap::new(),
-            unleading: Vec::new(),
-            joins: BTreeMap::new(),
-            joining: false,
-            strays: Strays::default(),
-            links: Vec::new(),
-            resending: false,
-            moving: Moving::default(),
-        }
+    /// The clients whose sessions are being loaded.
+    pub fn loading(&self) -> impl Iterator<Item = &ClientKey> {
+        self.bringing.keys()
     }
 
     /// The last watermark of a shard's run that was written before `seq`: a later one may have passed messages that came
@@ -148,12 +88,6 @@ impl Cluster {
     pub fn forget_tenant(&mut self, tenant: TenantId) {
         self.elsewhere.retain(|client, _| client.0 != tenant);
         self.bringing.retain(|client, _| client.0 != tenant);
-        self.led.retain(|name, _| name.0 != tenant);
-        self.candidacies.retain(|name, _| name.0 != tenant);
-        self.unleading.retain(|name| name.0 != tenant);
-        self.joins.retain(|_, join| join.tenant != tenant);
-        self.strays.forget_tenant(tenant);
-        self.links.iter_mut().for_each(|link| link.forget_tenant(tenant));
     }
 
     fn note_mark(&mut self, run: u64, seq: Seq, position: Position) {
@@ -166,19 +100,14 @@ impl Cluster {
 }
 
 impl Shard {
-    /// This node, if it shares its store with others.
-    pub(crate) fn node(&self) -> Option<NodeId> {
-        self.cluster.as_ref().map(|c| c.config.node)
-    }
-
     /// A shared record was written, here or on another node.
     pub(crate) fn record_seen(&mut self, record: &CommittedRecord) {
         let Some((space, tenant, rest)) = record.key.split() else { return };
         match space {
             Space::Session => {
-                let Some(tenant) = self.tenancy.registry.id(tenant) else { return };
+                let Some(tenant) = self.cx.tenancy.registry.id(tenant) else { return };
                 let Ok(client) = core::str::from_utf8(rest) else { return };
-                if self.shard_for(tenant, client) != self.me {
+                if self.cx.shard_for(tenant, client) != self.cx.me {
                     return;
                 }
                 let owner = match &record.value {
@@ -191,7 +120,7 @@ impl Shard {
                             offline: session.away_since.is_some(),
                         }),
                         None => {
-                            self.log(LogEvent::BadRecord { space: "session" });
+                            self.cx.log(LogEvent::BadRecord { space: "session" });
                             return;
                         }
                     },
@@ -207,8 +136,15 @@ impl Shard {
             }
             Space::Node => self.node_seen(rest, record.value.as_deref(), record.seq),
             Space::Group => {
-                if let Some(tenant) = self.tenancy.registry.id(tenant) {
-                    self.group_seen(tenant, rest, record.value.as_deref(), record.seq);
+                if let Some(tenant) = self.cx.tenancy.registry.id(tenant) {
+                    self.groups.record_seen(
+                        &mut self.cx,
+                        &self.quotas,
+                        tenant,
+                        rest,
+                        record.value.as_deref(),
+                        record.seq,
+                    );
                 }
             }
             Space::Admin | Space::Filter | Space::Cursor | Space::Window | Space::Inbound => {}
@@ -217,16 +153,16 @@ impl Shard {
 
     /// A session's record says who owns it; `None` = the session ended.
     fn owner_seen(&mut self, client: ClientKey, owner: Option<Elsewhere>, seq: Seq) {
-        let me = self.node();
-        self.settle_strays(&client, owner.map(|session| session.uid));
-        let here = self.session_of(&client);
+        let me = self.cx.node();
+        self.groups.settle_orphans(&mut self.cx, &client, owner.map(|session| session.uid));
+        let here = self.cx.session_of(&client);
         let Some(cluster) = &mut self.cluster else { return };
         let Some(elsewhere) = owner.filter(|session| Some(session.owner) != me) else {
             if cluster.elsewhere.get(&client).is_some_and(|e| e.revision < seq) {
                 cluster.elsewhere.remove(&client);
             }
             let (ours, brings) = (owner.is_some(), cluster.bringing.contains_key(&client));
-            match here.and_then(|id| self.plane.session(id)) {
+            match here.and_then(|id| self.cx.plane.session(id)) {
                 // A write that was given up came late: the session is this node's, and nobody here knows it.
                 None if ours && !brings => self.bring_later(client),
                 // The same, and its client has come again meanwhile: the record goes when this session ends.
@@ -255,7 +191,7 @@ impl Shard {
         // While a CONNECT is with the store, its answer will tell.
         let connects = |s: &crate::session::Session| s.busy && s.conn.is_some();
         let known = here
-            .and_then(|id| self.plane.session(id))
+            .and_then(|id| self.cx.plane.session(id))
             .map(|s| (s.stored.revision, s.stored.since, connects(s)));
         if known.is_some_and(|(revision, since, _)| revision.unwrap_or(since) > seq) {
             // It came here after that.
@@ -269,18 +205,9 @@ impl Shard {
         }
     }
 
-    /// The session of a client on this shard.
-    pub(crate) fn session_of(&self, (tenant, client): &ClientKey) -> Option<SessionId> {
-        self.tenants.get(tenant.0 as usize)?.clients.get(client).copied()
-    }
-
-    pub(crate) fn client_of(&mut self, id: SessionId) -> Option<ClientKey> {
-        self.plane.session(id).map(|s| (s.mount.tenant(), s.client_id.clone()))
-    }
-
     /// A session is another node's: it goes from here without a trace in the store, and without its will.
     pub(crate) fn lose_session(&mut self, id: SessionId) {
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         session.will = None;
         session.stored.revision = None;
         session.stored.unsure = false;
@@ -294,39 +221,38 @@ impl Shard {
         let (persistent, uid, conn) = (session.persistent, session.uid, session.conn);
         let client = (session.mount.tenant(), session.client_id.clone());
         if let Some(conn) = conn {
-            let hold = self.plane.conn(conn).map(|state| core::mem::take(&mut state.hold));
+            let hold = self.cx.plane.conn(conn).map(|state| core::mem::take(&mut state.hold));
             self.count_unprocessed(conn, id, &hold.unwrap_or_default());
-            self.plane.counters.takeovers += 1;
-            self.log(LogEvent::TakenOver { conn });
+            self.cx.plane.counters.takeovers += 1;
+            self.cx.log(LogEvent::TakenOver { conn });
             // [MQTT-3.1.4-3]
             self.disconnect(conn, Reason::SESSION_TAKEN_OVER);
         }
         if persistent {
-            self.return_unsent(id, Settled::Unsure);
+            sharing::return_unsent(&mut self.cx, id, Settled::Unsure);
         }
         // Unless it ended with its connection.
         let writes = self.end_session_writes(id);
         debug_assert!(writes.is_empty(), "nothing of it is ours to write");
         if persistent {
             // Nor does it leave a group that it was joining: its place there is the other node's now.
-            let joins =
-                self.cluster.iter().flat_map(|c| &c.joins).filter(|(_, join)| join.member.session == id);
-            let group = GroupRef { leader: self.me, idx: 0, generation: 0 };
-            for token in joins.map(|(token, _)| *token).collect::<Vec<_>>() {
+
+            let group = GroupRef { leader: self.cx.me, idx: 0, generation: 0 };
+            for token in self.groups.pending_joins(id) {
                 self.joined(token, id, group, false);
-                self.stray(&client, uid, id, token);
+                self.groups.add_orphan(&mut self.cx, &client, uid, id, token);
             }
             for group in groups {
-                let token = self.new_token();
-                self.stray(&client, uid, id, token);
-                self.stray_joined(token, group, true);
+                let token = self.cx.new_token();
+                self.groups.add_orphan(&mut self.cx, &client, uid, id, token);
+                self.orphan_joined(token, group, true);
             }
         }
     }
 
     /// A session's record was written here, as `last`. False if another node has written it since: it is gone then.
     pub(crate) fn still_owned(&mut self, id: SessionId, last: Seq) -> bool {
-        let Some(client) = self.client_of(id) else { return true };
+        let Some(client) = self.cx.client_of(id) else { return true };
         let Some(cluster) = &mut self.cluster else { return true };
         match cluster.elsewhere.get(&client) {
             Some(elsewhere) if elsewhere.revision > last => {
@@ -341,48 +267,56 @@ impl Shard {
         }
     }
 
-    /// Makes a session's writes depend on its record, so that whoever lost the session can write nothing more of it.
-    pub(crate) fn guard(&mut self, id: SessionId, writes: &mut Vec<Write>) {
-        if is_planted(Planted::EpochUnchecked) {
-            return;
+    /// A group responded to a join. Returns true if the session has moved to another node since.
+    pub(crate) fn orphan_joined(&mut self, token: u64, group: GroupRef, ok: bool) -> bool {
+        let Some(client) = self.groups.orphan_joined(token, group, ok) else { return false };
+        if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.bringing.contains_key(&client))
+        {
+            let elsewhere = cluster.elsewhere.get(&client).map(|e| e.uid);
+            let here = self.cx.session_of(&client).and_then(|id| self.cx.plane.session(id)).map(|s| s.uid);
+            self.groups.settle_orphans(&mut self.cx, &client, elsewhere.or(here));
         }
-        // Nor can it replace a retained message that is newer. Other messages go without: most commits are one of these.
-        let lasts = |write: &Write| !matches!(write, Write::Append(append) if !append.retain);
-        if !writes.iter().any(lasts) {
-            return;
-        }
-        let Some(revision) = self.plane.session(id).and_then(|s| s.stored.revision) else { return };
-        let Some((tenant, client)) = self.client_of(id) else { return };
-        let key = self.key(tenant, Space::Session, &[client.as_bytes()]);
-        if !writes.iter().any(|w| key_of(w) == Some(&key)) {
-            writes.insert(0, Write::Check { key, expect: Expect::Revision(revision) });
-        }
-    }
-
-    /// The session whose writes an operation makes, where they do not depend on its record by themselves.
-    pub(crate) fn unguarded(&mut self, op: &Op) -> Option<SessionId> {
-        match op {
-            Op::Publish { conn, .. } => self.plane.conn(*conn).map(|c| c.session),
-            Op::Release { session, .. } => Some(*session),
-            Op::Gate { idx, generation } => self.gates.get(*idx, *generation).map(|g| g.session),
-            _ => None,
-        }
-    }
-
-    /// Whether other nodes are there to be told of unlogged messages.
-    pub(crate) fn has_neighbours(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|c| c.nodes.keys().any(|node| *node != c.config.node))
+        true
     }
 
     /// A connection that was admitted and waits for its session.
     pub(crate) fn still_connecting(&mut self, id: ConnId) -> bool {
-        self.plane.conn(id).is_some_and(|c| c.phase == crate::conn::Phase::Connecting)
+        self.cx.plane.conn(id).is_some_and(|c| c.phase == crate::conn::Phase::Connecting)
     }
-}
 
-fn key_of(write: &Write) -> Option<&Key> {
-    match write {
-        Write::Append(_) => None,
-        Write::Put { key, .. } | Write::Delete { key, .. } | Write::Check { key, .. } => Some(key),
+    /// A session that no record tells of is online: other nodes must not have its client too.
+    pub(crate) fn claim_client(&mut self, id: SessionId) {
+        let Some(session) = self.cx.plane.session(id).filter(|s| s.stored.revision.is_none()) else { return };
+        let (tenant, client, at) = (session.mount.tenant(), session.client_id.clone(), session.stored.since);
+        let principal = session.principal.clone();
+        // Other nodes may exist even if their leases are not visible yet.
+        if self.cx.is_clustered() {
+            self.cx.effects.push(Effect::Cast(Cast::Claim { tenant, client, principal, at }));
+        }
+    }
+
+    /// Another node has said something.
+    pub(crate) fn cast_heard(&mut self, from: NodeId, cast: Cast) {
+        match cast {
+            Cast::Route(message) => self.routed(message),
+            Cast::Used(told) => self.quotas.usage_reported(&mut self.cx, from, &told),
+            Cast::Claim { tenant, client, principal, at } => {
+                let Some(id) = self.cx.session_of(&(tenant, client)) else { return };
+                let Some(me) = self.cx.node() else { return };
+                let Some(session) = self.cx.plane.session(id).filter(|s| s.stored.revision.is_none()) else {
+                    return;
+                };
+                let online: Option<ConnId> = session.conn;
+                let is_older = (session.stored.since, me) < (at, from);
+                // Only the user that owns a session may take it over (MQTT 5, 5.4.2): of two users the later one goes.
+                let is_taken_over = is_older == (session.principal == principal);
+                if is_taken_over {
+                    self.lose_session(id);
+                } else if online.is_some() {
+                    // It did not hear of ours.
+                    self.claim_client(id);
+                }
+            }
+        }
     }
 }

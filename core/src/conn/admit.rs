@@ -5,10 +5,13 @@ use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, 
 use crate::conn::alias::{AliasesIn, AliasesOut};
 use crate::conn::close::each_qos_0;
 use crate::conn::handshake::{Admission, put_refusal};
+use crate::conn::timing;
 use crate::conn::{Conn, Phase};
 use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::quota::connect::Room;
 use crate::session::Session;
+use crate::session::persistence;
+use crate::session::rights;
 use crate::session::will::Will;
 use crate::shard::Shard;
 use crate::shard::input::{Effect, LogEvent};
@@ -30,28 +33,28 @@ impl Shard {
     pub(crate) fn admit(&mut self, id: ConnId, admission: Box<Admission>) {
         let mount = Mount::new(admission.identity.tenant);
         let placeholder = SessionId { idx: u32::MAX, generation: u32::MAX };
-        let mut conn = Conn::new(id, admission.version, mount, placeholder, self.plane.now);
+        let mut conn = Conn::new(id, admission.version, mount, placeholder, self.cx.plane.now);
         let Ok(connect) = admission.packet() else {
             // The handshake decoded these bytes; if they no longer decode, the driver mixed something up.
-            self.log(LogEvent::Invariant { what: "admitted CONNECT does not decode" });
-            self.effects.push(Effect::Close { conn: id, flush: false });
+            self.cx.log(LogEvent::Invariant { what: "admitted CONNECT does not decode" });
+            self.cx.effects.push(Effect::Close { conn: id, flush: false });
             return;
         };
         self.fill_conn(&mut conn, &connect, &admission);
         let slot = id.idx as usize;
-        if self.plane.conns.len() <= slot {
-            self.plane.conns.resize_with(slot + 1, || None);
+        if self.cx.plane.conns.len() <= slot {
+            self.cx.plane.conns.resize_with(slot + 1, || None);
         }
-        self.plane.conns[slot] = Some(Box::new(conn));
-        if let Some(tenant) = self.tenant(mount.tenant()) {
+        self.cx.plane.conns[slot] = Some(Box::new(conn));
+        if let Some(tenant) = self.cx.tenant(mount.tenant()) {
             tenant.counters.connected += 1;
             tenant.counters.connects += 1;
         }
-        if !self.serves(mount.tenant()) {
+        if !self.cx.serves(mount.tenant()) {
             self.refuse_admission(id, Reason::NOT_AUTHORIZED);
             return;
         }
-        if self.draining {
+        if self.cx.draining {
             // A CONNACK has no 0x8B.
             self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
             return;
@@ -63,21 +66,20 @@ impl Shard {
     }
 
     fn fill_conn(&mut self, conn: &mut Conn, connect: &Connect<'_>, admission: &Admission) {
-        let settings = &self.plane.settings;
+        let settings = &self.cx.plane.settings;
         let tenant = admission.identity.tenant;
-        let caps = self.caps(tenant);
+        let caps = self.quotas.caps(&self.cx, tenant);
         conn.bridge = connect.bridge;
         conn.out_max = settings.out_high_water.saturating_add(ANSWERS_MAX);
         conn.max_packet_out = connect.props.maximum_packet_size().unwrap_or(u32::MAX);
         conn.problem_info = connect.props.request_problem_info().unwrap_or(true);
         conn.acks_max = caps.receive_maximum;
         conn.max_packet_in = caps.max_packet;
-        let quota = self.tenants.get(tenant.0 as usize).and_then(|t| t.quota.as_ref());
-        conn.quota.limited = quota.is_some_and(|q| q.packets);
-        conn.quota.out_limited = self.plane.rates.get(tenant.0 as usize).is_some_and(Option::is_some);
+        conn.quota.limited = self.quotas.limits_packets(tenant);
+        conn.quota.out_limited = self.cx.plane.rates.get(tenant.0 as usize).is_some_and(Option::is_some);
         conn.aliases_in = AliasesIn::new(caps.aliases);
         let out_max = connect.props.topic_alias_maximum().unwrap_or(0).min(settings.topic_alias_out_max);
-        conn.aliases_out = AliasesOut::new(out_max, self.hash_seed);
+        conn.aliases_out = AliasesOut::new(out_max, self.cx.hash_seed);
         conn.username.clone_from(&admission.identity.principal);
         conn.expires = admission.identity.expires;
         conn.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));
@@ -94,26 +96,33 @@ impl Shard {
         let client_id = &admission.client_id;
         let identity = &admission.identity;
         let user = identity.principal.as_deref();
-        let rights = self.rights_of(mount.tenant(), user, client_id, &identity.claims);
+        let rights = rights::rights_of(&self.cx, mount.tenant(), user, client_id, &identity.claims);
         if let (Some(rights), Some(will)) = (&rights, &connect.will) {
             let verdict = rights.check(&Request::publish(will.topic, will.qos, will.retain));
             if !verdict.allowed {
                 // A will that could never go out is no will; its client is told before it relies on it.
                 let who = Party { tenant: mount.tenant(), role: Role::Publisher, name: client_id };
                 let lost = Lost::packet(will.topic, will.qos, will.payload);
-                self.plane.dropped(Drop::NotAuthorized, &who, &lost);
-                self.note_denial(mount.tenant(), client_id, Access::Publish, will.topic, verdict);
+                self.cx.plane.dropped(Drop::NotAuthorized, &who, &lost);
+                rights::note_denial(
+                    &mut self.cx,
+                    mount.tenant(),
+                    client_id,
+                    Access::Publish,
+                    will.topic,
+                    verdict,
+                );
                 self.refuse_admission(id, Reason::NOT_AUTHORIZED);
                 return;
             }
         }
-        let found = self.tenant(mount.tenant()).and_then(|t| t.clients.get(&**client_id).copied());
+        let found = self.cx.tenant(mount.tenant()).and_then(|t| t.clients.get(&**client_id).copied());
         let mut present = false;
         let mut old_epoch = 0;
         let mut discarded = None;
         let mut chosen = None;
         if let Some(old) = found {
-            let Some(session) = self.plane.session(old) else { return };
+            let Some(session) = self.cx.plane.session(old) else { return };
             if session.principal != admission.identity.principal {
                 // Only the principal that owns a session may take it over (MQTT 5, 5.4.2).
                 self.refuse_admission(id, Reason::NOT_AUTHORIZED);
@@ -122,21 +131,24 @@ impl Shard {
             old_epoch = session.epoch;
             let (busy, persistent, succeeds) = (session.busy, session.persistent, session.conn);
             // One whose record is being written is looked at when that is over.
-            let room =
-                if busy { Room::There } else { self.room_for(id, connect, admission, succeeds, persistent) };
+            let room = if busy {
+                Room::There
+            } else {
+                self.quotas.room_for(&mut self.cx, id, connect, admission, succeeds, persistent)
+            };
             if !self.has_room(id, &room) {
                 return;
             }
-            let Some(session) = self.plane.session(old) else { return };
+            let Some(session) = self.cx.plane.session(old) else { return };
             if let Some(loser) = session.conn.filter(|_| !session.busy) {
                 let replaying = session.scans > 0;
-                self.plane.counters.takeovers += 1;
-                self.plane.counters.takeovers_replaying += u64::from(replaying);
-                self.log(LogEvent::TakenOver { conn: loser });
+                self.cx.plane.counters.takeovers += 1;
+                self.cx.plane.counters.takeovers_replaying += u64::from(replaying);
+                self.cx.log(LogEvent::TakenOver { conn: loser });
                 // [MQTT-3.1.4-3]
                 self.disconnect(loser, Reason::SESSION_TAKEN_OVER);
             }
-            if let Some(session) = self.plane.session(old).filter(|s| s.busy) {
+            if let Some(session) = self.cx.plane.session(old).filter(|s| s.busy) {
                 // Its record is being written. The last to ask waits; whoever waited before has lost to it.
                 let waiting = session.waiting.replace((id, Box::new(admission.clone())));
                 if let Some((loser, _)) = waiting {
@@ -145,8 +157,8 @@ impl Shard {
                 return;
             }
             // A session of expiry 0 ended just now, with its connection.
-            let (now, awaited) = (self.plane.now, self.awaits_moved(old));
-            if let Some(session) = self.plane.session(old) {
+            let (now, awaited) = (self.cx.plane.now, self.awaits_moved(old));
+            if let Some(session) = self.cx.plane.session(old) {
                 if connect.clean_start || session.is_over(now) {
                     // [MQTT-3.1.2-4] A pending will goes out, as the session ends (MQTT 5, 3.1.3.2.2). Not that of a
                     // client that was sent here from another node.
@@ -161,7 +173,7 @@ impl Shard {
             }
         }
         if found.is_none() {
-            let room = self.room_for(id, connect, admission, None, false);
+            let room = self.quotas.room_for(&mut self.cx, id, connect, admission, None, false);
             if !self.has_room(id, &room) {
                 return;
             }
@@ -174,20 +186,20 @@ impl Shard {
             && self.will_is_due(old)
         {
             // Its connection ended and its delay is over: that the client is back does not call it back.
-            fired = self.plane.session(old).and_then(|s| s.will.clone());
+            fired = self.cx.plane.session(old).and_then(|s| s.will.clone());
             writes = self.fire_will(old, false);
         }
         let session_id = chosen.unwrap_or_else(|| {
-            let uid = SessionUid(self.rng.next_u64() | 1);
+            let uid = SessionUid(self.cx.rng.next_u64() | 1);
             let session = Session::new(mount, uid, client_id.clone(), admission.identity.principal.clone());
             self.add_session(session)
         });
-        let caps = self.caps(mount.tenant());
-        let expiry = caps.expiry(connect, self.plane.settings.v3_session_expiry);
-        let settings_quota = self.plane.settings.max_inflight_out;
+        let caps = self.quotas.caps(&self.cx, mount.tenant());
+        let expiry = caps.expiry(connect, self.cx.plane.settings.v3_session_expiry);
+        let settings_quota = self.cx.plane.settings.max_inflight_out;
         let quota = connect.props.receive_maximum().unwrap_or(u16::MAX).min(settings_quota).max(1);
-        let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.plane.settings)));
-        let Some(session) = self.plane.session(session_id) else { return };
+        let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.plane.settings)));
+        let Some(session) = self.cx.plane.session(session_id) else { return };
         session.epoch = session.epoch.max(old_epoch) + 1;
         session.expiry_secs = expiry;
         let persists = !session.persistent && expiry > 0;
@@ -204,20 +216,20 @@ impl Shard {
         let must_store = session.persistent || session.will.is_some() || session.stored.revision.is_some();
         session.busy = must_store || !writes.is_empty();
         let mut session_since = crate::store::position::Seq(0);
-        if let Some(conn) = self.plane.conn(id) {
+        if let Some(conn) = self.cx.plane.conn(id) {
             conn.session = session_id;
             session_since = conn.arrived;
         }
-        if let Some(session) = self.plane.session(session_id) {
+        if let Some(session) = self.cx.plane.session(session_id) {
             session.stored.since = session.stored.since.max(session_since);
         }
         if persists {
-            self.session_persists(id, mount.tenant());
+            self.quotas.session_persists(&mut self.cx, id, mount.tenant());
         }
         let admission = Box::new(admission.clone());
         let connecting = Connecting { conn: id, session: session_id, present, admission, previous };
         if must_store {
-            let mut put = self.session_write(session_id);
+            let mut put = persistence::session_write(&mut self.cx, session_id);
             // It takes the place of the record of a session that ends here: no commit may write a key twice.
             if let Write::Put { key, expect, .. } = &mut put
                 && let Some(at) =
@@ -231,8 +243,8 @@ impl Shard {
         if writes.is_empty() {
             self.go_online(connecting);
         } else {
-            let class = self.class();
-            self.commit(Op::Connect(Box::new(connecting)), writes, class);
+            let class = self.cx.class();
+            self.cx.commit(Op::Connect(Box::new(connecting)), writes, class);
         }
     }
 
@@ -247,23 +259,23 @@ impl Shard {
     pub(crate) fn connect_stored(&mut self, connecting: Connecting, result: &CommitResult) {
         let id = connecting.conn;
         let still = self.still_connecting(id);
-        if self.cluster.is_some()
+        if self.cx.is_clustered()
             && matches!(result, CommitResult::Unknown | CommitResult::Refused(Refusal::Conflict { .. }))
         {
             self.connect_in_doubt(connecting, result);
             return;
         }
         if self.adopt_revision(connecting.session, result) {
-            let write = self.session_write(connecting.session);
-            let class = self.class();
-            self.commit(Op::Connect(Box::new(connecting)), alloc::vec![write], class);
+            let write = persistence::session_write(&mut self.cx, connecting.session);
+            let class = self.cx.class();
+            self.cx.commit(Op::Connect(Box::new(connecting)), alloc::vec![write], class);
             return;
         }
-        let Some(session) = self.plane.session(connecting.session) else { return };
+        let Some(session) = self.cx.plane.session(connecting.session) else { return };
         session.busy = false;
         let waiting = session.waiting.take();
-        self.readmit.extend(waiting);
-        let Some(session) = self.plane.session(connecting.session) else { return };
+        self.cx.readmit.extend(waiting);
+        let Some(session) = self.cx.plane.session(connecting.session) else { return };
         match result {
             CommitResult::Done { last } => {
                 if session.persistent || session.will.is_some() || session.stored.revision.is_some() {
@@ -299,10 +311,10 @@ impl Shard {
     /// the client is read before anything else.
     fn connect_in_doubt(&mut self, connecting: Connecting, result: &CommitResult) {
         let id = connecting.conn;
-        if let Some(session) = self.plane.session(connecting.session) {
+        if let Some(session) = self.cx.plane.session(connecting.session) {
             session.conn = None;
         }
-        let client = self.client_of(connecting.session);
+        let client = self.cx.client_of(connecting.session);
         let waits = self.still_connecting(id);
         if *result == CommitResult::Unknown && waits {
             self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
@@ -323,53 +335,53 @@ impl Shard {
     /// The same with properties.
     pub(crate) fn refuse_saying(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
         // One that waited for a session may be on its way out by now, and was counted out.
-        if self.plane.conn(id).is_none_or(|conn| conn.phase == Phase::Closing) {
+        if self.cx.plane.conn(id).is_none_or(|conn| conn.phase == Phase::Closing) {
             return;
         }
-        self.plane.counters.refused += 1;
-        self.plane.write(id, |conn| {
+        self.cx.plane.counters.refused += 1;
+        self.cx.plane.write(id, |conn| {
             put_refusal(reason, props, conn.version, conn.max_packet_out, conn.out.tail());
         });
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         conn.phase = Phase::Closing;
         let tenant = conn.mount.tenant();
         let ((client_id, source), user) = (*conn.applicant.take().unwrap_or_default(), conn.username.clone());
         let publisher = Party { tenant, role: Role::Publisher, name: &client_id };
         each_qos_0(&core::mem::take(&mut conn.hold), conn.max_packet_in, conn.version, |lost| {
-            self.plane.dropped(Drop::ConnectionClosed, &publisher, lost);
+            self.cx.plane.dropped(Drop::ConnectionClosed, &publisher, lost);
         });
-        if let Some(tenant) = self.tenant(tenant) {
+        if let Some(tenant) = self.cx.tenant(tenant) {
             tenant.counters.connected -= 1;
             let tenant = Box::from(&*tenant.name);
-            self.log(LogEvent::Refused { tenant, client_id, user, source, reason });
+            self.cx.log(LogEvent::Refused { tenant, client_id, user, source, reason });
         }
-        self.release_conn(id, tenant);
-        self.effects.push(Effect::Close { conn: id, flush: true });
+        self.quotas.release_conn(&mut self.cx, id, tenant);
+        self.cx.effects.push(Effect::Close { conn: id, flush: true });
     }
 
     /// CONNACK, and the session runs.
     fn go_online(&mut self, connecting: Connecting) {
         let Connecting { conn: id, session, present, admission, previous: _ } = connecting;
-        self.plane.counters.connects += 1;
+        self.cx.plane.counters.connects += 1;
         let Ok(connect) = admission.packet() else { return };
         if !self.put_connack(id, session, present, &connect, &admission) {
             // It was never accepted, so its will has no cause.
             self.shut(id, false);
-            if let Some(made) = self.plane.session(session).filter(|_| !present) {
+            if let Some(made) = self.cx.plane.session(session).filter(|_| !present) {
                 // Nor was it told under which name it could come back.
                 made.expiry_secs = 0;
             }
             self.left_while_connecting(session);
             return;
         }
-        if let Some(conn) = self.plane.conn(id) {
+        if let Some(conn) = self.cx.plane.conn(id) {
             conn.phase = Phase::Online;
             conn.applicant = None;
         }
-        self.arm_idle(id);
+        timing::arm_idle(&mut self.cx, id);
         self.claim_client(session);
         self.attach(id, session);
-        self.unhold(id);
+        self.cx.unhold(id);
         self.check_pause(id);
     }
 
@@ -382,14 +394,14 @@ impl Shard {
         connect: &Connect<'_>,
         admission: &Admission,
     ) -> bool {
-        let expiry = self.plane.session(session).map_or(0, |s| s.expiry_secs);
+        let expiry = self.cx.plane.session(session).map_or(0, |s| s.expiry_secs);
         let mut props = PropsBuf::new();
-        let Some(conn) = self.plane.conn(id) else { return false };
+        let Some(conn) = self.cx.plane.conn(id) else { return false };
         // As the connection holds them: limits may have changed since.
         let (acks_max, max_packet, aliases) = (conn.acks_max, conn.max_packet_in, conn.aliases_in.max());
         if admission.version == Version::V5 {
-            let s = &self.plane.settings;
-            let caps = self.caps(admission.identity.tenant);
+            let s = &self.cx.plane.settings;
+            let caps = self.quotas.caps(&self.cx, admission.identity.tenant);
             let keep_alive = caps.keep_alive(connect.version, connect.keep_alive);
             let mut list: Vec<Property<'_>> = Vec::new();
             if connect.props.session_expiry().unwrap_or(0) != expiry {
@@ -431,7 +443,7 @@ impl Shard {
             }
             for property in &list {
                 if props.push(property).is_err() {
-                    self.log(LogEvent::Invariant { what: "CONNACK property too long" });
+                    self.cx.log(LogEvent::Invariant { what: "CONNACK property too long" });
                 }
             }
         }
@@ -441,7 +453,7 @@ impl Shard {
             props: props.as_props(),
         });
         let mut failed = false;
-        self.plane.write(id, |conn| {
+        self.cx.plane.write(id, |conn| {
             // [MQTT-3.1.2-24] What cannot be left out and is still too large cannot be said at all.
             failed = packet.encoded_len(conn.version) > conn.max_packet_out as usize
                 || packet.encode(conn.version, conn.out.tail()).is_err();

@@ -8,6 +8,7 @@ use crate::conn::acks::AckState;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::session::Subscription;
+use crate::session::rights;
 use crate::shard::Shard;
 use crate::shard::input::{Effect, LogEvent};
 use crate::sys::drops::{Lost, Role};
@@ -40,8 +41,8 @@ pub(super) fn each_qos_0(
 impl Shard {
     /// The client broke the protocol: the reason that the specification names, then close [MQTT-4.13.1-1].
     pub(crate) fn violation(&mut self, id: ConnId, violation: Violation) {
-        self.plane.counters.violations += 1;
-        self.log(LogEvent::Violation {
+        self.cx.plane.counters.violations += 1;
+        self.cx.log(LogEvent::Violation {
             conn: id,
             reason: violation.reason.0,
             why: violation.why,
@@ -58,7 +59,7 @@ impl Shard {
 
     /// The same with properties, which are left away where the client has no room for them.
     pub(crate) fn disconnect_saying(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         if conn.phase == Phase::Closing {
             return;
         }
@@ -68,7 +69,9 @@ impl Shard {
             let fits = |packet: &Packet<'_>| packet.encoded_len(Version::V5) <= max;
             if let Some(packet) = [with(props), with(Props::EMPTY)].iter().find(|packet| fits(packet)) {
                 let mut failed = false;
-                self.plane.write(id, |conn| failed = packet.encode(conn.version, conn.out.tail()).is_err());
+                self.cx
+                    .plane
+                    .write(id, |conn| failed = packet.encode(conn.version, conn.out.tail()).is_err());
                 debug_assert!(!failed, "a DISCONNECT of ours always encodes");
             }
         }
@@ -81,15 +84,15 @@ impl Shard {
     }
 
     fn end(&mut self, id: ConnId, publish_will: bool, flush: bool) {
-        let Some(conn) = self.plane.conn(id).filter(|c| c.phase != Phase::Closing) else { return };
+        let Some(conn) = self.cx.plane.conn(id).filter(|c| c.phase != Phase::Closing) else { return };
         let session = conn.session;
-        self.effects.push(Effect::Close { conn: id, flush });
+        self.cx.effects.push(Effect::Close { conn: id, flush });
         self.leave(id, session, publish_will);
     }
 
     /// The session loses its connection.
     fn leave(&mut self, id: ConnId, session: SessionId, publish_will: bool) {
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         let was_online = conn.phase == Phase::Online;
         conn.phase = Phase::Closing;
         let hold = core::mem::take(&mut conn.hold);
@@ -100,16 +103,18 @@ impl Shard {
 
     /// Counts the QoS 0 messages that still waited in a closed connection's buffer. The client resends the others.
     pub(crate) fn count_unprocessed(&mut self, id: ConnId, session: SessionId, hold: &[u8]) {
-        let Some((max, version)) = self.plane.conn(id).map(|c| (c.max_packet_in, c.version)) else { return };
+        let Some((max, version)) = self.cx.plane.conn(id).map(|c| (c.max_packet_in, c.version)) else {
+            return;
+        };
         each_qos_0(hold, max, version, |lost| {
-            self.plane.dropped_of(session, Role::Publisher, Drop::ConnectionClosed, lost);
+            self.cx.plane.dropped_of(session, Role::Publisher, Drop::ConnectionClosed, lost);
         });
     }
 
     /// Whether a DISCONNECT that takes back the will is among the bytes that arrived and were not handled: the
     /// client is not to blame that they had to wait [MQTT-3.14.4-3].
     fn said_goodbye(&mut self, id: ConnId, session: SessionId, hold: &[u8]) -> bool {
-        let Some(conn) = self.plane.conn(id).filter(|_| !hold.is_empty()) else { return false };
+        let Some(conn) = self.cx.plane.conn(id).filter(|_| !hold.is_empty()) else { return false };
         let (max, version) = (conn.max_packet_in, conn.version);
         let mut at = 0;
         while let Ok(Some(frame)) = codec::cut(&hold[at..], max) {
@@ -128,14 +133,14 @@ impl Shard {
 
     /// The client sends nothing more.
     pub(crate) fn ended(&mut self, id: ConnId) {
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         conn.ended = true;
         self.end_if_read(id);
     }
 
     /// Ends a connection whose client sends nothing more, once all its complete packets are processed and answered.
     pub(crate) fn end_if_read(&mut self, id: ConnId) {
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         if conn.ended
             && conn.phase == Phase::Online
             && conn.is_settled()
@@ -147,14 +152,14 @@ impl Shard {
 
     /// The socket is gone.
     pub(crate) fn closed(&mut self, id: ConnId) {
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         let (phase, session) = (conn.phase, conn.session);
         if phase != Phase::Closing {
             self.leave(id, session, true);
         }
-        self.plane.counters.disconnects += 1;
-        if let Some(mut conn) = self.plane.conns[id.idx as usize].take()
-            && let Some(tenant) = self.tenant(conn.mount.tenant())
+        self.cx.plane.counters.disconnects += 1;
+        if let Some(mut conn) = self.cx.plane.conns[id.idx as usize].take()
+            && let Some(tenant) = self.cx.tenant(conn.mount.tenant())
         {
             conn.traffic.move_to(&mut tenant.counters);
         }
@@ -164,8 +169,9 @@ impl Shard {
     /// What waits for them is dropped with them; it was promised to nobody, and a DISCONNECT behind it would
     /// not get through.
     pub(crate) fn relieve(&mut self) {
-        let sessions = &self.plane.sessions;
+        let sessions = &self.cx.plane.sessions;
         let mut large: Vec<(usize, ConnId)> = self
+            .cx
             .plane
             .conns
             .iter()
@@ -179,7 +185,7 @@ impl Shard {
             .collect();
         large.sort_by_key(|(bytes, id)| (Reverse(*bytes), id.idx));
         for (_, id) in large.iter().take(large.len().div_ceil(8)) {
-            self.plane.counters.cuts[Cut::Memory as usize] += 1;
+            self.cx.plane.counters.cuts[Cut::Memory as usize] += 1;
             self.end(*id, true, false);
         }
     }
@@ -204,10 +210,12 @@ impl Shard {
         session: SessionId,
         disconnect: &Disconnect<'_>,
     ) -> Result<(), Violation> {
-        let tenant = self.plane.conn(id).map(|c| c.mount.tenant());
-        let max = tenant.map_or(self.plane.settings.session_expiry_max, |t| self.caps(t).session_expiry);
+        let tenant = self.cx.plane.conn(id).map(|c| c.mount.tenant());
+        let max = tenant.map_or(self.cx.plane.settings.session_expiry_max, |t| {
+            self.quotas.caps(&self.cx, t).session_expiry
+        });
         if let Some(expiry) = disconnect.props.session_expiry() {
-            let Some(state) = self.plane.session(session) else { return Ok(()) };
+            let Some(state) = self.cx.plane.session(session) else { return Ok(()) };
             if state.expiry_secs == 0 && expiry != 0 {
                 // MQTT 5, 3.14.2.2.2
                 return Err(Violation {
@@ -223,10 +231,10 @@ impl Shard {
 
     /// Drains: every client is told, every session is written.
     pub(crate) fn drain(&mut self, reason: Reason) {
-        self.draining = true;
-        let ids: alloc::vec::Vec<ConnId> = self.plane.conns.iter().flatten().map(|c| c.id).collect();
+        self.cx.draining = true;
+        let ids: alloc::vec::Vec<ConnId> = self.cx.plane.conns.iter().flatten().map(|c| c.id).collect();
         for id in ids {
-            if self.plane.is_online(id) {
+            if self.cx.plane.is_online(id) {
                 self.disconnect(id, reason);
             } else {
                 self.shut(id, true);
@@ -239,21 +247,21 @@ impl Shard {
     pub(crate) fn put_decided(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
         match state {
             AckState::Waiting => {}
-            AckState::Ready(reason) => self.put_ack(id, kind, packet_id, reason),
+            AckState::Ready(reason) => self.cx.put_ack(id, kind, packet_id, reason),
             AckState::Refused(refused) => {
                 let mut props = PropsBuf::new();
-                let wanted = self.plane.conn(id).is_some_and(|c| c.problem_info)
+                let wanted = self.cx.plane.conn(id).is_some_and(|c| c.problem_info)
                     && props.push(&Property::ReasonString(refused.why())).is_ok();
                 let props = if wanted { props } else { PropsBuf::new() };
                 self.put_refusing(id, kind, packet_id, Reason::QUOTA_EXCEEDED, &props);
             }
             AckState::Denied(verdict) => {
-                let tenant = self.plane.conn(id).map(|c| c.mount.tenant());
-                let explains = self.plane.settings.explain_denials;
+                let tenant = self.cx.plane.conn(id).map(|c| c.mount.tenant());
+                let explains = self.cx.plane.settings.explain_denials;
                 let props = match tenant.filter(|_| explains) {
                     Some(tenant) => {
-                        let why = self.reason_of_denial(tenant, verdict);
-                        self.explanation(id, &why)
+                        let why = rights::reason_of_denial(&self.cx, tenant, verdict);
+                        rights::explanation(&mut self.cx, id, &why)
                     }
                     None => PropsBuf::new(),
                 };
@@ -274,31 +282,17 @@ impl Shard {
         };
         let mut written = false;
         if wanted {
-            self.plane.write(id, |conn| {
+            self.cx.plane.write(id, |conn| {
                 written = packet.encoded_len(conn.version) <= conn.max_packet_out as usize
                     && packet.encode(conn.version, conn.out.tail()).is_ok();
             });
         }
         if !written {
-            self.put_ack(id, kind, packet_id, reason);
+            self.cx.put_ack(id, kind, packet_id, reason);
             return;
         }
-        if let Some(conn) = self.plane.conn(id) {
+        if let Some(conn) = self.cx.plane.conn(id) {
             conn.open_publishes = conn.open_publishes.saturating_sub(1);
         }
-    }
-
-    /// Writes an acknowledgement.
-    pub(crate) fn put_ack(&mut self, id: ConnId, kind: codec::AckKind, packet_id: u16, reason: Reason) {
-        let ends = match kind {
-            AckKind::PubAck | AckKind::PubComp => true,
-            AckKind::PubRec => reason.is_error(),
-            AckKind::PubRel => false,
-        };
-        if let (true, Some(conn)) = (ends, self.plane.conn(id)) {
-            // A PUBCOMP may end an exchange of an earlier connection, which does not count on this one.
-            conn.open_publishes = conn.open_publishes.saturating_sub(1);
-        }
-        self.plane.write(id, |conn| codec::put_ack(kind, packet_id, reason, conn.version, conn.out.tail()));
     }
 }

@@ -4,8 +4,11 @@ use crate::codec::{self, Packet, PacketType, Property, PropsBuf, Reason, Version
 use crate::conn::handshake::AuthQuestion;
 use crate::conn::{Conn, Phase, Reauth};
 use crate::identity::Claims;
+use crate::ids::TenantId;
 use crate::ids::{ConnId, SessionId};
+use crate::session::flow;
 use crate::session::plane::Plane;
+use crate::session::rights;
 use crate::shard::Shard;
 use crate::shard::input::Effect;
 use crate::shard::ops::Op;
@@ -22,8 +25,8 @@ const APPENDS_MAX: u32 = 1000;
 
 impl Shard {
     pub(crate) fn received(&mut self, id: ConnId, bytes: &[u8]) {
-        self.plane.counters.bytes_in += bytes.len() as u64;
-        let Some(conn) = self.plane.conn(id) else { return };
+        self.cx.plane.counters.bytes_in += bytes.len() as u64;
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         if conn.phase == Phase::Closing {
             return;
         }
@@ -37,7 +40,7 @@ impl Shard {
             // (A whole read copied behind it made 1 KiB messages three times as dear.)
             bytes = complete_frame(&mut conn.hold, bytes);
             self.process_held(id);
-            let Some(conn) = self.plane.conn(id) else { return };
+            let Some(conn) = self.cx.plane.conn(id) else { return };
             if conn.phase == Phase::Closing || bytes.is_empty() {
                 return;
             }
@@ -59,7 +62,7 @@ impl Shard {
         let used = self.process(id, bytes);
         let rest = &bytes[used..];
         if !rest.is_empty()
-            && let Some(conn) = self.plane.conn(id)
+            && let Some(conn) = self.cx.plane.conn(id)
             && conn.phase != Phase::Closing
         {
             conn.hold.extend_from_slice(rest);
@@ -69,11 +72,11 @@ impl Shard {
 
     /// Processes what is held, if it may be.
     pub(crate) fn process_held(&mut self, id: ConnId) {
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         if may_process(conn) && !conn.hold.is_empty() {
             let mut hold = core::mem::take(&mut conn.hold);
             let used = self.process(id, &hold);
-            if let Some(conn) = self.plane.conn(id)
+            if let Some(conn) = self.cx.plane.conn(id)
                 && conn.phase != Phase::Closing
             {
                 if used == hold.len() {
@@ -93,7 +96,7 @@ impl Shard {
 
     /// Stops or resumes reading by what the connection still has to digest.
     pub(crate) fn check_pause(&mut self, id: ConnId) {
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         let blocked = !may_process(conn);
         let want = conn.phase != Phase::Closing
             && blocked
@@ -102,9 +105,9 @@ impl Shard {
             conn.paused = want;
             let limited = want && conn.quota.limited && (acks_block(conn) || conn.awaits_window());
             let tenant = conn.mount.tenant();
-            self.effects.push(if want { Effect::Pause { conn: id } } else { Effect::Resume { conn: id } });
+            self.cx.effects.push(if want { Effect::Pause { conn: id } } else { Effect::Resume { conn: id } });
             if limited {
-                self.told_limit_hit(tenant, Row::ReceiveMaximum);
+                self.quotas.count_limit_hit(tenant, Row::ReceiveMaximum);
             }
         }
         self.end_if_read(id);
@@ -114,7 +117,7 @@ impl Shard {
     fn process(&mut self, id: ConnId, buf: &[u8]) -> usize {
         let mut at = 0;
         loop {
-            let Some(conn) = self.plane.conn(id) else { return buf.len() };
+            let Some(conn) = self.cx.plane.conn(id) else { return buf.len() };
             if conn.phase == Phase::Closing {
                 return buf.len();
             }
@@ -128,7 +131,7 @@ impl Shard {
                 Ok(None) => return at,
                 Err(violation) => {
                     if limited && violation.reason == Reason::PACKET_TOO_LARGE {
-                        self.told_limit_hit(tenant, Row::PacketSize);
+                        self.quotas.count_limit_hit(tenant, Row::PacketSize);
                     }
                     self.violation(id, violation);
                     return buf.len();
@@ -137,7 +140,7 @@ impl Shard {
             if conn.defer(frame.first) {
                 return at;
             }
-            if limited && self.must_wait(id, session, &frame) {
+            if limited && self.quotas.must_wait(&mut self.cx, id, session, &frame) {
                 return at;
             }
             if frame.first >> 4 == PacketType::Subscribe as u8 && !self.may_subscribe(id) {
@@ -150,12 +153,12 @@ impl Shard {
                 return at;
             }
             if limited {
-                self.observe_packet(tenant, frame.total);
+                self.quotas.observe_packet(tenant, frame.total);
             }
             at += frame.total;
             // Whole packets count as life; a trickle of bytes does not.
-            let now = self.plane.now.mono;
-            if let Some(conn) = self.plane.conn(id) {
+            let now = self.cx.plane.now.mono;
+            if let Some(conn) = self.cx.plane.conn(id) {
                 conn.last_seen = now;
                 conn.traffic.received(frame.total);
             }
@@ -180,18 +183,18 @@ impl Shard {
     ) -> Result<(), Violation> {
         match packet {
             Packet::Publish(publish) => self.publish_in(id, session, publish),
-            Packet::PubAck(ack) => self.puback(session, ack.packet_id),
-            Packet::PubRec(ack) => self.pubrec(id, session, ack.packet_id, ack.reason),
+            Packet::PubAck(ack) => flow::puback(&mut self.cx, session, ack.packet_id),
+            Packet::PubRec(ack) => flow::pubrec(&mut self.cx, id, session, ack.packet_id, ack.reason),
             Packet::PubRel(ack) => {
-                self.pubrel(id, session, ack.packet_id);
+                flow::pubrel(&mut self.cx, id, session, ack.packet_id);
                 Ok(())
             }
-            Packet::PubComp(ack) => self.pubcomp(session, ack.packet_id),
+            Packet::PubComp(ack) => flow::pubcomp(&mut self.cx, session, ack.packet_id),
             Packet::Subscribe(subscribe) => self.subscribe(id, session, subscribe),
             Packet::Unsubscribe(unsubscribe) => self.unsubscribe(id, session, unsubscribe),
             Packet::PingReq => {
                 // [MQTT-3.12.4-1]
-                self.plane.write(id, |conn| conn.out.tail().extend_from_slice(&[0xD0, 0x00]));
+                self.cx.plane.write(id, |conn| conn.out.tail().extend_from_slice(&[0xD0, 0x00]));
                 Ok(())
             }
             Packet::Disconnect(disconnect) => {
@@ -211,7 +214,7 @@ impl Shard {
 
     /// Re-authentication (MQTT 5, 4.12.1): only where the connection began with a method, and with the same.
     fn reauthenticate(&mut self, id: ConnId, auth: &codec::Auth<'_>) -> Result<(), Violation> {
-        let Some(conn) = self.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
         let Some(method) = conn.auth_method.clone() else {
             return Err(protocol_error("AUTH without an authentication method in CONNECT", "MQTT-4.12.0-6"));
         };
@@ -223,17 +226,17 @@ impl Shard {
         }
         conn.reauth = Reauth::Asked;
         let session = conn.session;
-        let client_id = self.plane.session(session).map_or_else(|| Box::from(""), |s| s.client_id.clone());
+        let client_id = self.cx.plane.session(session).map_or_else(|| Box::from(""), |s| s.client_id.clone());
         let data = auth.props.auth_data().map(Bytes::copy_from_slice);
-        let op = self.begin(Op::Auth { conn: id });
+        let op = self.cx.begin(Op::Auth { conn: id });
         let question = AuthQuestion::Step { client_id, method, data };
-        self.effects.push(Effect::Auth { op, conn: id, question });
+        self.cx.effects.push(Effect::Auth { op, conn: id, question });
         Ok(())
     }
 
     /// A proof may take long to check, so a connection has one checked at a time. Another AUTH waits, and all behind it.
     fn may_reauthenticate(&mut self, id: ConnId) -> bool {
-        let Some(conn) = self.plane.conn(id) else { return false };
+        let Some(conn) = self.cx.plane.conn(id) else { return false };
         if conn.reauth != Reauth::Idle {
             conn.reauth = Reauth::Followed;
         }
@@ -242,16 +245,16 @@ impl Shard {
 
     pub(crate) fn reauthenticated(&mut self, id: ConnId, answer: crate::conn::handshake::AuthAnswer) {
         use crate::conn::handshake::AuthAnswer;
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         if core::mem::take(&mut conn.reauth) == Reauth::Followed {
-            self.unhold(id);
+            self.cx.unhold(id);
         }
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         let method = conn.auth_method.clone().unwrap_or_default();
         let (reason, data) = match answer {
             AuthAnswer::Continue { data } => (Reason::CONTINUE_AUTHENTICATION, Some(data)),
             AuthAnswer::Accept { identity, data } => {
-                let same = self.plane.conn(id).map(|c| (c.mount.tenant(), c.username.clone()));
+                let same = self.cx.plane.conn(id).map(|c| (c.mount.tenant(), c.username.clone()));
                 let expires = identity.expires;
                 let claims = identity.claims;
                 if same != Some((identity.tenant, identity.principal)) {
@@ -260,7 +263,7 @@ impl Shard {
                     return;
                 }
                 // The new proof counts from now on.
-                if let Some(conn) = self.plane.conn(id) {
+                if let Some(conn) = self.cx.plane.conn(id) {
                     conn.expires = expires;
                 }
                 self.claim_anew(id, claims);
@@ -278,7 +281,7 @@ impl Shard {
             && data.is_none_or(|d| props.push(&Property::AuthData(&d)).is_ok());
         let packet = Packet::Auth(codec::Auth { reason, props: props.as_props() });
         let mut failed = !fits;
-        self.plane.write(id, |conn| failed |= packet.encode(conn.version, conn.out.tail()).is_err());
+        self.cx.plane.write(id, |conn| failed |= packet.encode(conn.version, conn.out.tail()).is_err());
         if failed {
             self.disconnect(id, Reason::UNSPECIFIED_ERROR);
         }
@@ -286,8 +289,8 @@ impl Shard {
 
     /// The proof of a running connection says other things than it did.
     fn claim_anew(&mut self, id: ConnId, claims: Claims) {
-        let Some(session_id) = self.plane.conn(id).map(|c| c.session) else { return };
-        let Some(session) = self.plane.session(session_id) else { return };
+        let Some(session_id) = self.cx.plane.conn(id).map(|c| c.session) else { return };
+        let Some(session) = self.cx.plane.session(session_id) else { return };
         // The address is the connection's, whatever its proof.
         let claims = Claims { source: session.claims.source, ..claims };
         if session.claims == claims {
@@ -296,17 +299,17 @@ impl Shard {
         session.claims = claims;
         let (tenant, user) = (session.mount.tenant(), session.principal.clone());
         let (client_id, claims) = (session.client_id.clone(), session.claims.clone());
-        let rights = self.rights_of(tenant, user.as_deref(), &client_id, &claims);
-        self.give_rights(session_id, rights);
+        let rights = rights::rights_of(&self.cx, tenant, user.as_deref(), &client_id, &claims);
+        rights::give_rights(&mut self.cx, session_id, rights);
     }
 
-    /// Marks a connection whose held bytes may be processable again.
-    pub(crate) fn unhold(&mut self, id: ConnId) {
-        let Some(conn) = self.plane.conn(id) else { return };
-        conn.pipeline.unblock();
-        if conn.paused || conn.ended || !conn.hold.is_empty() {
-            self.unheld.push(id);
+    /// Resumes throttled publishers in order, each with an equal share of the tokens.
+    pub(crate) fn wake_publishers(&mut self, tenant: TenantId) {
+        let Some(mut round) = self.quotas.begin_round(&mut self.cx, tenant) else { return };
+        while let Some(conn) = self.quotas.next_publisher(&mut self.cx, &mut round) {
+            self.process_held(conn);
         }
+        self.quotas.schedule_publishers(&mut self.cx, tenant);
     }
 }
 

@@ -1,13 +1,17 @@
 //! The leader's side: membership, and who gets what.
 
 use crate::codec::SubOptions;
+use crate::group::Groups;
+use crate::group::election;
+use crate::group::rejoin;
 use crate::group::{Finished, Group, Member, Outstanding, Waiting};
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
+use crate::quota::Quotas;
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::outgoing::Outgoing;
 use crate::session::{Sub, SubKey};
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::shard::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
 use crate::shard::timers::Timer;
 use crate::store::key::Space;
@@ -21,82 +25,83 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-impl Shard {
-    /// The shard that leads a group.
-    pub(crate) fn leader_of(&self, tenant: TenantId, group: &str, filter: &str) -> ShardIx {
-        let mut name = alloc::string::String::with_capacity(group.len() + filter.len() + 1);
-        name.push_str(group);
-        name.push('/');
-        name.push_str(filter);
-        self.shard_for(tenant, &name)
-    }
-
-    pub(crate) fn group_ref(&self, id: (u32, u32)) -> GroupRef {
-        GroupRef { leader: self.me, idx: id.0, generation: id.1 }
-    }
-
+impl Groups {
     /// A session wants to be in a group. A group that is there already in the store was counted when it was made.
-    pub(crate) fn group_join(&mut self, join: GroupJoin) {
+    pub(crate) fn join(&mut self, cx: &mut Context, quotas: &mut Quotas, join: GroupJoin) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        if self.cluster.is_some() && !self.groups.by_name.contains_key(&key) {
-            self.join_led(join);
+        if cx.is_clustered() && !self.by_name.contains_key(&key) {
+            self.forward_or_elect(cx, join);
             return;
         }
-        self.group_join_here(join.member.shard, join);
+        self.join_local(cx, quotas, join.member.shard, join);
     }
 
     /// The same, where this shard leads the group.
-    pub(crate) fn group_join_here(&mut self, from: ShardIx, join: GroupJoin) {
+    pub(super) fn join_local(
+        &mut self,
+        cx: &mut Context,
+        quotas: &mut Quotas,
+        from: ShardIx,
+        join: GroupJoin,
+    ) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        let new = !self.groups.by_name.contains_key(&key) && join.start.is_none();
-        if new && self.limit(join.tenant, Row::SharedGroups).is_some() {
-            if self.is_ledgered(join.tenant) {
-                self.ask_group(from, join);
+        let new = !self.by_name.contains_key(&key) && join.start.is_none();
+        if new && quotas.limit(join.tenant, Row::SharedGroups).is_some() {
+            if cx.is_spread(join.tenant) {
+                quotas.request_group(cx, from, join);
                 return;
             }
-            if !self.take_own(join.tenant, Row::SharedGroups) {
-                self.refuse_join(from, &join);
+            if !quotas.acquire_local(cx, join.tenant, Row::SharedGroups) {
+                self.refuse_join(cx, from, &join);
                 return;
             }
         }
-        self.group_take(from, join);
+        self.add_member(cx, quotas, from, join);
     }
 
-    fn refuse_join(&mut self, from: ShardIx, join: &GroupJoin) {
-        let group = self.group_ref((u32::MAX, u32::MAX));
+    fn refuse_join(&mut self, cx: &mut Context, from: ShardIx, join: &GroupJoin) {
+        let group = group_ref(cx, (u32::MAX, u32::MAX));
         let (token, member) = (join.token, join.member.session);
-        self.send(from, PeerMsg::Joined { token, member, group, ok: false });
+        cx.send(from, PeerMsg::Joined { token, member, group, ok: false });
         let name = (join.tenant, join.group.clone(), join.filter.clone());
-        if self.cluster.is_some() && !self.groups.by_name.contains_key(&name) {
+        if cx.is_clustered() && !self.by_name.contains_key(&name) {
             // It leads a group that may not be.
-            self.unlead(name);
+            self.resign(cx, name);
         }
     }
 
     /// The home shard answered whether there may be one more group.
-    pub(crate) fn group_answered(&mut self, from: ShardIx, join: GroupJoin, granted: bool, current: bool) {
+    pub(crate) fn quota_decided(
+        &mut self,
+        cx: &mut Context,
+        quotas: &mut Quotas,
+        from: ShardIx,
+        join: GroupJoin,
+        granted: bool,
+        current: bool,
+    ) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
         if !current {
-            self.group_join_here(from, join);
-        } else if self.groups.by_name.contains_key(&key) {
+            self.join_local(cx, quotas, from, join);
+        } else if self.by_name.contains_key(&key) {
             // Somebody else made it meanwhile.
-            self.give(join.tenant, Row::SharedGroups, u64::from(granted));
-            self.group_take(from, join);
+            quotas.release(cx, join.tenant, Row::SharedGroups, u64::from(granted));
+            self.add_member(cx, quotas, from, join);
         } else if granted {
-            self.group_take(from, join);
+            self.add_member(cx, quotas, from, join);
         } else {
-            self.refuse_join(from, &join);
+            self.refuse_join(cx, from, &join);
         }
     }
 
-    fn group_take(&mut self, from: ShardIx, join: GroupJoin) {
-        let max = self.plane.settings.max_group_members as usize;
+    fn add_member(&mut self, cx: &mut Context, quotas: &mut Quotas, from: ShardIx, join: GroupJoin) {
+        let max = cx.plane.settings.max_group_members as usize;
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        let known = self.groups.by_name.get(&key).copied();
-        let id = known.unwrap_or_else(|| self.new_group(&join));
+        let known = self.by_name.get(&key).copied();
+        let id = known.unwrap_or_else(|| self.create(cx, quotas, &join));
         let mut changes = Vec::new();
         if known.is_none()
-            && let Some(tenant) = self.tenant(join.tenant)
+            && let Some(tenant) = cx.tenant(join.tenant)
         {
             let options = SubOptions {
                 qos: QoS::ExactlyOnce,
@@ -108,12 +113,12 @@ impl Shard {
             changes.extend(tenant.add_live(&join.filter));
         }
         // It waited here until this shard led the group, and mail to its own began anew meanwhile.
-        let cut_off = self.closed_at(join.member.shard).is_some();
+        let cut_off = cx.links.closed_at(join.member.shard).is_some();
         if cut_off {
-            self.arm_joins();
+            rejoin::arm_joins(cx);
         }
-        let now = self.plane.now.mono;
-        let Some(group) = self.groups.get(id) else { return };
+        let now = cx.plane.now.mono;
+        let Some(group) = self.get(id) else { return };
         let member = Member {
             at: join.member,
             qos: join.qos,
@@ -127,9 +132,9 @@ impl Shard {
         let (has, stored) = (group.members.len(), join.start.is_some());
         let is_member = group.members.iter().any(|m| m.at.uid == join.member.uid);
         // Who was in it before a restart is in it again.
-        let room =
-            stored || has < max && (is_member || !self.over(join.tenant, Row::GroupMembers, has as u64 + 1));
-        let Some(group) = self.groups.get(id) else { return };
+        let room = stored
+            || has < max && (is_member || !quotas.over(join.tenant, Row::GroupMembers, has as u64 + 1));
+        let Some(group) = self.get(id) else { return };
         let ok = match group.members.iter_mut().find(|m| m.at.uid == join.member.uid) {
             // From where the session was before.
             Some(present) if present.since > member.since => true,
@@ -144,24 +149,24 @@ impl Shard {
             None => false,
         };
         group.settle_doubts(join.member.uid);
-        changes.extend(self.refresh_durable(id));
-        let group = self.group_ref(id);
+        changes.extend(self.refresh_durable(cx, id));
+        let group = group_ref(cx, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
-        match self.announce(join.tenant, changes) {
+        match cx.announce(join.tenant, changes) {
             Some(token) => {
-                let left = u32::from(self.shards) - 1;
-                self.groups.waiting.insert(token, Waiting { left, to: from, reply });
+                let left = u32::from(cx.shards) - 1;
+                self.waiting.insert(token, Waiting { left, to: from, reply });
             }
-            None => self.send(from, reply),
+            None => cx.send(from, reply),
         }
-        self.group_assign(id);
+        self.assign(cx, id);
     }
 
-    fn new_group(&mut self, join: &GroupJoin) -> (u32, u32) {
+    fn create(&mut self, cx: &mut Context, quotas: &Quotas, join: &GroupJoin) -> (u32, u32) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
         let mut feed = Feed::default();
         let mut finished = Finished::default();
-        if let Some(record) = self.groups.restored.remove(&key) {
+        if let Some(record) = self.restored.remove(&key) {
             // Everything that was handed out and not acknowledged is handed out again.
             let mut at = record.base.clone();
             for entry in &record.inflight {
@@ -179,7 +184,7 @@ impl Shard {
             tenant: join.tenant,
             name: join.group.clone(),
             filter: join.filter.clone(),
-            uid: SessionUid(self.rng.next_u64() | 1),
+            uid: SessionUid(cx.rng.next_u64() | 1),
             members: Vec::new(),
             feed,
             outstanding: BTreeMap::new(),
@@ -190,20 +195,24 @@ impl Shard {
             moved: false,
             inherited: None,
         };
-        let id = self.groups.slab.insert(group);
-        self.groups.by_name.insert(key, id);
-        if let Some(tenant) = self.tenant(join.tenant) {
+        let id = self.slab.insert(group);
+        self.by_name.insert(key, id);
+        if let Some(tenant) = cx.tenant(join.tenant) {
             tenant.usage.shared_groups += 1;
         }
         if join.start.is_some() {
-            self.took(join.tenant, Row::SharedGroups, 1);
+            quotas.charge(cx, join.tenant, Row::SharedGroups, 1);
         }
         id
     }
 
     /// A group is durable while a persistent member wants QoS 1 or 2.
-    fn refresh_durable(&mut self, id: (u32, u32)) -> Option<crate::shard::peer::InterestChange> {
-        let group = self.groups.get(id)?;
+    fn refresh_durable(
+        &mut self,
+        cx: &mut Context,
+        id: (u32, u32),
+    ) -> Option<crate::shard::peer::InterestChange> {
+        let group = self.get(id)?;
         let durable = group.members.iter().any(|m| m.persistent && m.qos > QoS::AtMostOnce);
         if durable == group.durable {
             return None;
@@ -212,99 +221,105 @@ impl Shard {
         group.moved = durable;
         let (tenant, filter) = (group.tenant, group.filter.clone());
         if durable {
-            self.arm_flush();
+            cx.arm_flush();
         }
-        let tenant = self.tenant(tenant)?;
+        let tenant = cx.tenant(tenant)?;
         if durable { tenant.add_durable(&filter) } else { tenant.remove_durable(&filter) }
     }
 
     /// An interest change is in effect on one more shard; true if a join waited for it.
-    pub(crate) fn group_token(&mut self, token: u64) -> bool {
-        let Some(waiting) = self.groups.waiting.get_mut(&token) else { return false };
+    pub(crate) fn interest_applied(&mut self, cx: &mut Context, token: u64) -> bool {
+        let Some(waiting) = self.waiting.get_mut(&token) else { return false };
         waiting.left -= 1;
         if waiting.left == 0
-            && let Some(waiting) = self.groups.waiting.remove(&token)
+            && let Some(waiting) = self.waiting.remove(&token)
         {
-            self.send(waiting.to, waiting.reply);
+            cx.send(waiting.to, waiting.reply);
         }
         true
     }
 
-    pub(crate) fn group_leave(&mut self, at: GroupRef, member: MemberRef) {
+    pub(crate) fn leave(&mut self, cx: &mut Context, quotas: &Quotas, at: GroupRef, member: MemberRef) {
         let id = (at.idx, at.generation);
         // By its handle: a session that ended before its join was answered has no uid to give any more, and one that went to
         // another node, where it is a member now, may end where it was before that is known there.
         let is_there = |shard: ShardIx| {
-            let place = self.place_of(shard);
-            shard == member.shard || place.is_some() && place == self.place_of(member.shard)
+            let place = cx.links.place_of(shard);
+            shard == member.shard || place.is_some() && place == cx.links.place_of(member.shard)
         };
         let is_it = |at: &MemberRef| at.session == member.session && is_there(at.shard);
-        let Some(group) = self.groups.slab.get(id.0, id.1) else { return };
+        let Some(group) = self.slab.get(id.0, id.1) else { return };
         let Some(uid) = group.members.iter().find(|m| is_it(&m.at)).map(|m| m.at.uid) else { return };
-        self.part_from(id, |m| m.at.uid == uid);
+        self.remove_members(cx, quotas, id, |m| m.at.uid == uid);
     }
 
     /// Members leave a group. They settled what they had before they left; what is outstanding still had not reached them, and
     /// comes back.
-    pub(crate) fn part_from(&mut self, id: (u32, u32), leaves: impl Fn(&Member) -> bool) {
-        let Some(group) = self.groups.get(id) else { return };
+    pub(super) fn remove_members(
+        &mut self,
+        cx: &mut Context,
+        quotas: &Quotas,
+        id: (u32, u32),
+        leaves: impl Fn(&Member) -> bool,
+    ) {
+        let Some(group) = self.get(id) else { return };
         group.part(leaves);
         group.moved = true;
         let tenant = group.tenant;
-        let changes: Vec<_> = self.refresh_durable(id).into_iter().collect();
-        self.announce(tenant, changes);
-        self.end_if_empty(id);
-        self.group_assign(id);
+        let changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
+        cx.announce(tenant, changes);
+        self.end_if_empty(cx, quotas, id);
+        self.assign(cx, id);
     }
 
     /// A group whose last member left ends. One that was led by another before may have members that have not joined here
     /// yet: it waits for them.
-    pub(crate) fn end_if_empty(&mut self, id: (u32, u32)) {
-        let Some(group) = self.groups.get(id).filter(|g| g.members.is_empty()) else { return };
+    pub(crate) fn end_if_empty(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32)) {
+        let Some(group) = self.get(id).filter(|g| g.members.is_empty()) else { return };
         let inherited = group.inherited;
-        match inherited.and_then(|since| self.members_come_until(since)) {
-            Some(at) => self.at(at, Timer::EmptyGroup(id)),
-            None => self.end_group(id, true),
+        match inherited.and_then(|since| election::members_come_until(cx, since)) {
+            Some(at) => cx.at(at, Timer::EmptyGroup(id)),
+            None => self.end(cx, quotas, id, true),
         }
     }
 
     /// A group without members ends; `record` = what the store has of it goes too.
-    pub(crate) fn end_group(&mut self, id: (u32, u32), record: bool) {
-        let mut changes: Vec<_> = self.refresh_durable(id).into_iter().collect();
-        let Some(group) = self.groups.slab.remove(id.0, id.1) else { return };
+    pub(super) fn end(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32), record: bool) {
+        let mut changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
+        let Some(group) = self.slab.remove(id.0, id.1) else { return };
         let Group { tenant, name, filter, .. } = group;
         let full_name = (tenant, name, filter);
-        self.groups.by_name.remove(&full_name);
-        self.give(tenant, Row::SharedGroups, 1);
-        if let Some(state) = self.tenant(tenant) {
+        self.by_name.remove(&full_name);
+        quotas.release(cx, tenant, Row::SharedGroups, 1);
+        if let Some(state) = cx.tenant(tenant) {
             state.usage.shared_groups = state.usage.shared_groups.saturating_sub(1);
             state.index.remove(&full_name.2, SubKey::group(id.0, id.1));
             changes.extend(state.remove_live(&full_name.2));
         }
-        self.announce(tenant, changes);
+        cx.announce(tenant, changes);
         if !record {
             return;
         }
-        if self.cluster.is_some() {
-            self.unlead(full_name);
+        if cx.is_clustered() {
+            self.resign(cx, full_name);
             return;
         }
-        let key = self.key(tenant, Space::Group, &[full_name.1.as_bytes(), full_name.2.as_bytes()]);
+        let key = cx.key(tenant, Space::Group, &[full_name.1.as_bytes(), full_name.2.as_bytes()]);
         let delete = Write::Delete { key, expect: Expect::Any };
         let op = crate::shard::ops::Op::GroupCursor { idx: id.0, generation: id.1 };
-        self.commit(op, alloc::vec![delete], Durability::Stored);
+        cx.commit(op, alloc::vec![delete], Durability::Stored);
     }
 
-    pub(crate) fn group_presence(&mut self, at: GroupRef, member: MemberRef, window: u16) {
+    pub(crate) fn set_window(&mut self, cx: &mut Context, at: GroupRef, member: MemberRef, window: u16) {
         let id = (at.idx, at.generation);
-        let now = self.plane.now.mono;
-        let absence = self.plane.settings.share_absence_ms;
-        let members = self.groups.get(id).map(|group| &mut group.members);
-        if self.cluster.is_some()
+        let now = cx.plane.now.mono;
+        let absence = cx.plane.settings.share_absence_ms;
+        let members = self.get(id).map(|group| &mut group.members);
+        if cx.is_clustered()
             && members.as_ref().is_none_or(|members| members.iter().all(|m| m.at.uid != member.uid))
         {
             // It was told that it had joined when the group was another's already.
-            self.send(member.shard, PeerMsg::GroupAsk { group: at, member });
+            cx.send(member.shard, PeerMsg::GroupAsk { group: at, member });
             return;
         }
         // Where its session was before it may not know yet that it has moved.
@@ -315,35 +330,35 @@ impl Shard {
         if window == 0 {
             known.away_since = Some(now);
             let uid = member.uid.0;
-            self.at(now.after_millis(absence), Timer::Absence { group: id, member: uid });
+            cx.at(now.after_millis(absence), Timer::Absence { group: id, member: uid });
         } else {
             known.away_since = None;
         }
-        self.group_assign(id);
+        self.assign(cx, id);
     }
 
     /// A member may have been away for long enough: what it holds of QoS 1 is called back.
-    pub(crate) fn absence_due(&mut self, id: (u32, u32), uid: u64) {
-        let absence = self.plane.settings.share_absence_ms * 1000;
-        let now = self.plane.now.mono;
-        let at = self.group_ref(id);
-        let Some(group) = self.groups.get(id) else { return };
+    pub(crate) fn absence_due(&mut self, cx: &mut Context, id: (u32, u32), uid: u64) {
+        let absence = cx.plane.settings.share_absence_ms * 1000;
+        let now = cx.plane.now.mono;
+        let at = group_ref(cx, id);
+        let Some(group) = self.get(id) else { return };
         let Some(member) = group.members.iter().find(|m| m.at.uid.0 == uid) else { return };
         let Some(since) = member.away_since else { return };
         if now.micros_since(since) >= absence && member.held > 0 {
             let member = member.at;
-            self.send(member.shard, PeerMsg::GroupRecall { group: at, member });
+            cx.send(member.shard, PeerMsg::GroupRecall { group: at, member });
         }
     }
 
     /// A message matched the group's filter.
-    pub(crate) fn group_offer(&mut self, id: (u32, u32), item: &mut Outgoing<'_>) {
-        let settings = &self.plane.settings;
+    pub(crate) fn offer(&mut self, cx: &mut Context, id: (u32, u32), item: &mut Outgoing<'_>) {
+        let settings = &cx.plane.settings;
         let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);
-        let head = &self.plane.head;
-        let Some(group) = self.groups.slab.get_mut(id.0, id.1) else { return };
+        let head = &cx.plane.head;
+        let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
         if group.tenant != item.parts.tenant {
-            self.plane.counters.canary += 1;
+            cx.plane.counters.canary += 1;
             return;
         }
         let source = if item.pos.is_some() { Source::Log } else { Source::Live };
@@ -352,7 +367,7 @@ impl Shard {
             // Unlogged and never kept: to somebody who is there, or to nobody.
             if group.members.iter().all(|m| m.window == 0) {
                 let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
-                self.plane.dropped(Drop::GroupUnavailable, &group.party(), &lost);
+                cx.plane.dropped(Drop::GroupUnavailable, &group.party(), &lost);
                 return;
             }
         } else if let Some((partition, seq)) = item.pos
@@ -365,14 +380,14 @@ impl Shard {
         if group.feed.behind || group.feed.is_full(max_messages, max_bytes) {
             if live_only {
                 let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
-                self.plane.dropped(Drop::SlowConsumerQos0, &group.party(), &lost);
+                cx.plane.dropped(Drop::SlowConsumerQos0, &group.party(), &lost);
                 return;
             }
             group.feed.fall_behind(head);
             if !logged {
                 group.feed.spills += 1;
                 let message = item.message();
-                self.spill_group(id, message);
+                self.spill(cx, id, message);
             }
             return;
         }
@@ -380,7 +395,7 @@ impl Shard {
             group.feed.offered = item.pos;
             if group.durable && !group.moved {
                 group.moved = true;
-                self.arm_flush();
+                cx.arm_flush();
             }
         }
         let queued = Queued {
@@ -391,38 +406,38 @@ impl Shard {
             retain: item.parts.retain,
             sub_ids: SmallVec::new(),
         };
-        if let Some(group) = self.groups.get(id) {
+        if let Some(group) = self.get(id) {
             group.feed.push(queued);
         }
-        self.group_assign(id);
+        self.assign(cx, id);
     }
 
     /// Drops expired messages of groups in which no member is receiving.
-    pub(crate) fn expire_group_backlogs(&mut self) {
-        let now = self.plane.now.wall;
+    pub(crate) fn expire_backlogs(&mut self, cx: &mut Context) {
+        let now = cx.plane.now.wall;
         let expired = |group: &Group| group.feed.pending.front().is_some_and(|q| q.message.is_expired(now));
-        let groups = self.groups.slab.iter().filter(|(_, _, group)| expired(group));
+        let groups = self.slab.iter().filter(|(_, _, group)| expired(group));
         for id in groups.map(|(idx, generation, _)| (idx, generation)).collect::<Vec<_>>() {
-            self.group_assign(id);
+            self.assign(cx, id);
         }
     }
 
     /// Hands out what waits to members with a free window.
-    pub(crate) fn group_assign(&mut self, id: (u32, u32)) {
-        let at = self.group_ref(id);
-        let strategy = self.plane.settings.share_strategy;
-        let wall = self.plane.now.wall;
+    pub(super) fn assign(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let at = group_ref(cx, id);
+        let strategy = cx.plane.settings.share_strategy;
+        let wall = cx.plane.now.wall;
         loop {
             let random =
-                if strategy == crate::settings::ShareStrategy::Random { self.rng.next_u64() } else { 0 };
-            let Some(group) = self.groups.slab.get_mut(id.0, id.1) else { return };
+                if strategy == crate::settings::ShareStrategy::Random { cx.rng.next_u64() } else { 0 };
+            let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
             let Some(next) = group.feed.pop() else { break };
             if next.message.is_expired(wall) {
                 let lost = Lost::message(&next.message, next.qos);
-                self.plane.dropped(Drop::Expired, &group.party(), &lost);
+                cx.plane.dropped(Drop::Expired, &group.party(), &lost);
                 if group.durable {
                     group.moved = true;
-                    self.arm_flush();
+                    cx.arm_flush();
                 }
                 continue;
             }
@@ -440,14 +455,21 @@ impl Shard {
                 member.held += 1;
                 group.outstanding.insert(delivery, Outstanding { queued: next, to, unsure: false });
             }
-            self.send(to.shard, PeerMsg::GroupDeliver { group: at, delivery, member: to, message, seq, qos });
+            cx.send(to.shard, PeerMsg::GroupDeliver { group: at, delivery, member: to, message, seq, qos });
         }
-        self.group_read_on(id);
+        self.read_next(cx, id);
     }
 
-    pub(crate) fn group_settled(&mut self, at: GroupRef, delivery: u64, member: MemberRef, outcome: Settled) {
+    pub(crate) fn settled(
+        &mut self,
+        cx: &mut Context,
+        at: GroupRef,
+        delivery: u64,
+        member: MemberRef,
+        outcome: Settled,
+    ) {
         let (id, by) = ((at.idx, at.generation), member);
-        let Some(group) = self.groups.get(id) else { return };
+        let Some(group) = self.get(id) else { return };
         if outcome == Settled::Unsure {
             let Some(outstanding) = group.outstanding.get_mut(&delivery) else { return };
             outstanding.unsure = true;
@@ -455,7 +477,7 @@ impl Shard {
             let waits = member.is_some_and(|m| (m.at.shard, m.at.session) == (by.shard, by.session));
             if !waits {
                 group.settle_doubts(by.uid);
-                self.group_assign(id);
+                self.assign(cx, id);
             }
             return;
         }
@@ -477,16 +499,20 @@ impl Shard {
         }
         if group.durable && !group.moved {
             group.moved = true;
-            self.arm_flush();
+            cx.arm_flush();
         }
-        self.group_assign(id);
+        self.assign(cx, id);
     }
 
     /// Name of a group's key.
-    pub(crate) fn group_key(&mut self, id: (u32, u32)) -> Option<crate::store::key::Key> {
-        let group = self.groups.get(id)?;
+    pub(super) fn key(&mut self, cx: &Context, id: (u32, u32)) -> Option<crate::store::key::Key> {
+        let group = self.get(id)?;
         let (tenant, name, filter): (TenantId, Box<str>, Box<str>) =
             (group.tenant, group.name.clone(), group.filter.clone());
-        Some(self.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]))
+        Some(cx.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]))
     }
+}
+
+pub(super) fn group_ref(cx: &Context, id: (u32, u32)) -> GroupRef {
+    GroupRef { leader: cx.me, idx: id.0, generation: id.1 }
 }

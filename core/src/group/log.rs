@@ -1,12 +1,15 @@
 //! A group and the log: reading on when it is behind, spilling what no member takes, its cursor.
 
 use crate::group::Group;
+use crate::group::Groups;
 use crate::ids::{OpId, SessionUid};
 use crate::message::Message;
 use crate::session::feed::{Queued, Source};
 use crate::session::record::{CursorRecord, StoredInflight};
+use crate::shard::EMBEDDED;
+use crate::shard::context::Context;
 use crate::shard::ops::Op;
-use crate::shard::{EMBEDDED, Shard};
+use crate::store::key::Space;
 use crate::store::port::{
     Append, CommitResult, Durability, Expect, LogFilter, LogRead, Read, ReadResult, Write,
 };
@@ -20,13 +23,13 @@ use smallvec::SmallVec;
 /// Messages asked for in one page.
 const PAGE: usize = 256;
 
-impl Shard {
+impl Groups {
     /// Asks for the next page, if the group is behind and has room.
-    pub(crate) fn group_read_on(&mut self, id: (u32, u32)) {
-        let now = self.plane.now.wall;
+    pub(super) fn read_next(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let now = cx.plane.now.wall;
         let (max_messages, max_bytes) =
-            (self.plane.settings.queue_messages / 2, self.plane.settings.queue_bytes / 2);
-        let Some(group) = self.groups.get(id) else { return };
+            (cx.plane.settings.queue_messages / 2, cx.plane.settings.queue_bytes / 2);
+        let Some(group) = self.get(id) else { return };
         let feed = &group.feed;
         let nobody = group.members.iter().all(|m| m.window == 0);
         if !feed.behind
@@ -49,15 +52,15 @@ impl Shard {
             max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
             now,
         };
-        let op = self.read(Op::GroupPage { idx: id.0, generation: id.1 }, Read::Log(read.with_expired()));
-        if let Some(group) = self.groups.get(id) {
+        let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, Read::Log(read.with_expired()));
+        if let Some(group) = self.get(id) {
             group.feed.reading = Some(op);
         }
     }
 
-    pub(crate) fn group_page_read(&mut self, op: OpId, id: (u32, u32), result: ReadResult) {
-        let head = self.plane.head.clone();
-        let Some(group) = self.groups.get(id) else { return };
+    pub(crate) fn page_read(&mut self, cx: &mut Context, op: OpId, id: (u32, u32), result: ReadResult) {
+        let head = cx.plane.head.clone();
+        let Some(group) = self.get(id) else { return };
         if group.feed.reading != Some(op) {
             return;
         }
@@ -65,7 +68,7 @@ impl Shard {
         let ReadResult::Page(page) = result else {
             // Tried again at the next flush: members keep what they have.
             group.moved = true;
-            self.arm_flush();
+            cx.arm_flush();
             return;
         };
         let mut replayed = 0;
@@ -98,42 +101,42 @@ impl Shard {
         }
         group.feed.came_to(page.upto);
         group.feed.catch_up(&head);
-        self.plane.counters.replayed += replayed;
-        self.plane.dropped(Drop::StoreDamaged, &group.party(), &Lost::unseen(lost as u64, None));
-        self.group_assign(id);
-        self.group_read_on(id);
+        cx.plane.counters.replayed += replayed;
+        cx.plane.dropped(Drop::StoreDamaged, &group.party(), &Lost::unseen(lost as u64, None));
+        self.assign(cx, id);
+        self.read_next(cx, id);
     }
 
-    pub(crate) fn spill_group(&mut self, id: (u32, u32), message: Arc<Message>) {
-        let Some(group) = self.groups.get(id) else { return };
+    pub(super) fn spill(&mut self, cx: &mut Context, id: (u32, u32), message: Arc<Message>) {
+        let Some(group) = self.get(id) else { return };
         let uid = group.uid;
-        self.plane.counters.spilled += 1;
+        cx.plane.counters.spilled += 1;
         let append =
             Append { message, partition: EMBEDDED, log: true, retain: false, spill: Some(Arc::from([uid])) };
-        self.commit(
+        cx.commit(
             Op::GroupSpill { idx: id.0, generation: id.1 },
             alloc::vec![Write::Append(append)],
             Durability::Memory,
         );
     }
 
-    pub(crate) fn group_spill_stored(&mut self, id: (u32, u32), result: &CommitResult) {
-        let Some(group) = self.groups.get(id) else { return };
+    pub(crate) fn spill_stored(&mut self, cx: &mut Context, id: (u32, u32), result: &CommitResult) {
+        let Some(group) = self.get(id) else { return };
         if !matches!(result, CommitResult::Done { .. }) {
-            self.plane.dropped(Drop::StoreRefused, &group.party(), &Lost::unseen(1, None));
+            cx.plane.dropped(Drop::StoreRefused, &group.party(), &Lost::unseen(1, None));
         }
         group.feed.spill_answered(result);
-        self.group_read_on(id);
+        self.read_next(cx, id);
     }
 
     /// Writes the cursors of groups that moved.
-    pub(crate) fn flush_groups(&mut self) {
-        let head = self.plane.head.clone();
+    pub(crate) fn flush_cursors(&mut self, cx: &mut Context) {
+        let head = cx.plane.head.clone();
         let ids: Vec<(u32, u32)> =
-            self.groups.slab.iter().filter(|(_, _, g)| g.moved).map(|(i, g, _)| (i, g)).collect();
+            self.slab.iter().filter(|(_, _, g)| g.moved).map(|(i, g, _)| (i, g)).collect();
         for id in ids {
-            self.group_read_on(id);
-            let Some(group) = self.groups.get(id) else { continue };
+            self.read_next(cx, id);
+            let Some(group) = self.get(id) else { continue };
             group.moved = false;
             if !group.durable {
                 continue;
@@ -157,45 +160,58 @@ impl Shard {
                 .collect();
             let base = group.feed.floor(&head);
             let record = CursorRecord { owner: SessionUid(0), base, inflight, ..CursorRecord::default() };
-            if self.cluster.is_some() {
-                self.flush_led(id, record);
+            if cx.is_clustered() {
+                self.flush_led(cx, id, record);
                 continue;
             }
-            let Some(key) = self.group_key(id) else { continue };
+            let Some(key) = self.key(cx, id) else { continue };
             let put = Write::Put { key, value: record.encode(), expect: Expect::Any };
-            self.commit(
-                Op::GroupCursor { idx: id.0, generation: id.1 },
-                alloc::vec![put],
-                Durability::Stored,
-            );
+            cx.commit(Op::GroupCursor { idx: id.0, generation: id.1 }, alloc::vec![put], Durability::Stored);
         }
     }
 
-    fn flush_led(&mut self, id: (u32, u32), record: CursorRecord) {
-        let Some(group) = self.groups.get(id) else { return };
+    fn flush_led(&mut self, cx: &mut Context, id: (u32, u32), record: CursorRecord) {
+        let Some(group) = self.get(id) else { return };
         let name = (group.tenant, group.name.clone(), group.filter.clone());
-        match self.led_cursor(&name, record) {
+        match self.led_cursor(cx, &name, record) {
             Some(put) => {
                 let op = Op::LedCursor { idx: id.0, generation: id.1, name };
-                self.commit(op, alloc::vec![put], Durability::Stored);
+                cx.commit(op, alloc::vec![put], Durability::Stored);
             }
             None => {
                 // With the next flush.
-                if let Some(group) = self.groups.get(id) {
+                if let Some(group) = self.get(id) {
                     group.moved = true;
                 }
-                self.arm_flush();
+                cx.arm_flush();
             }
         }
     }
 
     /// A cursor that could not be written is written with the next flush.
-    pub(crate) fn group_cursor_stored(&mut self, id: (u32, u32), result: &CommitResult) {
+    pub(crate) fn cursor_stored(&mut self, cx: &mut Context, id: (u32, u32), result: &CommitResult) {
         if !matches!(result, CommitResult::Done { .. })
-            && let Some(group) = self.groups.get(id)
+            && let Some(group) = self.get(id)
         {
             group.moved = true;
-            self.arm_flush();
+            cx.arm_flush();
         }
+    }
+
+    /// Every member of a stored group joins again when its session is restored. A group that none joined
+    /// has none: its delete was lost, and its cursor would hold the log for ever.
+    pub(crate) fn delete_memberless(&mut self, cx: &mut Context) {
+        if cx.restoring || !cx.unheard.is_empty() || self.restored.is_empty() {
+            return;
+        }
+        let restored = core::mem::take(&mut self.restored);
+        let writes = restored
+            .into_keys()
+            .map(|(tenant, name, filter)| {
+                let key = cx.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]);
+                Write::Delete { key, expect: Expect::Any }
+            })
+            .collect();
+        cx.commit(Op::End { will: None }, writes, Durability::Stored);
     }
 }

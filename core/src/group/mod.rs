@@ -2,16 +2,21 @@
 //! the group's cursor, reads like a session, gives each message to one member with a free window, and
 //! gives it to another if that one hands it back.
 
+pub(crate) mod election;
 pub(crate) mod leader;
 pub(crate) mod log;
-pub(crate) mod member;
+mod orphans;
 pub(crate) mod places;
+mod rejoin;
 
+use crate::ids::NodeId;
+use crate::ids::SessionId;
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::record::CursorRecord;
 use crate::settings::ShareStrategy;
+use crate::shard::peer::GroupJoin;
 use crate::shard::peer::{MemberRef, PeerMsg};
 use crate::shard::slab::Slab;
 use crate::store::position::{Partition, Position, Seq};
@@ -197,18 +202,84 @@ pub(crate) struct Waiting {
 /// Tenant, group and filter.
 pub(crate) type GroupName = (TenantId, Box<str>, Box<str>);
 
-/// The groups that a shard leads.
+/// The groups that a shard leads, and the joins of its own sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
-    pub slab: Slab<Group>,
-    pub by_name: BTreeMap<GroupName, (u32, u32)>,
-    pub waiting: BTreeMap<u64, Waiting>,
-    /// Cursors of groups that no member has joined since the start.
-    pub restored: BTreeMap<GroupName, CursorRecord>,
+    slab: Slab<Group>,
+    by_name: BTreeMap<GroupName, (u32, u32)>,
+    waiting: BTreeMap<u64, Waiting>,
+    /// Stored cursors of groups that no member has joined since startup.
+    restored: BTreeMap<GroupName, CursorRecord>,
+    /// Filters of existing subscriptions that are joining again, by token.
+    rejoining: BTreeMap<u64, Box<str>>,
+    /// The records of all groups in the cluster.
+    led: BTreeMap<GroupName, election::Led>,
+    candidacies: BTreeMap<GroupName, election::Candidacy>,
+    /// Empty groups whose record could not be deleted yet.
+    unleading: Vec<GroupName>,
+    /// Joins without a response, by token. They are repeated in a cluster.
+    joins: BTreeMap<u64, GroupJoin>,
+    orphans: orphans::Orphans,
 }
 
+crate::field::fields! { Groups { slab, by_name, waiting, restored, rejoining, led, candidacies, unleading, joins, orphans } }
+
 impl Groups {
-    pub fn get(&mut self, id: (u32, u32)) -> Option<&mut Group> {
+    pub fn count(&self, tenant: TenantId) -> usize {
+        self.by_name.keys().filter(|name| name.0 == tenant).count()
+    }
+
+    /// The number of table entries for groups, and of requests in progress. Both return to zero unless state leaks.
+    pub fn census(&self) -> (usize, usize) {
+        let requests = self.rejoining.len() + self.waiting.len() + self.candidacies.len() + self.joins.len();
+        (self.slab.len() + self.by_name.len(), requests)
+    }
+
+    /// The nodes that group records name as leaders.
+    pub fn leaders(&self) -> impl Iterator<Item = NodeId> {
+        self.led.values().map(|led| led.leader)
+    }
+
+    pub fn restore_cursor(&mut self, name: GroupName, cursor: CursorRecord) {
+        self.restored.insert(name, cursor);
+    }
+
+    /// Notes that the join with this token is for an existing subscription.
+    pub fn expect_rejoin(&mut self, token: u64, filter: Box<str>) {
+        self.rejoining.insert(token, filter);
+    }
+
+    #[inline]
+    pub fn is_rejoining(&self) -> bool {
+        !self.rejoining.is_empty()
+    }
+
+    /// Ends a join. Returns its filter if it was for an existing subscription.
+    pub fn finish_join(&mut self, token: u64) -> Option<Box<str>> {
+        self.joins.remove(&token);
+        self.rejoining.remove(&token)
+    }
+
+    /// The tokens of a session's joins that have no response yet.
+    pub fn pending_joins(&self, session: SessionId) -> Vec<u64> {
+        self.joins.values().filter(|join| join.member.session == session).map(|join| join.token).collect()
+    }
+
+    pub fn forget_tenant(&mut self, tenant: TenantId) {
+        let groups = self.slab.iter().filter(|(_, _, group)| group.tenant == tenant);
+        for (idx, generation) in groups.map(|(idx, generation, _)| (idx, generation)).collect::<Vec<_>>() {
+            self.slab.remove(idx, generation);
+        }
+        self.by_name.retain(|name, _| name.0 != tenant);
+        self.restored.retain(|name, _| name.0 != tenant);
+        self.led.retain(|name, _| name.0 != tenant);
+        self.candidacies.retain(|name, _| name.0 != tenant);
+        self.unleading.retain(|name| name.0 != tenant);
+        self.joins.retain(|_, join| join.tenant != tenant);
+        self.orphans.forget_tenant(tenant);
+    }
+
+    fn get(&mut self, id: (u32, u32)) -> Option<&mut Group> {
         self.slab.get_mut(id.0, id.1)
     }
 
@@ -230,6 +301,84 @@ impl Groups {
                 own.lower(entry.pos.0, Seq(entry.pos.1.0.saturating_sub(1)));
             }
             lower(*tenant, own);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::Message;
+    use crate::quota::Quotas;
+    use crate::session::outgoing::Outgoing;
+    use crate::shard::context::Context;
+    use crate::shard::fixture::*;
+    use crate::shard::peer::GroupRef;
+    use crate::shard::peer::Settled;
+    use alloc::sync::Arc;
+
+    fn member(n: u32) -> MemberRef {
+        MemberRef {
+            shard: ShardIx(0),
+            session: SessionId { idx: n, generation: 0 },
+            uid: SessionUid(n.into()),
+        }
+    }
+
+    /// A group of two members that each take one message at a time.
+    fn group() -> (Groups, Context, GroupRef) {
+        let (mut groups, mut cx) = (Groups::default(), context(1));
+        for n in [1, 2] {
+            let join = GroupJoin {
+                tenant: TENANT,
+                group: "g".into(),
+                filter: "#".into(),
+                member: member(n),
+                qos: QoS::AtLeastOnce,
+                persistent: false,
+                window: 1,
+                start: None,
+                since: Seq(0),
+                holds: Vec::new(),
+                token: 0,
+            };
+            groups.join(&mut cx, &mut Quotas::default(), join);
+        }
+        let Some(PeerMsg::Joined { group, ok: true, .. }) = sent(&mut cx).pop() else { panic!("not joined") };
+        (groups, cx, group)
+    }
+
+    fn deliveries(cx: &mut Context) -> Vec<(MemberRef, Arc<Message>)> {
+        let delivery = |msg| match msg {
+            PeerMsg::GroupDeliver { member, message, .. } => (member, message),
+            other => panic!("{other:?}"),
+        };
+        sent(cx).into_iter().map(delivery).collect()
+    }
+
+    #[test]
+    fn a_returned_message_goes_to_the_next_free_member_first() {
+        let (mut groups, mut cx, group) = group();
+        for topic in ["a", "b", "c"] {
+            groups.offer(
+                &mut cx,
+                (group.idx, group.generation),
+                &mut Outgoing::shared(&message(topic), None),
+            );
+        }
+        assert_eq!(deliveries(&mut cx), [(member(2), message("a")), (member(1), message("b"))]);
+        groups.settled(&mut cx, group, 1, member(2), Settled::Returned);
+        assert_eq!(deliveries(&mut cx), []);
+        groups.settled(&mut cx, group, 2, member(1), Settled::Done);
+        assert_eq!(deliveries(&mut cx), [(member(1), message("a"))]);
+    }
+
+    #[test]
+    fn a_group_ends_with_its_last_member() {
+        let (mut groups, mut cx, group) = group();
+        for (n, left) in [(1, 1), (2, 0)] {
+            groups.leave(&mut cx, &Quotas::default(), group, member(n));
+            assert_eq!((groups.count(TENANT), cx.tenants[0].index.subscriber_count()), (left, left));
         }
     }
 }

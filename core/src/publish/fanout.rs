@@ -5,12 +5,12 @@ use crate::cluster::cast::Cast;
 use crate::ids::{ConnId, SessionUid, ShardIx};
 use crate::message::Message;
 use crate::planted::{Planted, is_planted};
-use crate::publish::batch::{BATCHED_MAX, RouteBatch};
+use crate::publish::batch::RouteBatch;
+use crate::session::offline;
 use crate::session::outgoing::{Grant, Outgoing};
 use crate::session::{Session, Sub, Target};
 use crate::shard::Shard;
 use crate::shard::input::Effect;
-use crate::shard::peer::PeerMsg;
 use crate::shard::slab::Slab;
 use crate::shard::tenants::{RemoteInterest, Retained};
 use crate::store::port::Committed;
@@ -45,16 +45,16 @@ impl Shard {
     /// Routes an unlogged message: to subscribers here, and to other shards with interest. Tells whether
     /// anybody may be interested.
     pub(crate) fn route(&mut self, item: &mut Outgoing<'_>) -> bool {
-        let clustered = self.has_neighbours();
+        let clustered = self.cx.has_other_nodes();
         if clustered {
-            self.effects.push(Effect::Cast(Cast::Route(item.message())));
+            self.cx.effects.push(Effect::Cast(Cast::Route(item.message())));
         }
         self.route_on_node(item) || clustered
     }
 
     /// Like [`Shard::route`], but not to other nodes.
     pub(crate) fn route_on_node(&mut self, item: &mut Outgoing<'_>) -> bool {
-        let remote = self.shards > 1 && self.route_to_peers(item);
+        let remote = self.cx.shards > 1 && self.route_to_peers(item);
         if !self.work.is_empty() {
             let message = item.message();
             self.work.push_back(Work::Offer { message });
@@ -64,7 +64,7 @@ impl Shard {
     }
 
     fn route_to_peers(&mut self, item: &mut Outgoing<'_>) -> bool {
-        let Some(tenant) = self.tenants.get(item.parts.tenant.0 as usize) else { return false };
+        let Some(tenant) = self.cx.tenants.get(item.parts.tenant.0 as usize) else { return false };
         if tenant.remote.iter().all(|r| r.live.is_empty()) {
             return false;
         }
@@ -74,30 +74,9 @@ impl Shard {
         let peers: SmallVec<[usize; 8]> =
             tenant.remote.iter().enumerate().filter(|(_, r)| wanted(r)).map(|(shard, _)| shard).collect();
         for shard in &peers {
-            self.post(ShardIx(*shard as u16), item);
+            self.cx.route_to(ShardIx(*shard as u16), item);
         }
         !peers.is_empty()
-    }
-
-    /// A message for another shard: with others if it is small, else alone.
-    fn post(&mut self, to: ShardIx, item: &mut Outgoing<'_>) {
-        if item.parts.payload.len() + item.parts.props.len() > BATCHED_MAX {
-            let message = item.message();
-            self.send(to, PeerMsg::Route { message });
-            return;
-        }
-        let Some(batch) = self.batches.get_mut(to.0 as usize) else { return };
-        batch.push(&item.parts);
-        if batch.is_full() {
-            self.send_batch(to);
-        }
-    }
-
-    /// Sends what is collected for a shard. It goes before anything else that is sent to it.
-    pub(crate) fn send_batch(&mut self, to: ShardIx) {
-        let Some(batch) = self.batches.get_mut(to.0 as usize).filter(|b| !b.is_empty()) else { return };
-        let batch = alloc::boxed::Box::new(core::mem::take(batch));
-        self.effects.push(Effect::Peer { to, msg: PeerMsg::Routes(batch) });
     }
 
     /// Messages from another shard.
@@ -123,8 +102,8 @@ impl Shard {
     /// Delivers to all subscribers of this shard, or begins a job. Tells whether there was any.
     fn fan_out(&mut self, item: &mut Outgoing<'_>) -> bool {
         let mounted = if is_planted(Planted::MountForgotten) { 0 } else { item.parts.tenant.0 };
-        let Some(tenant) = self.tenants.get(mounted as usize) else { return false };
-        let mut lists = core::mem::take(&mut self.lists);
+        let Some(tenant) = self.cx.tenants.get(mounted as usize) else { return false };
+        let mut lists = core::mem::take(&mut self.cx.lists);
         lists.clear();
         let generation = tenant.index.generation();
         let topic = item.parts.topic;
@@ -138,7 +117,8 @@ impl Shard {
         } else {
             let visited = tenant.index.matches(topic, &mut lists);
             // Its publisher's shard let it pass, and it may be stored: over the budget or not, it is delivered.
-            self.plane.counters.match_over_budget += u64::from(visited > self.plane.settings.max_match_nodes);
+            self.cx.plane.counters.match_over_budget +=
+                u64::from(visited > self.cx.plane.settings.max_match_nodes);
             match cache {
                 Some(own) => own.set_lists(topic, generation, &lists),
                 None => self.routes.set(item.parts.tenant, topic, generation, &lists),
@@ -153,17 +133,17 @@ impl Shard {
                 match sub.key.target() {
                     Target::Session(session) => {
                         let grant =
-                            grant_of(sub, &self.plane.sessions, item.parts.publisher, item.parts.retain);
+                            grant_of(sub, &self.cx.plane.sessions, item.parts.publisher, item.parts.retain);
                         if let Some(grant) = grant {
-                            self.plane.offer(session, item, &grant);
+                            self.cx.plane.offer(session, item, &grant);
                         }
                     }
                     Target::Group { idx, generation } => groups.push((idx, generation)),
                 }
             }
-            self.lists = lists;
+            self.cx.lists = lists;
             for group in groups {
-                self.group_offer(group, item);
+                self.groups.offer(&mut self.cx, group, item);
             }
             return total > 0;
         }
@@ -176,9 +156,9 @@ impl Shard {
             if !single {
                 subs.sort_by_key(|s| s.key);
             }
-            merge(&subs, &self.plane.sessions, item.parts.publisher, item.parts.retain, &mut targets);
+            merge(&subs, &self.cx.plane.sessions, item.parts.publisher, item.parts.retain, &mut targets);
         }
-        self.lists = lists;
+        self.cx.lists = lists;
         if total <= AT_ONCE {
             for (target, grant) in &targets {
                 self.deliver(*target, item, grant);
@@ -193,8 +173,8 @@ impl Shard {
 
     fn deliver(&mut self, target: Target, item: &mut Outgoing<'_>, grant: &Grant) {
         match target {
-            Target::Session(session) => self.plane.offer(session, item, grant),
-            Target::Group { idx, generation } => self.group_offer((idx, generation), item),
+            Target::Session(session) => self.cx.plane.offer(session, item, grant),
+            Target::Group { idx, generation } => self.groups.offer(&mut self.cx, (idx, generation), item),
         }
     }
 
@@ -218,7 +198,7 @@ impl Shard {
                 *budget -= (end - next) as u32;
                 if end == targets.len() {
                     if let Some((partition, seq)) = pos {
-                        self.plane.head.raise(partition, seq);
+                        self.cx.plane.head.raise(partition, seq);
                     }
                 } else {
                     self.work.push_front(Work::Job { message, pos, passed, targets, next: end });
@@ -245,7 +225,7 @@ impl Shard {
                 self.set_retained(partition, entry.seq, &append.message);
             }
             if append.log && append.spill.is_none() {
-                self.count_backlogs(&append.message, entry.seq);
+                offline::count_backlogs(&mut self.cx, &mut self.quotas, &append.message, entry.seq);
                 self.expiry.note(&append.message);
             }
             if append.spill.is_none() {
@@ -261,15 +241,15 @@ impl Shard {
                     return;
                 }
             }
-            self.plane.head.raise(partition, entry.seq);
+            self.cx.plane.head.raise(partition, entry.seq);
         }
         let last = batch.entries.last().map_or(Seq(0), |e| e.seq);
         self.records_between(&batch, last, Seq(u64::MAX));
-        self.plane.head.raise(partition, batch.upto);
+        self.cx.plane.head.raise(partition, batch.upto);
         self.commits.delivered += 1;
         self.pass_fences();
-        self.scans.head_moved(&self.plane.head);
-        self.answer_early_gets();
+        self.scans.head_moved(&self.cx.plane.head);
+        self.scans.answer_early_gets(&mut self.cx);
     }
 
     /// Takes in the shared records of a batch that lie between two of its messages.
@@ -283,16 +263,16 @@ impl Shard {
 
     /// The tenant's home shard keeps its retained messages; commits come in sequence order, so the last one stands.
     fn set_retained(&mut self, partition: Partition, seq: Seq, message: &Arc<Message>) {
-        if self.home(message.tenant) != self.me {
+        if self.cx.home(message.tenant) != self.cx.me {
             return;
         }
-        let Some(tenant) = self.tenants.get_mut(message.tenant.0 as usize) else { return };
+        let Some(tenant) = self.cx.tenants.get_mut(message.tenant.0 as usize) else { return };
         if message.payload().is_empty() {
             // [MQTT-3.3.1-6], [MQTT-3.3.1-7]
             tenant.remove_retained(message.topic());
         } else {
             tenant.set_retained(message.topic(), Retained { partition, seq, message: Arc::clone(message) });
-            self.unretain(message.tenant, message.topic());
+            self.quotas.unretain(&mut self.cx, message.tenant, message.topic());
         }
     }
 }

@@ -4,13 +4,17 @@
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{AckKind, Publish, Reason, Version, Violation};
 use crate::conn::Conn;
+use crate::conn::Phase;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::planted::{Planted, is_planted};
+use crate::session::offline;
 use crate::session::outgoing::Outgoing;
+use crate::session::persistence;
 use crate::session::record::inbound_tail;
+use crate::session::rights;
 use crate::session::will::cap_expiry;
 use crate::shard::complete::reason_of;
 use crate::shard::ops::{HeldRoom, InboundId, Op};
@@ -45,7 +49,7 @@ impl Shard {
         session: SessionId,
         publish: &Publish<'_>,
     ) -> Result<(), Violation> {
-        self.plane.counters.publish_in += 1;
+        self.cx.plane.counters.publish_in += 1;
         match publish.props.topic_alias() {
             None => self.publish_named(id, session, publish, publish.topic),
             Some(alias) => {
@@ -56,7 +60,7 @@ impl Shard {
     }
 
     fn resolve_alias(&mut self, id: ConnId, alias: u16, topic: &str) -> Result<String, Violation> {
-        let Some(conn) = self.plane.conn(id) else { return Ok(String::new()) };
+        let Some(conn) = self.cx.plane.conn(id) else { return Ok(String::new()) };
         let tenant = conn.mount.tenant();
         let named = if topic.is_empty() {
             conn.aliases_in.get(alias).map(String::from)
@@ -65,7 +69,7 @@ impl Shard {
         };
         named.map_err(|error| match error {
             AliasError::Range => {
-                self.told_limit_hit(tenant, Row::TopicAliasMaximum);
+                self.quotas.count_limit_hit(tenant, Row::TopicAliasMaximum);
                 violation(Reason::TOPIC_ALIAS_INVALID, "topic alias 0 or above the maximum", "MQTT-3.3.2-9")
             }
             AliasError::Unknown => violation(Reason::PROTOCOL_ERROR, "topic alias was never set", ""),
@@ -80,10 +84,10 @@ impl Shard {
         topic: &str,
     ) -> Result<(), Violation> {
         // Taken out for the time of this publish, and put back below.
-        self.route_now = self.plane.conn(id).and_then(|c| c.route.take());
+        self.route_now = self.cx.plane.conn(id).and_then(|c| c.route.take());
         let outcome = self.publish_cached(id, session_id, publish, topic);
         let cache = self.route_now.take();
-        if let Some(conn) = self.plane.conn(id) {
+        if let Some(conn) = self.cx.plane.conn(id) {
             conn.route = cache;
         }
         outcome
@@ -96,18 +100,18 @@ impl Shard {
         publish: &Publish<'_>,
         topic: &str,
     ) -> Result<(), Violation> {
-        let rules = self.rules_version;
+        let rules = self.cx.rules_version;
         let known_topic = self.route_now.as_ref().is_some_and(|c| c.knows(topic, rules));
         self.check_publish(publish, topic, known_topic)?;
-        if let Some(conn) = self.plane.conn(id)
+        if let Some(conn) = self.cx.plane.conn(id)
             && conn.quota.limited
         {
             let tenant = conn.mount.tenant();
-            self.check_limited(id, tenant, publish, topic)?;
+            self.quotas.check_limited(&mut self.cx, id, tenant, publish, topic)?;
         }
-        let wall = self.plane.now.wall;
-        let expiry = cap_expiry(publish.props.message_expiry(), &self.plane.settings);
-        let Some(session) = self.plane.session(session_id) else { return Ok(()) };
+        let wall = self.cx.plane.now.wall;
+        let expiry = cap_expiry(publish.props.message_expiry(), &self.cx.plane.settings);
+        let Some(session) = self.cx.plane.session(session_id) else { return Ok(()) };
         let (mount, uid) = (session.mount, session.uid);
         let known = publish.qos == QoS::ExactlyOnce && session.inbound.contains(&publish.packet_id);
         let unreleased = session.inbound.len() + session.inbound_unsure.len();
@@ -132,7 +136,7 @@ impl Shard {
             }
         }
         let denied = self.route_now.as_ref().and_then(|c| c.denied);
-        let Some(conn) = self.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
         let version = conn.version;
         let pending =
             publish.qos == QoS::ExactlyOnce && conn.acks.contains(AckKind::PubRec, publish.packet_id);
@@ -140,7 +144,7 @@ impl Shard {
             // QoS 1 counts until PUBACK, QoS 2 until PUBCOMP, on this connection alone (MQTT 5, 4.9).
             let over_window = version == Version::V5 && conn.open_publishes >= u32::from(conn.acks_max);
             if over_window || stores_id && unreleased >= max_unreleased(conn) {
-                self.told_limit_hit(mount.tenant(), Row::ReceiveMaximum);
+                self.quotas.count_limit_hit(mount.tenant(), Row::ReceiveMaximum);
                 return Err(violation(
                     Reason::RECEIVE_MAXIMUM_EXCEEDED,
                     "more unacknowledged publishes than Receive Maximum",
@@ -157,14 +161,14 @@ impl Shard {
             }
             return Ok(());
         }
-        if let Some(tenant) = self.tenant(mount.tenant()) {
+        if let Some(tenant) = self.cx.tenant(mount.tenant()) {
             tenant.counters.publish_in += 1;
             tenant.counters.publish_bytes_in += publish.payload.len() as u64;
         }
         if let Some(verdict) = denied {
-            self.note_denied(session_id, Access::Publish, topic, verdict);
+            rights::note_denied(&mut self.cx, session_id, Access::Publish, topic, verdict);
             let lost = Lost::packet(topic, publish.qos, publish.payload);
-            self.plane.dropped_of(session_id, Role::Publisher, Drop::NotAuthorized, &lost);
+            self.cx.plane.dropped_of(session_id, Role::Publisher, Drop::NotAuthorized, &lost);
             self.deny(id, version, publish, verdict);
             return Ok(());
         }
@@ -192,7 +196,7 @@ impl Shard {
 
     /// What can be refused from packet and settings alone.
     fn check_publish(&self, publish: &Publish<'_>, topic: &str, known: bool) -> Result<(), Violation> {
-        let settings = &self.plane.settings;
+        let settings = &self.cx.plane.settings;
         if !known && let Err(error) = topic::check_name(topic, &settings.topic_limits) {
             let reason = if topic.is_empty() { Reason::PROTOCOL_ERROR } else { Reason::TOPIC_NAME_INVALID };
             return Err(violation(reason, error.why(), "MQTT-3.3.2-2"));
@@ -258,7 +262,7 @@ impl Shard {
     }
 
     fn decide_now(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         if conn.acks.is_empty() {
             self.put_decided(id, kind, packet_id, state);
         } else {
@@ -278,11 +282,11 @@ impl Shard {
     ) {
         let Some(kind) = kind else {
             let lost = Lost::parts(parts, parts.qos);
-            self.plane.dropped_of(session, Role::Publisher, refused.as_drop(), &lost);
+            self.cx.plane.dropped_of(session, Role::Publisher, refused.as_drop(), &lost);
             return;
         };
-        self.plane.counters.refusals[refused as usize] += 1;
-        if self.plane.conn(id).is_some_and(|c| c.version == Version::V5) {
+        self.cx.plane.counters.refusals[refused as usize] += 1;
+        if self.cx.plane.conn(id).is_some_and(|c| c.version == Version::V5) {
             self.decide_now(id, kind, packet_id, AckState::Refused(refused));
         } else {
             self.disconnect(id, Reason::QUOTA_EXCEEDED);
@@ -294,25 +298,26 @@ impl Shard {
         if self.is_over_match_budget(tenant, topic, qos) {
             return Some(Refused::MatchBudget);
         }
-        (qos > QoS::AtMostOnce && self.is_offline_full(tenant, topic)).then_some(Refused::OfflineFull)
+        (qos > QoS::AtMostOnce && offline::is_offline_full(&mut self.cx, tenant, topic))
+            .then_some(Refused::OfflineFull)
     }
 
     /// True if the indexes of this shard visit too many nodes for the topic. Costs two comparisons when the
     /// connection's last publish was to the same topic; what is found stays in the cache for what follows.
     pub(crate) fn is_over_match_budget(&mut self, tenant: TenantId, topic: &str, qos: QoS) -> bool {
-        let budget = self.plane.settings.max_match_nodes;
+        let budget = self.cx.plane.settings.max_match_nodes;
         let may_log = self.may_log(qos);
-        let Some(tenant) = self.tenants.get_mut(tenant.0 as usize) else { return false };
+        let Some(tenant) = self.cx.tenants.get_mut(tenant.0 as usize) else { return false };
         let cache = &mut self.route_now;
         let (live, durable) = (tenant.index.generation(), tenant.durable.generation());
         let mut visited = 0;
         if !cache.as_ref().is_some_and(|c| c.knows_lists(live)) {
-            self.lists.clear();
-            visited = tenant.index.matches_within(topic, budget, &mut self.lists);
+            self.cx.lists.clear();
+            visited = tenant.index.matches_within(topic, budget, &mut self.cx.lists);
             if visited <= budget
                 && let Some(cache) = cache
             {
-                cache.set_lists(topic, live, &self.lists);
+                cache.set_lists(topic, live, &self.cx.lists);
             }
         }
         if visited <= budget
@@ -320,15 +325,15 @@ impl Shard {
             && !tenant.durable.is_empty()
             && !cache.as_ref().is_some_and(|c| c.knows_durable(durable))
         {
-            self.lists.clear();
-            visited = tenant.durable.matches_within(topic, budget, &mut self.lists);
+            self.cx.lists.clear();
+            visited = tenant.durable.matches_within(topic, budget, &mut self.cx.lists);
             if visited <= budget
                 && let Some(cache) = cache
             {
-                cache.set_durable(topic, durable, !self.lists.is_empty());
+                cache.set_durable(topic, durable, !self.cx.lists.is_empty());
             }
         }
-        self.plane.counters.match_over_budget += u64::from(visited > budget);
+        self.cx.plane.counters.match_over_budget += u64::from(visited > budget);
         visited > budget
     }
 
@@ -346,7 +351,7 @@ impl Shard {
         let mut retained = None;
         if parts.retain && !parts.payload.is_empty() {
             let size = (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64;
-            match self.retain_room(id, parts.tenant, parts.topic, size) {
+            match self.quotas.retain_room(&mut self.cx, id, parts.tenant, parts.topic, size) {
                 Ok(held) => retained = held.then(|| (parts.tenant, Box::from(parts.topic))),
                 Err(()) => {
                     self.refuse((id, session_id), packet_id, kind, &parts, Refused::RetainedLimit);
@@ -354,25 +359,28 @@ impl Shard {
                 }
             }
         }
-        let outstanding = self.plane.conn(id).is_some_and(|c| !c.appends.is_empty());
+        let outstanding = self.cx.plane.conn(id).is_some_and(|c| !c.appends.is_empty());
         let held_up = outstanding && {
             let key = self.order_key(parts.topic, parts.qos);
-            self.plane.conn(id).is_some_and(|c| c.appends.iter().any(|(k, _)| *k == key))
+            self.cx.plane.conn(id).is_some_and(|c| c.appends.iter().any(|(k, _)| *k == key))
         };
         let mut log = self.may_log(parts.qos) && self.wants_log(parts.tenant.0 as usize, parts.topic);
-        if log && parts.qos == QoS::AtMostOnce && self.is_offline_full(parts.tenant, parts.topic) {
+        if log
+            && parts.qos == QoS::AtMostOnce
+            && offline::is_offline_full(&mut self.cx, parts.tenant, parts.topic)
+        {
             // Nobody can be told. Who is here gets it.
             let lost = Lost::parts(&parts, parts.qos);
-            self.plane.dropped_of(session_id, Role::Publisher, Drop::OfflineLimit, &lost);
+            self.cx.plane.dropped_of(session_id, Role::Publisher, Drop::OfflineLimit, &lost);
             log = false;
         }
         let persistent =
-            self.plane.session(session_id).is_some_and(|s| s.persistent && s.stored.revision.is_some());
+            self.cx.plane.session(session_id).is_some_and(|s| s.persistent && s.stored.revision.is_some());
         let durable_id = parts.qos == QoS::ExactlyOnce && persistent;
         // A stored id and its message are one write, or a second try could deliver it twice.
         if !(log || parts.retain || held_up || durable_id) {
             if parts.qos == QoS::ExactlyOnce
-                && let Some(session) = self.plane.session(session_id)
+                && let Some(session) = self.cx.plane.session(session_id)
             {
                 session.inbound.insert(packet_id);
             }
@@ -395,10 +403,10 @@ impl Shard {
             spill: None,
         };
         writes.push(Write::Append(append));
-        self.plane.counters.appended += 1;
+        self.cx.plane.counters.appended += 1;
         let mut inbound = None;
         if parts.qos == QoS::ExactlyOnce
-            && let Some(session) = self.plane.session(session_id)
+            && let Some(session) = self.cx.plane.session(session_id)
         {
             let again = !session.inbound_unsure.insert(packet_id);
             inbound = Some(InboundId { session: session_id, packet_id, again });
@@ -408,24 +416,28 @@ impl Shard {
                 let parts: [&[u8]; 2] = [client_id.as_bytes(), &inbound_tail(uid, packet_id)];
                 // The message and its id are one write: it can neither be appended twice nor be forgotten.
                 writes.push(Write::Put {
-                    key: self.key(tenant, Space::Inbound, &parts),
+                    key: self.cx.key(tenant, Space::Inbound, &parts),
                     value: bytes::Bytes::from_static(&[1]),
                     expect: Expect::Absent,
                 });
             }
         }
         let key = self.order_key(parts.topic, parts.qos);
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         let number = kind.map(|kind| conn.acks.push(kind, packet_id, AckState::Waiting));
         conn.appends_total += 1;
         match conn.appends.iter_mut().find(|(k, _)| *k == key) {
             Some((_, n)) => *n += 1,
             None => conn.appends.push((key, 1)),
         }
-        let class = self.class();
-        self.commit(Op::Publish { conn: id, number, key, inbound, retained }, writes, class);
+        persistence::commit_for(
+            &mut self.cx,
+            session_id,
+            Op::Publish { conn: id, number, key, inbound, retained },
+            writes,
+        );
         if is_planted(Planted::AckBeforeStore)
-            && let (Some(number), Some(conn)) = (number, self.plane.conn(id))
+            && let (Some(number), Some(conn)) = (number, self.cx.plane.conn(id))
         {
             conn.acks.resolve(number, Reason::SUCCESS);
         }
@@ -433,7 +445,7 @@ impl Shard {
 
     /// MQTT 5 tells that nobody listens (a success); others hear success.
     fn reason_matched(&mut self, id: ConnId, matched: bool) -> Reason {
-        let v5 = self.plane.conn(id).is_some_and(|c| c.version == Version::V5);
+        let v5 = self.cx.plane.conn(id).is_some_and(|c| c.version == Version::V5);
         if matched || !v5 { Reason::SUCCESS } else { Reason::NO_MATCHING_SUBSCRIBERS }
     }
 
@@ -448,7 +460,7 @@ impl Shard {
         result: &CommitResult,
     ) {
         if let Some((tenant, topic)) = retained.filter(|_| !matches!(result, CommitResult::Done { .. })) {
-            self.retain_failed(tenant, &topic);
+            self.quotas.retain_failed(&mut self.cx, tenant, &topic);
         }
         let mut reason = reason_of(result);
         // An earlier try of the same id may be in the store, whatever became of this one.
@@ -464,7 +476,7 @@ impl Shard {
             reason = Reason::SUCCESS;
         }
         if let Some(InboundId { session, packet_id, .. }) = inbound
-            && let Some(session) = self.plane.session(session)
+            && let Some(session) = self.cx.plane.session(session)
         {
             // [MQTT-4.3.3-9] Refused: the id may be used for another message. Unknown: stays unsure.
             if !unknown {
@@ -474,7 +486,7 @@ impl Shard {
                 session.inbound.insert(packet_id);
             }
         }
-        let Some(conn) = self.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.conn(id) else { return };
         conn.appends_total -= 1;
         if let Some(at) = conn.appends.iter().position(|(k, _)| *k == key) {
             conn.appends[at].1 -= 1;
@@ -487,7 +499,7 @@ impl Shard {
             None => {
                 if reason.is_error() {
                     let (session, lost) = (conn.session, Lost::unseen(1, Some(QoS::AtMostOnce)));
-                    self.plane.dropped_of(session, Role::Publisher, Drop::StoreRefused, &lost);
+                    self.cx.plane.dropped_of(session, Role::Publisher, Drop::StoreRefused, &lost);
                 }
             }
             // No code says "unknown": the client's retry under the same id decides. A 3.x client has no
@@ -498,47 +510,47 @@ impl Shard {
             }
             Some(number) => {
                 conn.acks.resolve(number, reason);
-                while let Some(conn) = self.plane.conn(id)
+                while let Some(conn) = self.cx.plane.conn(id)
                     && let Some(ack) = conn.acks.pop_ready()
                 {
                     self.put_decided(id, ack.kind, ack.packet_id, ack.state);
                 }
             }
         }
-        self.unhold(id);
+        self.cx.unhold(id);
     }
 
     /// What may not overtake each other: publishes of one connection with equal topic and QoS.
     fn order_key(&self, topic: &str, qos: QoS) -> u64 {
         use core::hash::{BuildHasher, Hash, Hasher};
-        let mut hasher = foldhash::fast::FixedState::with_seed(self.hash_seed).build_hasher();
+        let mut hasher = foldhash::fast::FixedState::with_seed(self.cx.hash_seed).build_hasher();
         topic.hash(&mut hasher);
         (qos as u8).hash(&mut hasher);
         hasher.finish()
     }
 
     fn may_log(&self, qos: QoS) -> bool {
-        qos > QoS::AtMostOnce || self.plane.settings.keep_qos0
+        qos > QoS::AtMostOnce || self.cx.plane.settings.keep_qos0
     }
 
     /// True if a persistent session or a durable group, on any shard, wants messages of this topic kept.
     pub(crate) fn wants_log(&mut self, tenant: usize, topic: &str) -> bool {
-        if self.cluster.is_some() {
+        if self.cx.is_clustered() {
             // Who wants it on other nodes is not known.
             return true;
         }
-        if !self.unheard.is_empty() || !self.rejoining.is_empty() {
+        if !self.cx.unheard.is_empty() || self.groups.is_rejoining() {
             // After a start, until the other shards have told what they restored, and groups are there again.
             return true;
         }
-        let Some(tenant) = self.tenants.get_mut(tenant) else { return false };
+        let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
         if !tenant.durable.is_empty() {
             let generation = tenant.durable.generation();
             let known = self.route_now.as_ref().and_then(|c| c.durable(topic, generation));
             let matched = known.unwrap_or_else(|| {
-                self.lists.clear();
-                tenant.durable.matches(topic, &mut self.lists);
-                let matched = !self.lists.is_empty();
+                self.cx.lists.clear();
+                tenant.durable.matches(topic, &mut self.cx.lists);
+                let matched = !self.cx.lists.is_empty();
                 if let Some(cache) = &mut self.route_now {
                     cache.set_durable(topic, generation, matched);
                 }
@@ -553,14 +565,14 @@ impl Shard {
 
     /// True if a connected session or a group, on any shard, may want messages of this topic.
     fn wants_live(&mut self, tenant: usize, topic: &str) -> bool {
-        let Some(tenant) = self.tenants.get_mut(tenant) else { return false };
+        let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
         let known = self.route_now.as_ref().and_then(|c| c.lists(topic, tenant.index.generation()));
         let here = match known {
             Some(lists) => !lists.is_empty(),
             None => {
-                self.lists.clear();
-                tenant.index.matches(topic, &mut self.lists);
-                !self.lists.is_empty()
+                self.cx.lists.clear();
+                tenant.index.matches(topic, &mut self.cx.lists);
+                !self.cx.lists.is_empty()
             }
         };
         here || tenant.remote.iter().any(|r| !r.live.is_empty() && r.live.may_match(topic))
@@ -568,7 +580,7 @@ impl Shard {
 
     /// The append of a message of our own (a will), if it needs one or `always` gets one.
     pub(crate) fn append_of(&mut self, message: &Arc<Message>, always: bool) -> Option<Append> {
-        let retain = message.retain && self.may_retain_will(message);
+        let retain = message.retain && self.quotas.may_retain_will(&mut self.cx, message);
         let tenant = message.tenant.0 as usize;
         let log = self.may_log(message.qos)
             && (self.wants_log(tenant, message.topic())
@@ -580,5 +592,32 @@ impl Shard {
             retain,
             spill: None,
         })
+    }
+
+    pub(crate) fn release_stored(
+        &mut self,
+        conn: ConnId,
+        id: SessionId,
+        packet_id: u16,
+        result: &CommitResult,
+    ) {
+        if let Some(conn) = self.cx.plane.conn(conn) {
+            conn.pipeline.end_release();
+        }
+        self.cx.unhold(conn);
+        match result {
+            CommitResult::Done { .. } => {
+                if let Some(session) = self.cx.plane.session(id) {
+                    session.inbound.remove(&packet_id);
+                }
+                if self.cx.plane.conn(conn).is_some_and(|c| c.phase == Phase::Online) {
+                    self.cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);
+                }
+            }
+            // No PUBCOMP: the client keeps the id and releases it again on its next connection.
+            CommitResult::Refused(_) | CommitResult::Unknown => {
+                self.disconnect(conn, Reason::UNSPECIFIED_ERROR)
+            }
+        }
     }
 }

@@ -4,8 +4,9 @@
 use crate::codec::{Connect, Version};
 use crate::ids::TenantId;
 use crate::message::QoS;
+use crate::quota::Quotas;
 use crate::settings::{OfflineLimits, Settings};
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::tenant::limits::{Limit, Row};
 
 /// See the module.
@@ -25,9 +26,9 @@ pub(crate) struct Caps {
     strict_keep_alive: bool,
 }
 
-impl Shard {
-    pub(crate) fn caps(&self, tenant: TenantId) -> Caps {
-        let s: &Settings = &self.plane.settings;
+impl Quotas {
+    pub(crate) fn caps(&self, cx: &Context, tenant: TenantId) -> Caps {
+        let s: &Settings = &cx.plane.settings;
         let value = |row| self.limit(tenant, row).filter(|l| !l.observe).map(|l| l.value);
         let under = |row, own: u64| value(row).map_or(own, |v| v.min(own));
         let on = |row, own: bool| own && value(row) != Some(0);
@@ -53,8 +54,8 @@ impl Shard {
     }
 
     /// What may be kept for an absent session of the tenant.
-    pub(crate) fn offline_limits(&self, tenant: TenantId) -> OfflineLimits {
-        let mut limits = self.plane.settings.offline;
+    pub(crate) fn offline_limits(&self, cx: &Context, tenant: TenantId) -> OfflineLimits {
+        let mut limits = cx.plane.settings.offline;
         let value = |row| self.limit(tenant, row).filter(|l| !l.observe).map(|l| l.value);
         limits.max_messages = value(Row::OfflineMessages).unwrap_or(limits.max_messages);
         limits.max_bytes = value(Row::OfflineBytes).unwrap_or(limits.max_bytes);
@@ -63,7 +64,7 @@ impl Shard {
 
     /// Some tenant has limits of its own on what is kept for absent sessions.
     pub(crate) fn has_offline_limits(&self) -> bool {
-        self.tenants.iter().filter_map(|t| t.quota.as_ref()).any(|q| {
+        self.tenants.iter().flatten().any(|q| {
             q.limits.get(Row::OfflineMessages).is_some() || q.limits.get(Row::OfflineBytes).is_some()
         })
     }
@@ -77,7 +78,7 @@ impl Shard {
 
     /// A limit on what is kept for an absent session has bound.
     pub(crate) fn offline_hit(&mut self, tenant: TenantId, messages: bool) {
-        self.told_limit_hit(tenant, if messages { Row::OfflineMessages } else { Row::OfflineBytes });
+        self.count_limit_hit(tenant, if messages { Row::OfflineMessages } else { Row::OfflineBytes });
     }
 
     /// Counts what an absent session was owed when it came back, against limits that only count.

@@ -3,10 +3,11 @@
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
 use crate::ids::{ConnId, TenantId};
+use crate::quota::Quotas;
 use crate::quota::caps::{asked_expiry, keep_alive_over};
 use crate::quota::ledger::{Ask, QuotaMsg, Wants};
 use crate::quota::{Asking, Wait};
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::tenant::limits::Row;
 use crate::topic;
 use alloc::boxed::Box;
@@ -21,11 +22,12 @@ pub(crate) enum Room {
     Refused(Reason),
 }
 
-impl Shard {
+impl Quotas {
     /// Whether the tenant has room for a connection, and for the persistent session if it makes one.
     /// `succeeds` = the connection whose place it takes; `persistent` = the session is there, and persistent.
     pub(crate) fn room_for(
         &mut self,
+        cx: &mut Context,
         id: ConnId,
         connect: &Connect<'_>,
         admission: &Admission,
@@ -33,92 +35,63 @@ impl Shard {
         persistent: bool,
     ) -> Room {
         let tenant = admission.identity.tenant;
-        let makes = self.caps(tenant).expiry(connect, self.plane.settings.v3_session_expiry) > 0;
-        let Some(conn) = self.plane.conn(id) else { return Room::Asked };
+        let makes = self.caps(cx, tenant).expiry(connect, cx.plane.settings.v3_session_expiry) > 0;
+        let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
         let first = !core::mem::replace(&mut conn.quota.checked, true);
         if first && let Err(reason) = self.check_will(tenant, connect) {
             return Room::Refused(reason);
         }
         if first {
-            self.count_connect(tenant, connect);
+            self.count_connect(cx, tenant, connect);
         }
         if persistent
-            && let Some(conn) = self.plane.conn(id)
+            && let Some(conn) = cx.plane.conn(id)
             && core::mem::take(&mut conn.quota.session_slot)
         {
             // It has waited, and its session is there by now.
-            self.release_session(tenant);
+            self.release_session(cx, tenant);
         }
-        let has_place = self.plane.conn(id).is_some_and(|c| c.quota.slot);
+        let has_place = cx.plane.conn(id).is_some_and(|c| c.quota.slot);
         // One that waited for its session may have a place of its own; then the loser gives its own back.
         let inherits =
-            !has_place && succeeds.and_then(|loser| self.plane.conn(loser)).is_some_and(|c| c.quota.slot);
-        let Some(conn) = self.plane.conn(id) else { return Room::Asked };
+            !has_place && succeeds.and_then(|loser| cx.plane.conn(loser)).is_some_and(|c| c.quota.slot);
+        let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
         let moved = conn.quota.moved;
         let mut wants = Wants::default();
         wants.push(Row::ConnectsPerSecond, first);
         wants.push(Row::Connections, !has_place && !inherits);
         wants.push(Row::PersistentSessions, makes && !persistent && !conn.quota.session_slot);
-        if self.is_ledgered(tenant) && wants.rows().any(|row| self.limit(tenant, row).is_some()) {
+        if cx.is_spread(tenant) && wants.rows().any(|row| self.limit(tenant, row).is_some()) {
             wants.retain(|row| self.limit(tenant, row).is_some());
-            let token = self.new_token();
-            if let Some(conn) = self.plane.conn(id) {
+            let token = cx.new_token();
+            if let Some(conn) = cx.plane.conn(id) {
                 conn.quota.wait = Some(Wait::Home);
             }
-            self.asking.insert(token, Asking::Connect { conn: id, admission: Box::new(admission.clone()) });
-            let era = self.rules_version;
-            self.tell_home(tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial: 0, moved }));
+            self.pending.insert(token, Asking::Connect { conn: id, admission: Box::new(admission.clone()) });
+            let era = cx.rules_version;
+            super::send_home(cx, tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial: 0, moved }));
             return Room::Asked;
         }
         for row in wants.rows() {
             let there = match row {
-                Row::ConnectsPerSecond => self.take_connect(tenant),
-                Row::Connections if moved => !self.over(tenant, row, self.usage(tenant).connections + 1),
-                row => self.take_own(tenant, row),
+                Row::ConnectsPerSecond => self.take_connect(cx, tenant),
+                Row::Connections if moved => !self.over(tenant, row, cx.usage(tenant).connections + 1),
+                row => self.acquire_local(cx, tenant, row),
             };
             if !there {
                 return Room::Refused(refusal_of(row));
             }
         }
-        self.occupy(id, tenant, &wants);
+        occupy(cx, id, tenant, &wants);
         if let Some(loser) = succeeds.filter(|_| inherits) {
-            self.inherit(loser, id);
+            inherit(cx, loser, id);
         }
         Room::There
     }
 
-    /// The places are the connection's from now on.
-    pub(crate) fn occupy(&mut self, id: ConnId, tenant: TenantId, wants: &Wants) {
-        let (mut connections, mut sessions) = (0, 0);
-        if let Some(conn) = self.plane.conn(id) {
-            if wants.has(Row::Connections) && !conn.quota.slot {
-                conn.quota.slot = true;
-                connections = 1;
-            }
-            if wants.has(Row::PersistentSessions) && !conn.quota.session_slot {
-                conn.quota.session_slot = true;
-                sessions = 1;
-            }
-        }
-        if let Some(tenant) = self.tenant(tenant) {
-            tenant.usage.connections += connections;
-            tenant.usage.persistent_sessions += sessions;
-        }
-    }
-
-    /// A connection takes the place of one that loses its session to it.
-    fn inherit(&mut self, loser: ConnId, id: ConnId) {
-        if let Some(conn) = self.plane.conn(loser) {
-            conn.quota.slot = false;
-        }
-        if let Some(conn) = self.plane.conn(id) {
-            conn.quota.slot = true;
-        }
-    }
-
     /// A token for a CONNECT; false if there is none.
-    pub(crate) fn take_connect(&mut self, tenant: TenantId) -> bool {
-        let now = self.plane.now.mono;
+    pub(super) fn take_connect(&mut self, cx: &mut Context, tenant: TenantId) -> bool {
+        let now = cx.plane.now.mono;
         let Some(quota) = self.quota(tenant) else { return true };
         let Some(rate) = &mut quota.connects else { return true };
         if rate.watch(1, now) {
@@ -129,43 +102,43 @@ impl Shard {
     }
 
     /// What a connection had goes back.
-    pub(crate) fn release_conn(&mut self, id: ConnId, tenant: TenantId) {
-        let Some(conn) = self.plane.conn(id) else { return };
+    pub(crate) fn release_conn(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId) {
+        let Some(conn) = cx.plane.conn(id) else { return };
         let slot = core::mem::take(&mut conn.quota.slot);
         let session = core::mem::take(&mut conn.quota.session_slot);
         let filters = conn.quota.filters.take().unwrap_or(0);
         let retain = conn.quota.retain.take();
-        if let Some(state) = self.tenant(tenant) {
+        if let Some(state) = cx.tenant(tenant) {
             let usage = &mut state.usage;
             usage.connections = usage.connections.saturating_sub(u64::from(slot));
             usage.persistent_sessions = usage.persistent_sessions.saturating_sub(u64::from(session));
         }
-        self.give(tenant, Row::Connections, u64::from(slot));
-        self.give(tenant, Row::PersistentSessions, u64::from(session));
-        self.give(tenant, Row::Subscriptions, u64::from(filters));
+        self.release(cx, tenant, Row::Connections, u64::from(slot));
+        self.release(cx, tenant, Row::PersistentSessions, u64::from(session));
+        self.release(cx, tenant, Row::Subscriptions, u64::from(filters));
         if let Some(answered) = retain {
-            self.give_retain(tenant, &answered);
+            self.release_retained(cx, tenant, &answered);
         }
     }
 
     /// A session that outlives its connections ended.
-    pub(crate) fn release_session(&mut self, tenant: TenantId) {
-        if let Some(state) = self.tenant(tenant) {
+    pub(crate) fn release_session(&self, cx: &mut Context, tenant: TenantId) {
+        if let Some(state) = cx.tenant(tenant) {
             state.usage.persistent_sessions = state.usage.persistent_sessions.saturating_sub(1);
         }
-        self.give(tenant, Row::PersistentSessions, 1);
+        self.release(cx, tenant, Row::PersistentSessions, 1);
     }
 
     /// The session of a connection is persistent from now on: it takes the place that its connection has.
-    pub(crate) fn session_persists(&mut self, id: ConnId, tenant: TenantId) {
-        let had = self.plane.conn(id).is_some_and(|c| core::mem::take(&mut c.quota.session_slot));
+    pub(crate) fn session_persists(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
+        let had = cx.plane.conn(id).is_some_and(|c| core::mem::take(&mut c.quota.session_slot));
         if had {
             return;
         }
-        if let Some(state) = self.tenant(tenant) {
+        if let Some(state) = cx.tenant(tenant) {
             state.usage.persistent_sessions += 1;
         }
-        self.took(tenant, Row::PersistentSessions, 1);
+        self.charge(cx, tenant, Row::PersistentSessions, 1);
     }
 
     /// The will against the tenant's limits: the handshake, which does not know the tenant, saw the node's.
@@ -186,8 +159,8 @@ impl Shard {
     }
 
     /// Counts what a CONNECT asks beyond limits that shorten it.
-    fn count_connect(&mut self, tenant: TenantId, connect: &Connect<'_>) {
-        let v3_expiry = self.plane.settings.v3_session_expiry;
+    fn count_connect(&mut self, cx: &mut Context, tenant: TenantId, connect: &Connect<'_>) {
+        let v3_expiry = cx.plane.settings.v3_session_expiry;
         let Some(quota) = self.quota(tenant) else { return };
         quota.over(Row::SessionExpiry, u64::from(asked_expiry(connect, v3_expiry)));
         for row in [Row::KeepAliveMin, Row::KeepAliveMax] {
@@ -197,6 +170,35 @@ impl Shard {
                 quota.hit(row, limit.observe);
             }
         }
+    }
+}
+
+/// The places are the connection's from now on.
+pub(super) fn occupy(cx: &mut Context, id: ConnId, tenant: TenantId, wants: &Wants) {
+    let (mut connections, mut sessions) = (0, 0);
+    if let Some(conn) = cx.plane.conn(id) {
+        if wants.has(Row::Connections) && !conn.quota.slot {
+            conn.quota.slot = true;
+            connections = 1;
+        }
+        if wants.has(Row::PersistentSessions) && !conn.quota.session_slot {
+            conn.quota.session_slot = true;
+            sessions = 1;
+        }
+    }
+    if let Some(tenant) = cx.tenant(tenant) {
+        tenant.usage.connections += connections;
+        tenant.usage.persistent_sessions += sessions;
+    }
+}
+
+/// A connection takes the place of one that loses its session to it.
+fn inherit(cx: &mut Context, loser: ConnId, id: ConnId) {
+    if let Some(conn) = cx.plane.conn(loser) {
+        conn.quota.slot = false;
+    }
+    if let Some(conn) = cx.plane.conn(id) {
+        conn.quota.slot = true;
     }
 }
 

@@ -5,9 +5,10 @@
 use crate::conn::Conn;
 use crate::ids::{ConnId, TenantId};
 use crate::message::MessageParts;
+use crate::quota::Quotas;
 use crate::quota::rate::Rate;
 use crate::session::plane::{Followup, Plane};
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::tenant::limits::{Row, TenantLimits};
 use crate::time::Mono;
 use alloc::boxed::Box;
@@ -145,11 +146,11 @@ impl Plane {
     }
 }
 
-impl Shard {
+impl Quotas {
     /// Sessions wait for tokens, or a lease is due.
-    pub(crate) fn tokens_missed(&mut self, tenant: TenantId) {
-        let now = self.plane.now.mono;
-        let Some(Some(own)) = self.plane.rates.get_mut(tenant.0 as usize) else { return };
+    pub(crate) fn tokens_missed(&mut self, cx: &mut Context, tenant: TenantId) {
+        let now = cx.plane.now.mono;
+        let Some(Some(own)) = cx.plane.rates.get_mut(tenant.0 as usize) else { return };
         let hits = core::mem::take(&mut own.hits);
         let first = own.waiting.front().copied();
         let wait = first.map(|(_, bytes)| own.wait(bytes, now).unwrap_or(1));
@@ -160,45 +161,38 @@ impl Shard {
             }
         }
         if let Some(wait) = wait {
-            self.arm_rates(tenant, wait);
+            self.arm_rates(cx, tenant, wait);
         }
-        self.ask_leases(tenant);
-    }
-
-    /// Hits of deliveries that were not handed over yet.
-    pub(crate) fn delivery_hits(&self, tenant: TenantId) -> [(Row, [u64; 2]); 2] {
-        let own = self.plane.rates.get(tenant.0 as usize).and_then(Option::as_ref);
-        let hits = own.map_or([[0; 2]; 2], |o| o.hits);
-        [(ROWS[0], hits[0]), (ROWS[1], hits[1])]
+        self.request_leases(cx, tenant);
     }
 
     /// Lets sessions go on that wait for tokens, each with its share of what there is.
-    pub(crate) fn wake_deliveries(&mut self, tenant: TenantId) {
-        let now = self.plane.now.mono;
+    pub(crate) fn wake_deliveries(&mut self, cx: &mut Context, tenant: TenantId) {
+        let now = cx.plane.now.mono;
         let at = tenant.0 as usize;
-        let Some(Some(own)) = self.plane.rates.get_mut(at) else { return };
+        let Some(Some(own)) = cx.plane.rates.get_mut(at) else { return };
         let many = own.waiting.len();
         let tokens = own.messages.as_mut().filter(|r| !r.observe).map_or(u64::MAX, |r| r.tokens(now));
         let share = u32::try_from(tokens / (many.max(1) as u64)).unwrap_or(u32::MAX).max(1);
         for _ in 0..many {
-            let Some(Some(own)) = self.plane.rates.get_mut(at) else { return };
+            let Some(Some(own)) = cx.plane.rates.get_mut(at) else { return };
             let Some((id, bytes)) = own.waiting.pop_front() else { break };
-            if self.plane.conn(id).is_none_or(|c| !c.quota.out_waiting) {
+            if cx.plane.conn(id).is_none_or(|c| !c.quota.out_waiting) {
                 continue;
             }
-            let Some(Some(own)) = self.plane.rates.get_mut(at) else { return };
+            let Some(Some(own)) = cx.plane.rates.get_mut(at) else { return };
             if own.wait(bytes, now).is_some() {
                 // What it lacks comes together because nobody behind it takes any.
                 own.waiting.push_front((id, bytes));
                 break;
             }
-            let Some(conn) = self.plane.conn(id) else { continue };
+            let Some(conn) = cx.plane.conn(id) else { continue };
             conn.quota.out_waiting = false;
             conn.quota.out_turn = share;
             let session = conn.session;
-            self.plane.pump(session);
+            cx.plane.pump(session);
         }
-        let Some(slot) = self.plane.rates.get_mut(at) else { return };
+        let Some(slot) = cx.plane.rates.get_mut(at) else { return };
         let Some(own) = slot else { return };
         if own.waiting.is_empty() && own.messages.is_none() && own.bytes.is_none() {
             // The limits were taken away.
@@ -206,7 +200,14 @@ impl Shard {
             return;
         }
         if many > 0 {
-            self.tokens_missed(tenant);
+            self.tokens_missed(cx, tenant);
         }
     }
+}
+
+/// Hits of deliveries that were not handed over yet.
+pub(super) fn delivery_hits(cx: &Context, tenant: TenantId) -> [(Row, [u64; 2]); 2] {
+    let own = cx.plane.rates.get(tenant.0 as usize).and_then(Option::as_ref);
+    let hits = own.map_or([[0; 2]; 2], |o| o.hits);
+    [(ROWS[0], hits[0]), (ROWS[1], hits[1])]
 }

@@ -5,9 +5,12 @@
 //! counts for nothing and its question is asked again.
 
 use crate::ids::{ShardIx, TenantId};
+use crate::quota::Quotas;
+use crate::quota::Unblocked;
+use crate::quota::connect;
 use crate::quota::rate::Rate;
 use crate::quota::{Asking, retained::Answered};
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::shard::peer::PeerMsg;
 use crate::tenant::limits::Row;
 use alloc::boxed::Box;
@@ -194,46 +197,46 @@ impl Ledger {
     }
 }
 
-impl Shard {
+impl Quotas {
     /// Tells the home shard what this one's clients have, if somebody keeps account.
-    pub(crate) fn report_use(&mut self, tenant: TenantId) {
+    pub(crate) fn report_usage(&self, cx: &mut Context, tenant: TenantId) {
         let limited = COUNTED.into_iter().any(|row| self.limit(tenant, row).is_some());
-        if limited && self.is_ledgered(tenant) {
-            let usage = self.usage(tenant);
+        if limited && cx.is_spread(tenant) {
+            let usage = cx.usage(tenant);
             let used = COUNTED.map(|row| usage.of(row).unwrap_or(0));
-            self.tell_home(tenant, QuotaMsg::Use { tenant, used });
+            super::send_home(cx, tenant, QuotaMsg::Use { tenant, used });
         }
     }
 
     /// What a client had is free again.
-    pub(crate) fn give(&mut self, tenant: TenantId, row: Row, n: u64) {
-        if n > 0 && self.limit(tenant, row).is_some() && self.is_ledgered(tenant) {
-            self.tell_home(tenant, QuotaMsg::Give { tenant, row, n });
+    pub(crate) fn release(&self, cx: &mut Context, tenant: TenantId, row: Row, n: u64) {
+        if n > 0 && self.limit(tenant, row).is_some() && cx.is_spread(tenant) {
+            super::send_home(cx, tenant, QuotaMsg::Give { tenant, row, n });
         }
     }
 
     /// A client has more that was not asked for.
-    pub(crate) fn took(&mut self, tenant: TenantId, row: Row, n: u64) {
-        if n > 0 && self.limit(tenant, row).is_some() && self.is_ledgered(tenant) {
-            self.tell_home(tenant, QuotaMsg::Took { tenant, row, n });
+    pub(crate) fn charge(&self, cx: &mut Context, tenant: TenantId, row: Row, n: u64) {
+        if n > 0 && self.limit(tenant, row).is_some() && cx.is_spread(tenant) {
+            super::send_home(cx, tenant, QuotaMsg::Took { tenant, row, n });
         }
     }
 
-    pub(crate) fn quota_msg(&mut self, from: ShardIx, msg: QuotaMsg) {
+    pub(crate) fn receive(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) -> Option<Unblocked> {
         match msg {
-            QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. } if !self.unheard.is_empty() || self.restoring => {
+            QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. } if !cx.unheard.is_empty() || cx.restoring => {
                 let tenant = match &msg {
                     QuotaMsg::Ask(ask) => ask.tenant,
                     QuotaMsg::RetainAsk { tenant, .. } => *tenant,
-                    _ => return,
+                    _ => return None,
                 };
                 match self.quota(tenant) {
                     Some(quota) => quota.ledger.early.push((from, msg)),
-                    None => self.answer(from, msg),
+                    None => self.answer(cx, from, msg),
                 }
             }
-            QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. } => self.answer(from, msg),
-            QuotaMsg::Answer(answer) => self.answered(&answer),
+            QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. } => self.answer(cx, from, msg),
+            QuotaMsg::Answer(answer) => return self.answered(cx, &answer),
             QuotaMsg::Give { tenant, row, n } => {
                 if let (Some(index), Some(quota)) = (counted(row), self.quota(tenant)) {
                     let held = quota.ledger.held.entry(from).or_default();
@@ -247,37 +250,40 @@ impl Shard {
             }
             QuotaMsg::Use { tenant, used } => {
                 // Its limits may come to this shard a little later.
-                let Some(state) = self.tenant(tenant) else { return };
-                let quota = state.quota.get_or_insert_with(|| Box::new(super::Quota::new()));
+                let quota = self
+                    .tenants
+                    .get_mut(tenant.0 as usize)?
+                    .get_or_insert_with(|| Box::new(super::Quota::new()));
                 quota.ledger.held.insert(from, used);
-                self.outdate_early_asks(from, tenant);
+                self.expire_early_requests(cx, from, tenant);
             }
-            QuotaMsg::LeaseAsk { tenant, rate, want } => self.lease_asked(from, tenant, rate, want),
-            QuotaMsg::Lease { tenant, rate, tokens, over } => self.leased(tenant, rate, tokens, over),
-            QuotaMsg::RetainAnswer { token, held, refused } => self.retain_answered(token, held, refused),
-            QuotaMsg::RetainGive { tenant, topic } => self.unretain(tenant, &topic),
+            QuotaMsg::LeaseAsk { tenant, rate, want } => self.lease_requested(cx, from, tenant, rate, want),
+            QuotaMsg::Lease { tenant, rate, tokens, over } => {
+                return self.leased(cx, tenant, rate, tokens, over);
+            }
+            QuotaMsg::RetainAnswer { token, held, refused } => self.retain_answered(cx, token, held, refused),
+            QuotaMsg::RetainGive { tenant, topic } => self.unretain(cx, tenant, &topic),
         }
+        None
     }
 
     /// All shards have told what they restored.
-    pub(crate) fn answer_early_asks(&mut self) {
-        if self.restoring || !self.unheard.is_empty() {
+    pub(crate) fn answer_early_requests(&mut self, cx: &mut Context) {
+        if cx.restoring || !cx.unheard.is_empty() {
             return;
         }
         let mut early = Vec::new();
-        for tenant in &mut self.tenants {
-            if let Some(quota) = &mut tenant.quota {
-                early.append(&mut quota.ledger.early);
-            }
+        for quota in self.tenants.iter_mut().flatten() {
+            early.append(&mut quota.ledger.early);
         }
         for (from, msg) in early {
-            self.answer(from, msg);
+            self.answer(cx, from, msg);
         }
     }
 
     /// A shard tells its use whole because the rules are others. What it asked before that, and still waits for, it asks
     /// again once it hears an answer of the former rules: nothing may be in the ledger for that.
-    fn outdate_early_asks(&mut self, from: ShardIx, tenant: TenantId) {
+    fn expire_early_requests(&mut self, cx: &mut Context, from: ShardIx, tenant: TenantId) {
         let Some(early) = self.quota(tenant).map(|q| &mut q.ledger.early) else { return };
         let of_shard =
             |(asker, msg): &mut (ShardIx, QuotaMsg)| *asker == from && matches!(msg, QuotaMsg::Ask(_));
@@ -285,23 +291,23 @@ impl Shard {
         for (_, msg) in outdated {
             let QuotaMsg::Ask(Ask { token, era, wants, .. }) = msg else { continue };
             let answer = Answer { tenant, token, era, wants, granted: 0, refused: None };
-            self.send(from, PeerMsg::Quota(Box::new(QuotaMsg::Answer(answer))));
+            cx.send(from, PeerMsg::Quota(Box::new(QuotaMsg::Answer(answer))));
         }
     }
 
-    fn answer(&mut self, from: ShardIx, msg: QuotaMsg) {
+    fn answer(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) {
         let answer = match msg {
-            QuotaMsg::Ask(ask) => QuotaMsg::Answer(self.judge(from, ask)),
+            QuotaMsg::Ask(ask) => QuotaMsg::Answer(self.decide(cx, from, ask)),
             QuotaMsg::RetainAsk { tenant, token, topic, size } => {
-                let (held, refused) = self.hold_retained(tenant, &topic, size);
+                let (held, refused) = self.hold_retained(cx, tenant, &topic, size);
                 QuotaMsg::RetainAnswer { token, held, refused }
             }
             _ => return,
         };
-        self.send(from, PeerMsg::Quota(Box::new(answer)));
+        cx.send(from, PeerMsg::Quota(Box::new(answer)));
     }
 
-    fn judge(&mut self, from: ShardIx, ask: Ask) -> Answer {
+    fn decide(&mut self, cx: &mut Context, from: ShardIx, ask: Ask) -> Answer {
         let Ask { tenant, token, era, wants, partial, moved } = ask;
         let mut answer = Answer { tenant, token, era, wants, granted: partial, refused: None };
         let rows: SmallVec<[Row; 3]> = answer.wants.rows().collect();
@@ -313,7 +319,7 @@ impl Shard {
                     !quota.over(*row, held + 1)
                 }
                 (Some(_), None) => true,
-                (None, _) => self.take_connect(tenant),
+                (None, _) => self.take_connect(cx, tenant),
             };
             if !there {
                 answer.refused = Some(*row);
@@ -342,74 +348,79 @@ impl Shard {
         answer
     }
 
-    fn answered(&mut self, answer: &Answer) {
-        let Some(asking) = self.asking.remove(&answer.token) else { return };
+    fn answered(&mut self, cx: &mut Context, answer: &Answer) -> Option<Unblocked> {
+        let asking = self.pending.remove(&answer.token)?;
         // What an earlier era granted is no more in the ledger.
-        let current = answer.era == self.rules_version;
+        let current = answer.era == cx.rules_version;
         let granted = answer.refused.is_none() && current;
         match asking {
             Asking::Connect { conn, admission } => {
-                let waits = self.plane.conn(conn).is_some_and(|c| c.phase != crate::conn::Phase::Closing);
+                let waits = cx.plane.conn(conn).is_some_and(|c| c.phase != crate::conn::Phase::Closing);
                 if !waits {
                     if granted {
-                        answer.wants.rows().for_each(|row| self.give(answer.tenant, row, 1));
+                        answer.wants.rows().for_each(|row| self.release(cx, answer.tenant, row, 1));
                     }
                 } else if let (Some(row), true) = (answer.refused, current) {
-                    self.refuse_admission(conn, super::connect::refusal_of(row));
+                    return Some(Unblocked::Refuse(conn, super::connect::refusal_of(row)));
                 } else {
-                    if let Some(c) = self.plane.conn(conn) {
+                    if let Some(c) = cx.plane.conn(conn) {
                         c.quota.wait = None;
                     }
                     if granted {
-                        self.occupy(conn, answer.tenant, &answer.wants);
+                        connect::occupy(cx, conn, answer.tenant, &answer.wants);
                     }
-                    self.readmit.push((conn, admission));
+                    cx.readmit.push((conn, admission));
                 }
             }
-            Asking::Filters { conn } => match self.plane.conn(conn) {
+            Asking::Filters { conn } => match cx.plane.conn(conn) {
                 Some(c) if c.phase != crate::conn::Phase::Closing => {
                     c.quota.wait = None;
                     c.quota.filters = current.then_some(answer.granted);
-                    self.unheld.push(conn);
+                    cx.unheld.push(conn);
                 }
                 Some(_) | None if current => {
-                    self.give(answer.tenant, Row::Subscriptions, u64::from(answer.granted));
+                    self.release(cx, answer.tenant, Row::Subscriptions, u64::from(answer.granted));
                 }
                 Some(_) | None => {}
             },
-            Asking::Group { from, join } => self.group_answered(from, *join, granted, current),
+            Asking::Group { from, join } => return Some(Unblocked::Join { from, join, granted, current }),
             Asking::Retain { .. } => {}
         }
+        None
     }
 
     /// Asks for one place of a group, before it is made.
-    pub(crate) fn ask_group(&mut self, from: ShardIx, join: crate::shard::peer::GroupJoin) {
+    pub(crate) fn request_group(
+        &mut self,
+        cx: &mut Context,
+        from: ShardIx,
+        join: crate::shard::peer::GroupJoin,
+    ) {
         let tenant = join.tenant;
-        let token = self.new_token();
+        let token = cx.new_token();
         let mut wants = Wants::default();
         wants.push(Row::SharedGroups, true);
-        self.asking.insert(token, Asking::Group { from, join: Box::new(join) });
-        let era = self.rules_version;
-        self.tell_home(tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial: 0, moved: false }));
+        self.pending.insert(token, Asking::Group { from, join: Box::new(join) });
+        let era = cx.rules_version;
+        super::send_home(
+            cx,
+            tenant,
+            QuotaMsg::Ask(Ask { tenant, token, era, wants, partial: 0, moved: false }),
+        );
     }
 
-    fn lease_asked(&mut self, from: ShardIx, tenant: TenantId, rate: u8, want: u64) {
+    fn lease_requested(&mut self, cx: &mut Context, from: ShardIx, tenant: TenantId, rate: u8, want: u64) {
         let Some(quota) = self.quota(tenant) else {
-            self.lease(from, tenant, rate, want, 0);
+            lease(cx, from, tenant, rate, want, 0);
             return;
         };
         quota.ledger.leases.push_back((from, rate, want));
-        self.serve_leases(tenant);
-    }
-
-    fn lease(&mut self, to: ShardIx, tenant: TenantId, rate: u8, tokens: u64, over: u64) {
-        let msg = QuotaMsg::Lease { tenant, rate, tokens, over };
-        self.send(to, PeerMsg::Quota(Box::new(msg)));
+        self.serve_leases(cx, tenant);
     }
 
     /// Leases what there is, to those who asked first.
-    pub(crate) fn serve_leases(&mut self, tenant: TenantId) {
-        let now = self.plane.now.mono;
+    pub(super) fn serve_leases(&mut self, cx: &mut Context, tenant: TenantId) {
+        let now = cx.plane.now.mono;
         let Some(quota) = self.quota(tenant) else { return };
         let ledger = &mut quota.ledger;
         let mut served: SmallVec<[(ShardIx, u8, u64, u64); 4]> = SmallVec::new();
@@ -437,14 +448,21 @@ impl Shard {
             false
         });
         for (to, rate, tokens, over) in served {
-            self.lease(to, tenant, rate, tokens, over);
+            lease(cx, to, tenant, rate, tokens, over);
         }
         if wait != u64::MAX {
-            self.arm_rates(tenant, wait);
+            self.arm_rates(cx, tenant, wait);
         }
     }
 
-    fn leased(&mut self, tenant: TenantId, rate: u8, tokens: u64, over: u64) {
+    fn leased(
+        &mut self,
+        cx: &mut Context,
+        tenant: TenantId,
+        rate: u8,
+        tokens: u64,
+        over: u64,
+    ) -> Option<Unblocked> {
         let row = LEASED[usize::from(rate).min(3)];
         let deliveries = matches!(row, Row::DeliveriesPerSecond | Row::DeliveryBytesPerSecond);
         if over > 0
@@ -454,51 +472,54 @@ impl Shard {
             quota.hits.observed[row as usize] += if bytes { 1 } else { over };
         }
         let target =
-            if deliveries { self.plane.delivery_rate(tenant, row) } else { self.publish_rate(tenant, row) };
+            if deliveries { cx.plane.delivery_rate(tenant, row) } else { self.publish_rate(tenant, row) };
         if let Some(rate) = target {
             rate.add(tokens);
         }
-        if deliveries {
-            self.wake_deliveries(tenant);
-        } else {
-            self.wake_publishers(tenant);
+        if !deliveries {
+            return Some(Unblocked::Publishers(tenant));
         }
-        // Meanwhile there may be want of more.
-        self.ask_leases(tenant);
+        self.wake_deliveries(cx, tenant);
+        self.request_leases(cx, tenant);
+        None
     }
 
     /// Asks for the tokens that are missing.
-    pub(crate) fn ask_leases(&mut self, tenant: TenantId) {
+    pub(crate) fn request_leases(&mut self, cx: &mut Context, tenant: TenantId) {
         for (number, row) in (0u8..).zip(LEASED) {
             let deliveries = number > 1;
-            let target = if deliveries {
-                self.plane.delivery_rate(tenant, row)
-            } else {
-                self.publish_rate(tenant, row)
-            };
+            let target =
+                if deliveries { cx.plane.delivery_rate(tenant, row) } else { self.publish_rate(tenant, row) };
             let Some(rate) = target.filter(|r| r.leased && !r.asked && r.want > 0) else { continue };
             rate.asked = true;
             let want = rate.want;
-            self.tell_home(tenant, QuotaMsg::LeaseAsk { tenant, rate: number, want });
+            super::send_home(cx, tenant, QuotaMsg::LeaseAsk { tenant, rate: number, want });
         }
     }
 
-    pub(crate) fn publish_rate(&mut self, tenant: TenantId, row: Row) -> Option<&mut Rate> {
+    pub(super) fn publish_rate(&mut self, tenant: TenantId, row: Row) -> Option<&mut Rate> {
         let quota = self.quota(tenant)?;
         if row == Row::PublishesPerSecond { quota.publishes.as_mut() } else { quota.publish_bytes.as_mut() }
     }
 
     /// The home shard answered about a retained publish.
-    fn retain_answered(&mut self, token: u64, held: bool, refused: bool) {
-        let Some(Asking::Retain { conn, tenant, topic, size }) = self.asking.remove(&token) else { return };
+    fn retain_answered(&mut self, cx: &mut Context, token: u64, held: bool, refused: bool) {
+        let Some(Asking::Retain { conn, tenant, topic, size }) = self.pending.remove(&token) else {
+            return;
+        };
         let answered = Answered { topic, size, held, refused };
-        match self.plane.conn(conn) {
+        match cx.plane.conn(conn) {
             Some(c) if c.phase != crate::conn::Phase::Closing => {
                 c.quota.wait = None;
                 c.quota.retain = Some(Box::new(answered));
-                self.unheld.push(conn);
+                cx.unheld.push(conn);
             }
-            Some(_) | None => self.give_retain(tenant, &answered),
+            Some(_) | None => self.release_retained(cx, tenant, &answered),
         }
     }
+}
+
+fn lease(cx: &mut Context, to: ShardIx, tenant: TenantId, rate: u8, tokens: u64, over: u64) {
+    let msg = QuotaMsg::Lease { tenant, rate, tokens, over };
+    cx.send(to, PeerMsg::Quota(Box::new(msg)));
 }

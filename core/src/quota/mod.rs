@@ -10,18 +10,20 @@ pub(crate) mod packet;
 pub(crate) mod rate;
 pub(crate) mod retained;
 
+use crate::codec::Reason;
 use crate::conn::handshake::Admission;
 use crate::ids::{ConnId, ShardIx, TenantId};
 use crate::quota::ledger::{Ledger, QuotaMsg};
 use crate::quota::rate::Rate;
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::shard::peer::{GroupJoin, PeerMsg};
 use crate::shard::timers::Timer;
-use crate::sys::{Hits, Usage};
+use crate::sys::Hits;
 use crate::tenant::limits::{Limit, Row, TenantLimits};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
 
 /// The limits of one tenant on one shard. A tenant that has none, and never had, has no such thing.
 #[derive(Debug)]
@@ -178,47 +180,88 @@ pub(crate) enum Asking {
     Retain { conn: ConnId, tenant: TenantId, topic: Box<str>, size: u64 },
 }
 
-impl Shard {
+/// Tenant limits on one shard, and the requests that wait for a tenant's home shard.
+#[derive(Debug, Default)]
+pub(crate) struct Quotas {
+    /// By tenant ID; `None` for a tenant that has never had a limit.
+    tenants: Vec<Option<Box<Quota>>>,
+    pending: BTreeMap<u64, Asking>,
+}
+
+crate::field::fields! { Quotas { tenants, pending } }
+
+/// Work that a response from a home shard has unblocked.
+#[derive(Debug)]
+#[must_use]
+pub(crate) enum Unblocked {
+    /// A CONNECT is over a limit.
+    Refuse(ConnId, Reason),
+    /// A join that creates a group. Unless the response is `current`, the request must be repeated.
+    Join { from: ShardIx, join: Box<GroupJoin>, granted: bool, current: bool },
+    /// Publish tokens have arrived.
+    Publishers(TenantId),
+}
+
+impl Quotas {
+    fn quota_ref(&self, tenant: TenantId) -> Option<&Quota> {
+        self.tenants.get(tenant.0 as usize)?.as_deref()
+    }
+
+    /// Whether the tenant has a limit that is checked for each packet.
+    pub(crate) fn limits_packets(&self, tenant: TenantId) -> bool {
+        self.quota_ref(tenant).is_some_and(|quota| quota.packets)
+    }
+
+    /// The totals over all shards of the counted rows that have a limit.
+    pub(crate) fn totals(&self, tenant: TenantId) -> Option<[Option<u64>; 4]> {
+        self.quota_ref(tenant).map(Quota::held)
+    }
+
+    pub(crate) fn pending_requests(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub(crate) fn forget_tenant(&mut self, tenant: TenantId) {
+        if let Some(quota) = self.tenants.get_mut(tenant.0 as usize) {
+            *quota = None;
+        }
+    }
+
     /// Puts the limits of all tenants in force.
-    pub(crate) fn take_limits(&mut self) {
-        let now = self.plane.now.mono;
-        for number in 0..self.tenants.len() as u32 {
+    pub(crate) fn apply_limits(&mut self, cx: &mut Context) {
+        let now = cx.plane.now.mono;
+        self.tenants.resize_with(cx.tenants.len(), || None);
+        for number in 0..cx.tenants.len() as u32 {
             let id = TenantId(number);
-            let limits = self.tenancy.limits.of(id);
-            let leased = self.is_ledgered(id);
-            self.plane.take_delivery_limits(id, &limits, leased);
-            let Some(tenant) = self.tenants.get_mut(number as usize) else { continue };
-            if tenant.quota.is_none() && (limits.is_empty() || tenant.name.is_empty()) {
+            let limits = cx.tenancy.limits.of(id);
+            let leased = cx.is_spread(id);
+            cx.plane.take_delivery_limits(id, &limits, leased);
+            let (tenant, quota) = (&cx.tenants[number as usize], &mut self.tenants[number as usize]);
+            if quota.is_none() && (limits.is_empty() || tenant.name.is_empty()) {
                 continue;
             }
-            let quota = tenant.quota.get_or_insert_with(|| Box::new(Quota::new()));
+            let quota = quota.get_or_insert_with(|| Box::new(Quota::new()));
             quota.take_limits(limits, leased, now);
-            self.report_use(id);
+            self.report_usage(cx, id);
             // What waited looks again: the limit may be another now, or none.
-            self.arm_rates(id, 1);
+            self.arm_rates(cx, id, 1);
         }
-        for conn in self.plane.conns.iter_mut().flatten() {
+        for conn in cx.plane.conns.iter_mut().flatten() {
             let at = conn.mount.tenant().0 as usize;
-            let quota = self.tenants.get(at).and_then(|t| t.quota.as_ref());
-            conn.quota.limited = quota.is_some_and(|q| q.packets);
-            conn.quota.out_limited = self.plane.rates.get(at).is_some_and(Option::is_some);
+            conn.quota.limited = self.limits_packets(conn.mount.tenant());
+            conn.quota.out_limited = cx.plane.rates.get(at).is_some_and(Option::is_some);
             // What a SUBSCRIBE that waits was granted is not in what the home shard was told just now: it asks again.
             conn.quota.filters = None;
         }
     }
 
-    /// Its use is counted by its home shard, because it is on several.
-    pub(crate) fn is_ledgered(&self, tenant: TenantId) -> bool {
-        self.shards > 1 && self.tenants.get(tenant.0 as usize).is_some_and(|t| t.spread)
-    }
-
-    pub(crate) fn quota(&mut self, tenant: TenantId) -> Option<&mut Quota> {
-        self.tenants.get_mut(tenant.0 as usize)?.quota.as_deref_mut()
+    fn quota(&mut self, tenant: TenantId) -> Option<&mut Quota> {
+        self.tenants.get_mut(tenant.0 as usize)?.as_deref_mut()
     }
 
     /// The limit of a row, if the tenant has one.
     pub(crate) fn limit(&self, tenant: TenantId, row: Row) -> Option<Limit> {
-        self.tenants.get(tenant.0 as usize)?.quota.as_ref()?.limits.get(row)
+        self.quota_ref(tenant)?.limits.get(row)
     }
 
     /// See [`Quota::over`].
@@ -226,49 +269,98 @@ impl Shard {
         self.quota(tenant).is_some_and(|q| q.over(row, value))
     }
 
-    /// What the tenant uses here.
-    pub(crate) fn usage(&self, tenant: TenantId) -> Usage {
-        self.tenants.get(tenant.0 as usize).map_or_else(Usage::default, |t| {
-            let mut usage = t.usage.clone();
-            usage.subscriptions = t.counters.subscriptions;
-            usage
-        })
-    }
-
     /// Takes one of a counted row on a shard that counts for itself; false if there is none.
-    pub(crate) fn take_own(&mut self, tenant: TenantId, row: Row) -> bool {
-        let used = self.usage(tenant).of(row).unwrap_or(0);
+    pub(crate) fn acquire_local(&mut self, cx: &Context, tenant: TenantId, row: Row) -> bool {
+        let used = cx.usage(tenant).of(row).unwrap_or(0);
         let elsewhere = self.quota(tenant).map_or(0, |q| q.elsewhere(row));
         !self.over(tenant, row, used + elsewhere + 1)
     }
 
-    /// Sends to the home shard of a tenant.
-    pub(crate) fn tell_home(&mut self, tenant: TenantId, msg: QuotaMsg) {
-        let home = self.home(tenant);
-        self.send(home, PeerMsg::Quota(Box::new(msg)));
-    }
-
     /// Sees to it that what waits for tokens is looked at after so many microseconds.
-    pub(crate) fn arm_rates(&mut self, tenant: TenantId, micros: u64) {
+    fn arm_rates(&mut self, cx: &mut Context, tenant: TenantId, micros: u64) {
         // Waking for each single token would cost more than the little burst does.
-        let at = self.plane.now.mono.after_micros(micros.clamp(5_000, 1_000_000));
+        let at = cx.plane.now.mono.after_micros(micros.clamp(5_000, 1_000_000));
         let Some(quota) = self.quota(tenant) else { return };
         if quota.armed.is_none_or(|armed| at < armed) {
             quota.armed = Some(at);
-            self.at(at, Timer::Rates(tenant));
+            cx.at(at, Timer::Rates(tenant));
         }
     }
 
-    /// There may be tokens again.
-    pub(crate) fn rates_due(&mut self, tenant: TenantId) {
-        let now = self.plane.now.mono;
-        let Some(quota) = self.quota(tenant) else { return };
-        if quota.armed.is_none_or(|armed| armed > now) {
-            return;
+    /// Handles the rate timer. Returns false if it is outdated.
+    pub(crate) fn refill(&mut self, cx: &mut Context, tenant: TenantId) -> bool {
+        let now = cx.plane.now.mono;
+        let due = self.quota(tenant).is_some_and(|quota| quota.armed.take_if(|at| *at <= now).is_some());
+        if due {
+            self.serve_leases(cx, tenant);
         }
-        quota.armed = None;
-        self.serve_leases(tenant);
-        self.wake_publishers(tenant);
-        self.wake_deliveries(tenant);
+        due
+    }
+
+    /// The same of one tenant.
+    pub(crate) fn usage_of(&self, cx: &Context, id: crate::ids::TenantId) -> Option<crate::sys::TenantUsage> {
+        let quota = self.tenants.get(id.0 as usize)?;
+        let mut hits = quota.as_ref().map(|q| q.hits.clone()).unwrap_or_default();
+        for (row, [enforced, observed]) in deliver::delivery_hits(cx, id) {
+            hits.enforced[row as usize] += enforced;
+            hits.observed[row as usize] += observed;
+        }
+        let limits = quota.as_ref().map(|q| q.limits.clone()).unwrap_or_default();
+        Some(crate::sys::TenantUsage { limits, usage: cx.usage(id), hits })
+    }
+}
+
+/// Sends to the home shard of a tenant.
+fn send_home(cx: &mut Context, tenant: TenantId, msg: QuotaMsg) {
+    let home = cx.home(tenant);
+    cx.send(home, PeerMsg::Quota(Box::new(msg)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::fixture::*;
+
+    fn limited(shards: u16, name: &str, limit: Limit) -> (Quotas, Context) {
+        let (mut quotas, mut cx, mut limits) = (Quotas::default(), context(shards), TenantLimits::default());
+        limits.set(name, Some(limit)).unwrap();
+        cx.tenancy.limits.give(TENANT, limits);
+        quotas.apply_limits(&mut cx);
+        (quotas, cx)
+    }
+
+    #[test]
+    fn an_observed_limit_counts_without_refusing() {
+        for observe in [false, true] {
+            let (mut quotas, mut cx) = limited(1, "connections", Limit { value: 1, observe });
+            assert!(quotas.acquire_local(&cx, TENANT, Row::Connections));
+            cx.tenants[0].usage.connections = 1;
+            assert_eq!(quotas.acquire_local(&cx, TENANT, Row::Connections), observe);
+            assert_eq!(
+                quotas.usage_of(&cx, TENANT).unwrap().hits.observed[Row::Connections as usize],
+                u64::from(observe)
+            );
+        }
+    }
+
+    #[test]
+    fn a_full_report_replaces_only_that_shards_usage() {
+        let (mut quotas, mut cx) = limited(8, "connections", Limit { value: 9, observe: false });
+        let took = |n| QuotaMsg::Took { tenant: TENANT, row: Row::Connections, n };
+        for (shard, msg) in
+            [(1, took(3)), (2, took(4)), (1, QuotaMsg::Use { tenant: TENANT, used: [1, 0, 0, 0] })]
+        {
+            assert!(quotas.receive(&mut cx, ShardIx(shard), msg).is_none());
+        }
+        assert_eq!(quotas.totals(TENANT), Some([Some(5), None, None, None]));
+    }
+
+    #[test]
+    fn a_retained_message_reserves_its_quota_until_it_fails() {
+        let (mut quotas, mut cx) = limited(1, "retained_messages", Limit { value: 1, observe: false });
+        assert_eq!(quotas.hold_retained(&mut cx, TENANT, "a", 1), (true, false));
+        assert_eq!(quotas.hold_retained(&mut cx, TENANT, "b", 1), (false, true));
+        quotas.retain_failed(&mut cx, TENANT, "a");
+        assert_eq!(quotas.hold_retained(&mut cx, TENANT, "b", 1), (true, false));
     }
 }

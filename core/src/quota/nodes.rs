@@ -7,9 +7,10 @@
 use crate::cluster::cast::Cast;
 use crate::ids::{NodeId, TenantId};
 use crate::quota::Quota;
+use crate::quota::Quotas;
 use crate::quota::ledger::{COUNTED, LEASED};
 use crate::quota::rate::Rate;
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::shard::input::Effect;
 use crate::shard::timers::Timer;
 use crate::tenant::limits::Row;
@@ -55,64 +56,64 @@ impl Quota {
     }
 }
 
-impl Shard {
-    /// Nodes begin to tell each other.
-    pub(crate) fn begin_sharing(&mut self) {
-        self.at(self.plane.now.mono.after_millis(TELL_MS), Timer::Sharing);
-    }
-
+impl Quotas {
     /// The rate that decides for this node.
-    fn master_rate(&mut self, tenant: TenantId, row: Row) -> Option<&mut Rate> {
+    fn master_rate<'a>(
+        &'a mut self,
+        cx: &'a mut Context,
+        tenant: TenantId,
+        row: Row,
+    ) -> Option<&'a mut Rate> {
         let leased = LEASED.iter().position(|r| *r == row);
-        let spread = self.is_ledgered(tenant);
+        let spread = cx.is_spread(tenant);
         match (row, leased) {
             (Row::ConnectsPerSecond, _) => self.quota(tenant)?.connects.as_mut(),
             (_, Some(index)) if spread => self.quota(tenant)?.ledger.masters[index].as_mut(),
             (Row::DeliveriesPerSecond | Row::DeliveryBytesPerSecond, _) => {
-                self.plane.delivery_rate(tenant, row)
+                cx.plane.delivery_rate(tenant, row)
             }
             _ => self.publish_rate(tenant, row),
         }
     }
 
     /// Tells what the clients here use, and takes what the others leave.
-    pub(crate) fn sharing_due(&mut self) {
-        let now = self.plane.now.mono;
-        let Some(cluster) = &self.cluster else { return };
-        let nodes = (cluster.nodes.len() as u64).max(1);
+    pub(crate) fn report_due(&mut self, cx: &mut Context) {
+        let now = cx.plane.now.mono;
+        let Some(membership) = &cx.membership else { return };
+        let nodes = (membership.nodes().len() as u64).max(1);
         let mut told = Vec::new();
-        for number in 0..self.tenants.len() as u32 {
+        for number in 0..cx.tenants.len() as u32 {
             let tenant = TenantId(number);
-            if self.quota(tenant).is_none() || self.home(tenant) != self.me {
+            if self.quota(tenant).is_none() || cx.home(tenant) != cx.me {
                 continue;
             }
-            if let Some(used) = self.share_limits(tenant, nodes, now) {
+            if let Some(used) = self.share_limits(cx, tenant, nodes, now) {
                 told.push((tenant, used));
             }
         }
         if nodes > 1 {
             for part in told.chunks(AT_ONCE) {
-                self.effects.push(Effect::Cast(Cast::Used(part.to_vec())));
+                cx.effects.push(Effect::Cast(Cast::Used(part.to_vec())));
             }
         }
-        self.begin_sharing();
+        schedule_report(cx);
     }
 
     /// The same for one tenant. `Some` = what there is to tell.
-    fn share_limits(&mut self, tenant: TenantId, nodes: u64, now: Mono) -> Option<Used> {
+    fn share_limits(&mut self, cx: &mut Context, tenant: TenantId, nodes: u64, now: Mono) -> Option<Used> {
         let mut used = Used::default();
         for (index, row) in core::iter::once(Row::ConnectsPerSecond).chain(LEASED).enumerate() {
             let Some(limit) = self.limit(tenant, row) else { continue };
             let others = self.quota(tenant).map_or(0, |quota| {
                 quota.nodes.others.values().map(|(_, used)| used.rates[index]).sum::<u64>()
             });
-            let Some(rate) = self.master_rate(tenant, row) else { continue };
+            let Some(rate) = self.master_rate(cx, tenant, row) else { continue };
             used.rates[index] = rate.spent(now);
             let part = limit.value.div_ceil(nodes).max(limit.value.saturating_sub(others));
             rate.change(part, limit.observe, now);
         }
-        let ledgered = self.is_ledgered(tenant);
-        let usage = self.usage(tenant);
+        let ledgered = cx.is_spread(tenant);
+        let usage = cx.usage(tenant);
         let quota = self.quota(tenant)?;
         if COUNTED.into_iter().any(|row| quota.limits.get(row).is_some()) {
             used.counted =
@@ -128,10 +129,10 @@ impl Shard {
     }
 
     /// Another node has told.
-    pub(crate) fn used_elsewhere(&mut self, from: NodeId, told: &[(TenantId, Used)]) {
-        let now = self.plane.now.mono;
+    pub(crate) fn usage_reported(&mut self, cx: &mut Context, from: NodeId, told: &[(TenantId, Used)]) {
+        let now = cx.plane.now.mono;
         for (tenant, used) in told {
-            if self.home(*tenant) == self.me
+            if cx.home(*tenant) == cx.me
                 && let Some(quota) = self.quota(*tenant)
             {
                 quota.nodes.others.insert(from, (now, *used));
@@ -141,15 +142,20 @@ impl Shard {
 
     /// A node has joined: the next report includes usage that has not changed.
     pub(crate) fn repeat_usage(&mut self) {
-        for quota in self.tenants.iter_mut().filter_map(|t| t.quota.as_mut()) {
+        for quota in self.tenants.iter_mut().flatten() {
             quota.nodes.told.counted = [u64::MAX; 4];
         }
     }
 
     /// A node is gone, and its connections with it.
-    pub(crate) fn uses_nothing(&mut self, node: NodeId) {
-        for quota in self.tenants.iter_mut().filter_map(|t| t.quota.as_mut()) {
+    pub(crate) fn forget_node(&mut self, node: NodeId) {
+        for quota in self.tenants.iter_mut().flatten() {
             quota.nodes.others.remove(&node);
         }
     }
+}
+
+/// Nodes begin to tell each other.
+pub(crate) fn schedule_report(cx: &mut Context) {
+    cx.at(cx.plane.now.mono.after_millis(TELL_MS), Timer::Sharing);
 }

@@ -4,15 +4,24 @@
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::QoS;
+use crate::quota::Quotas;
 use crate::quota::ledger::{Ask, QuotaMsg, Wants};
 use crate::quota::rate::Rate;
 use crate::quota::{Asking, Quota, Wait};
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::tenant::limits::Row;
 use crate::time::Mono;
 use crate::topic;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
+
+/// One pass over a tenant's throttled publishers.
+pub(crate) struct Round {
+    tenant: TenantId,
+    left: usize,
+    /// Publishes that each may send.
+    share: u32,
+}
 
 impl Quota {
     /// Whether a switch forbids something. Counts it if so.
@@ -40,21 +49,28 @@ impl Quota {
     }
 }
 
-impl Shard {
+impl Quotas {
     /// Whether a packet of a limited connection must wait where it is: for tokens, or for the home shard's word.
-    pub(crate) fn must_wait(&mut self, id: ConnId, session: SessionId, frame: &codec::Frame<'_>) -> bool {
-        let Some(conn) = self.plane.conn(id) else { return false };
+    pub(crate) fn must_wait(
+        &mut self,
+        cx: &mut Context,
+        id: ConnId,
+        session: SessionId,
+        frame: &codec::Frame<'_>,
+    ) -> bool {
+        let Some(conn) = cx.plane.conn(id) else { return false };
         let tenant = conn.mount.tenant();
         let kind = frame.first >> 4;
         if kind == PacketType::Publish as u8 {
-            return self.must_ask_about(id, frame) || self.throttled(id, tenant, frame.total as u64);
+            return self.awaits_retained_quota(cx, id, frame)
+                || self.throttled(cx, id, tenant, frame.total as u64);
         }
-        kind == PacketType::Subscribe as u8 && self.must_ask_filters(id, session, tenant, frame)
+        kind == PacketType::Subscribe as u8 && self.awaits_filter_quota(cx, id, session, tenant, frame)
     }
 
     /// The home shard is asked about a retained publish.
-    fn must_ask_about(&mut self, id: ConnId, frame: &codec::Frame<'_>) -> bool {
-        let Some(conn) = self.plane.conn(id).filter(|_| frame.first & 1 == 1) else { return false };
+    fn awaits_retained_quota(&mut self, cx: &mut Context, id: ConnId, frame: &codec::Frame<'_>) -> bool {
+        let Some(conn) = cx.plane.conn(id).filter(|_| frame.first & 1 == 1) else { return false };
         let (tenant, version) = (conn.mount.tenant(), conn.version);
         let Ok(Packet::Publish(publish)) = codec::decode(frame, version) else { return false };
         let name: String = match publish.props.topic_alias() {
@@ -68,13 +84,13 @@ impl Shard {
             return false;
         }
         let size = size_of_publish(&publish, &name);
-        self.must_ask_retain(id, tenant, &name, size)
+        self.request_retained(cx, id, tenant, &name, size)
     }
 
     /// Whether a publish is over its tenant's rates. Then the connection waits, in turn with others.
-    fn throttled(&mut self, id: ConnId, tenant: TenantId, bytes: u64) -> bool {
-        let now = self.plane.now.mono;
-        let turn = self.plane.conn(id).map_or(0, |c| c.quota.turn);
+    fn throttled(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId, bytes: u64) -> bool {
+        let now = cx.plane.now.mono;
+        let turn = cx.plane.conn(id).map_or(0, |c| c.quota.turn);
         let Some(quota) = self.quota(tenant) else { return false };
         if quota.publishes.is_none() && quota.publish_bytes.is_none() {
             return false;
@@ -102,10 +118,10 @@ impl Shard {
             for row in observed.into_iter().flatten() {
                 quota.hit(row, true);
             }
-            if let Some(conn) = self.plane.conn(id) {
+            if let Some(conn) = cx.plane.conn(id) {
                 conn.quota.turn = turn.saturating_sub(1);
             }
-            self.ask_leases(tenant);
+            self.request_leases(cx, tenant);
             return false;
         };
         if turn == 0 {
@@ -113,103 +129,112 @@ impl Shard {
             quota.hit(row, false);
         }
         quota.waiting.push_back((id, bytes));
-        if let Some(conn) = self.plane.conn(id) {
+        if let Some(conn) = cx.plane.conn(id) {
             conn.quota.wait = Some(Wait::Rate);
             conn.quota.turn = 0;
         }
-        self.arm_rates(tenant, wait);
-        self.ask_leases(tenant);
+        self.arm_rates(cx, tenant, wait);
+        self.request_leases(cx, tenant);
         true
     }
 
-    /// Lets those go on that wait for tokens: each in its turn, with its share of what there is.
-    pub(crate) fn wake_publishers(&mut self, tenant: TenantId) {
-        let now = self.plane.now.mono;
-        let Some(quota) = self.quota(tenant) else { return };
-        let many = quota.waiting.len();
+    pub(crate) fn begin_round(&mut self, cx: &mut Context, tenant: TenantId) -> Option<Round> {
+        let now = cx.plane.now.mono;
+        let quota = self.quota(tenant)?;
+        let left = quota.waiting.len();
         let tokens = quota.publishes.as_mut().filter(|r| !r.observe).map_or(u64::MAX, |r| r.tokens(now));
-        let share = u32::try_from(tokens / (many.max(1) as u64)).unwrap_or(u32::MAX).max(1);
-        for _ in 0..many {
-            let Some(quota) = self.quota(tenant) else { return };
-            let Some((id, bytes)) = quota.waiting.pop_front() else { return };
-            if self.plane.conn(id).is_none_or(|c| c.quota.wait != Some(Wait::Rate)) {
+        let share = u32::try_from(tokens / (left.max(1) as u64)).unwrap_or(u32::MAX).max(1);
+        Some(Round { tenant, left, share })
+    }
+
+    /// Unblocks the next publisher of a round, if there are tokens for its packet.
+    pub(crate) fn next_publisher(&mut self, cx: &mut Context, round: &mut Round) -> Option<ConnId> {
+        let now = cx.plane.now.mono;
+        let quota = self.quota(round.tenant)?;
+        loop {
+            round.left = round.left.checked_sub(1)?;
+            let (id, bytes) = quota.waiting.pop_front()?;
+            let Some(conn) = cx.plane.conn(id).filter(|c| c.quota.wait == Some(Wait::Rate)) else {
                 continue;
-            }
-            let Some(quota) = self.quota(tenant) else { return };
+            };
             if quota.publish_wait(bytes, now).is_some() {
-                // What it lacks comes together because nobody behind it takes any.
+                // Tokens accumulate for it because later publishers cannot take any.
                 quota.waiting.push_front((id, bytes));
-                break;
+                return None;
             }
-            let Some(conn) = self.plane.conn(id) else { continue };
-            conn.quota.wait = None;
-            conn.quota.turn = share;
-            self.process_held(id);
+            (conn.quota.wait, conn.quota.turn) = (None, round.share);
+            return Some(id);
         }
-        self.wait_on(tenant);
     }
 
     /// Arms the timer, or asks for a lease, for those who still wait.
-    fn wait_on(&mut self, tenant: TenantId) {
-        let now = self.plane.now.mono;
+    pub(crate) fn schedule_publishers(&mut self, cx: &mut Context, tenant: TenantId) {
+        let now = cx.plane.now.mono;
         let Some(quota) = self.quota(tenant) else { return };
         let Some((_, bytes)) = quota.waiting.front().copied() else { return };
         let wait = quota.publish_wait(bytes, now);
-        self.arm_rates(tenant, wait.unwrap_or(1));
-        self.ask_leases(tenant);
+        self.arm_rates(cx, tenant, wait.unwrap_or(1));
+        self.request_leases(cx, tenant);
     }
 
     /// The home shard is asked for room for new filters.
-    fn must_ask_filters(
+    fn awaits_filter_quota(
         &mut self,
+        cx: &mut Context,
         id: ConnId,
         session: SessionId,
         tenant: TenantId,
         frame: &codec::Frame<'_>,
     ) -> bool {
-        if self.limit(tenant, Row::Subscriptions).is_none() || !self.is_ledgered(tenant) {
+        if self.limit(tenant, Row::Subscriptions).is_none() || !cx.is_spread(tenant) {
             return false;
         }
-        let Some(conn) = self.plane.conn(id) else { return false };
+        let Some(conn) = cx.plane.conn(id) else { return false };
         let version = conn.version;
         if conn.quota.filters.is_some() {
             return false;
         }
         let Ok(Packet::Subscribe(packet)) = codec::decode(frame, version) else { return false };
-        let Some(state) = self.plane.session(session) else { return false };
+        let Some(state) = cx.plane.session(session) else { return false };
         let new: BTreeSet<&str> =
             packet.filters.iter().map(|(f, _)| f).filter(|f| !state.subscriptions.contains_key(*f)).collect();
         if new.is_empty() {
             return false;
         }
-        let (token, era) = (self.new_token(), self.rules_version);
-        if let Some(conn) = self.plane.conn(id) {
+        let (token, era) = (cx.new_token(), cx.rules_version);
+        if let Some(conn) = cx.plane.conn(id) {
             conn.quota.wait = Some(Wait::Home);
         }
-        self.asking.insert(token, Asking::Filters { conn: id });
+        self.pending.insert(token, Asking::Filters { conn: id });
         let (wants, partial) = (Wants::default(), new.len() as u32);
-        self.tell_home(tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial, moved: false }));
+        super::send_home(cx, tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial, moved: false }));
         true
     }
 
     /// Takes room for a new filter; false if there is none.
-    pub(crate) fn take_filter(&mut self, id: ConnId, tenant: TenantId, of_session: u64) -> bool {
+    pub(crate) fn take_filter(
+        &mut self,
+        cx: &mut Context,
+        id: ConnId,
+        tenant: TenantId,
+        of_session: u64,
+    ) -> bool {
         if self.over(tenant, Row::SubscriptionsPerClient, of_session + 1) {
             return false;
         }
-        if !self.is_ledgered(tenant) || self.limit(tenant, Row::Subscriptions).is_none() {
-            return self.take_own(tenant, Row::Subscriptions);
+        if !cx.is_spread(tenant) || self.limit(tenant, Row::Subscriptions).is_none() {
+            return self.acquire_local(cx, tenant, Row::Subscriptions);
         }
-        let Some(filters) = self.plane.conn(id).and_then(|c| c.quota.filters.as_mut()) else { return false };
+        let Some(filters) = cx.plane.conn(id).and_then(|c| c.quota.filters.as_mut()) else { return false };
         let there = *filters > 0;
         *filters -= u32::from(there);
         there
     }
 
     /// A SUBSCRIBE was handled: room that it did not need goes back.
-    pub(crate) fn give_filters(&mut self, id: ConnId, tenant: TenantId) {
-        let left = self.plane.conn(id).and_then(|c| c.quota.filters.take()).unwrap_or(0);
-        self.give(tenant, Row::Subscriptions, u64::from(left));
+    pub(crate) fn release_filters(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
+        let left = cx.plane.conn(id).and_then(|c| c.quota.filters.take()).unwrap_or(0);
+        self.release(cx, tenant, Row::Subscriptions, u64::from(left));
     }
 
     /// A filter against the limits of its shape; lowers the QoS to what is granted at most.
@@ -242,12 +267,13 @@ impl Shard {
     /// A publish against the limits of its shape.
     pub(crate) fn check_limited(
         &mut self,
+        cx: &mut Context,
         id: ConnId,
         tenant: TenantId,
         publish: &Publish<'_>,
         topic: &str,
     ) -> Result<(), Violation> {
-        let Some(conn) = self.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = cx.plane.conn(id) else { return Ok(()) };
         let (open, acks, v5) =
             (u64::from(conn.open_publishes), conn.acks.len() as u64, conn.version == Version::V5);
         let Some(quota) = self.quota(tenant) else { return Ok(()) };
@@ -288,7 +314,7 @@ impl Shard {
     }
 
     /// A client was refused, or made to wait, for what it was told at CONNECT.
-    pub(crate) fn told_limit_hit(&mut self, tenant: TenantId, row: Row) {
+    pub(crate) fn count_limit_hit(&mut self, tenant: TenantId, row: Row) {
         if let Some(quota) = self.quota(tenant)
             && quota.limits.get(row).is_some_and(|l| !l.observe)
         {

@@ -4,18 +4,13 @@
 use crate::conn::Phase;
 use crate::ids::{ConnId, TenantId};
 use crate::message::Message;
+use crate::quota::Quotas;
 use crate::quota::ledger::QuotaMsg;
 use crate::quota::{Asking, Wait};
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::shard::tenants::{Retained, TenantState};
 use crate::tenant::limits::Row;
-use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
-use alloc::vec::Vec;
-use core::ops::ControlFlow;
-
-/// Names looked at for expired messages each time: a step of about a millisecond.
-const BURIAL_VISITS: u32 = 16_384;
 
 /// Retained publishes of one topic that are on their way.
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,39 +73,7 @@ impl TenantState {
     }
 }
 
-impl Shard {
-    /// Forgets retained messages that have expired, of all tenants in turn and some at a time: a subscriber that finds them may
-    /// never come, and they take the room of others. Those of topics that begin with `$` wait for one.
-    pub(crate) fn bury_retained(&mut self) {
-        let now = self.plane.now.wall;
-        let mut budget = BURIAL_VISITS;
-        for _ in 0..self.tenants.len() {
-            let (number, cursor) = core::mem::take(&mut self.burial);
-            let number = if (number as usize) < self.tenants.len() { number } else { 0 };
-            let Some(tenant) = self.tenants.get_mut(number as usize) else { return };
-            if tenant.retained.is_empty() {
-                self.burial = (number + 1, None);
-                continue;
-            }
-            let mut cursor = cursor.unwrap_or_else(|| Box::new(RetainedCursor::new("#")));
-            let mut expired: Vec<Box<str>> = Vec::new();
-            let step = tenant.retained.scan_with(&mut cursor, &mut budget, |name, retained| {
-                if retained.message.is_expired(now) {
-                    expired.push(Box::from(name));
-                }
-                ControlFlow::Continue(())
-            });
-            for name in expired {
-                tenant.remove_retained(&name);
-            }
-            if step == ScanStep::More {
-                self.burial = (number, Some(cursor));
-                return;
-            }
-            self.burial = (number + 1, None);
-        }
-    }
-
+impl Quotas {
     fn limits_retained(&self, tenant: TenantId) -> bool {
         self.limit(tenant, Row::RetainedMessages).is_some()
             || self.limit(tenant, Row::RetainedBytes).is_some()
@@ -118,11 +81,11 @@ impl Shard {
 
     /// On the home shard: whether a retained message fits, with all that is on its way. One that adds nothing
     /// does, also where there is too much already.
-    pub(crate) fn fits_retained(&mut self, tenant: TenantId, topic: &str, size: u64) -> bool {
-        let Some(state) = self.tenants.get_mut(tenant.0 as usize) else { return true };
+    fn fits_retained(&mut self, cx: &mut Context, tenant: TenantId, topic: &str, size: u64) -> bool {
+        let Some(state) = cx.tenants.get_mut(tenant.0 as usize) else { return true };
         let (new, more) = state.adds(topic, size);
         let used = (state.usage.retained_messages, state.usage.retained_bytes);
-        let Some(quota) = &mut state.quota else { return true };
+        let Some(quota) = self.quota(tenant) else { return true };
         let known = quota.retaining.get(topic).copied().unwrap_or_default();
         let (new, more) = (new.saturating_sub(known.new), more.saturating_sub(known.more));
         let total = quota.retaining_total;
@@ -132,11 +95,17 @@ impl Shard {
     }
 
     /// On the home shard: holds room for a retained message. Whether it does, and whether there is none.
-    pub(crate) fn hold_retained(&mut self, tenant: TenantId, topic: &str, size: u64) -> (bool, bool) {
+    pub(super) fn hold_retained(
+        &mut self,
+        cx: &mut Context,
+        tenant: TenantId,
+        topic: &str,
+        size: u64,
+    ) -> (bool, bool) {
         if !self.limits_retained(tenant) {
             return (false, false);
         }
-        if !self.fits_retained(tenant, topic, size) {
+        if !self.fits_retained(cx, tenant, topic, size) {
             return (false, true);
         }
         if let Some(quota) = self.quota(tenant) {
@@ -144,16 +113,16 @@ impl Shard {
             retaining.count += 1;
             retaining.size = retaining.size.max(size);
         }
-        self.recount_retaining(tenant, topic);
+        self.recount_retaining(cx, tenant, topic);
         (true, false)
     }
 
     /// What the messages of a topic that are on their way add, now.
-    fn recount_retaining(&mut self, tenant: TenantId, topic: &str) {
-        let Some(state) = self.tenants.get_mut(tenant.0 as usize) else { return };
-        let size = state.quota.as_ref().and_then(|q| q.retaining.get(topic)).map_or(0, |r| r.size);
+    fn recount_retaining(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
+        let Some(state) = cx.tenants.get_mut(tenant.0 as usize) else { return };
+        let size = self.quota_ref(tenant).and_then(|q| q.retaining.get(topic)).map_or(0, |r| r.size);
         let (new, more) = state.adds(topic, size);
-        let Some(quota) = &mut state.quota else { return };
+        let Some(quota) = self.quota(tenant) else { return };
         let Some(retaining) = quota.retaining.get_mut(topic) else { return };
         let (new, more) = if retaining.count == 0 { (0, 0) } else { (new, more) };
         quota.retaining_total.0 = quota.retaining_total.0 + new - retaining.new;
@@ -165,55 +134,63 @@ impl Shard {
     }
 
     /// On the home shard: a retained message is in the index, or never will be.
-    pub(crate) fn unretain(&mut self, tenant: TenantId, topic: &str) {
+    pub(crate) fn unretain(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
         let Some(quota) = self.quota(tenant) else { return };
         let Some(retaining) = quota.retaining.get_mut(topic) else { return };
         retaining.count -= 1;
-        self.recount_retaining(tenant, topic);
+        self.recount_retaining(cx, tenant, topic);
     }
 
     /// A retained message that held room was not stored.
-    pub(crate) fn retain_failed(&mut self, tenant: TenantId, topic: &str) {
-        if self.home(tenant) == self.me {
-            self.unretain(tenant, topic);
+    pub(crate) fn retain_failed(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
+        if cx.home(tenant) == cx.me {
+            self.unretain(cx, tenant, topic);
         } else {
-            self.tell_home(tenant, QuotaMsg::RetainGive { tenant, topic: Box::from(topic) });
+            super::send_home(cx, tenant, QuotaMsg::RetainGive { tenant, topic: Box::from(topic) });
         }
     }
 
     /// Room that was held for a publish that did not come.
-    pub(crate) fn give_retain(&mut self, tenant: TenantId, answered: &Answered) {
+    pub(super) fn release_retained(&mut self, cx: &mut Context, tenant: TenantId, answered: &Answered) {
         if answered.held {
-            self.retain_failed(tenant, &answered.topic);
+            self.retain_failed(cx, tenant, &answered.topic);
         }
     }
 
     /// Asks the home shard about a retained publish, before it is handled; true if the answer is not there yet.
-    pub(crate) fn must_ask_retain(&mut self, id: ConnId, tenant: TenantId, topic: &str, size: u64) -> bool {
-        if !self.limits_retained(tenant) || self.home(tenant) == self.me || !self.is_ledgered(tenant) {
+    pub(super) fn request_retained(
+        &mut self,
+        cx: &mut Context,
+        id: ConnId,
+        tenant: TenantId,
+        topic: &str,
+        size: u64,
+    ) -> bool {
+        if !self.limits_retained(tenant) || cx.home(tenant) == cx.me || !cx.is_spread(tenant) {
             return false;
         }
-        let Some(conn) = self.plane.conn(id).filter(|c| c.phase == Phase::Online) else { return false };
+        let Some(conn) = cx.plane.conn(id).filter(|c| c.phase == Phase::Online) else { return false };
         match conn.quota.retain.take() {
             Some(answered) if *answered.topic == *topic && answered.size == size => {
                 conn.quota.retain = Some(answered);
                 return false;
             }
-            Some(answered) => self.give_retain(tenant, &answered),
+            Some(answered) => self.release_retained(cx, tenant, &answered),
             None => {}
         }
-        let token = self.new_token();
-        if let Some(conn) = self.plane.conn(id) {
+        let token = cx.new_token();
+        if let Some(conn) = cx.plane.conn(id) {
             conn.quota.wait = Some(Wait::Home);
         }
-        self.asking.insert(token, Asking::Retain { conn: id, tenant, topic: Box::from(topic), size });
-        self.tell_home(tenant, QuotaMsg::RetainAsk { tenant, token, topic: Box::from(topic), size });
+        self.pending.insert(token, Asking::Retain { conn: id, tenant, topic: Box::from(topic), size });
+        super::send_home(cx, tenant, QuotaMsg::RetainAsk { tenant, token, topic: Box::from(topic), size });
         true
     }
 
     /// Room for a retained publish: whether it is held until the message is stored; an error if there is none.
     pub(crate) fn retain_room(
         &mut self,
+        cx: &mut Context,
         id: ConnId,
         tenant: TenantId,
         topic: &str,
@@ -221,10 +198,10 @@ impl Shard {
     ) -> Result<bool, ()> {
         let (held, refused) = if !self.limits_retained(tenant) {
             (false, false)
-        } else if self.home(tenant) == self.me {
-            self.hold_retained(tenant, topic, size)
+        } else if cx.home(tenant) == cx.me {
+            self.hold_retained(cx, tenant, topic, size)
         } else {
-            let answered = self.plane.conn(id).and_then(|c| c.quota.retain.take());
+            let answered = cx.plane.conn(id).and_then(|c| c.quota.retain.take());
             answered.map_or((false, false), |a| (a.held, a.refused))
         };
         if refused { Err(()) } else { Ok(held) }
@@ -232,12 +209,12 @@ impl Shard {
 
     /// A will that would be one too many is delivered and not retained. It is looked at where the index is; the
     /// home shard of a spread tenant takes the wills of other shards as they come.
-    pub(crate) fn may_retain_will(&mut self, message: &Message) -> bool {
+    pub(crate) fn may_retain_will(&mut self, cx: &mut Context, message: &Message) -> bool {
         let (tenant, size) = (message.tenant, message.size() as u64);
         !message.retain
             || message.payload().is_empty()
             || !self.limits_retained(tenant)
-            || self.home(tenant) != self.me
-            || self.fits_retained(tenant, message.topic(), size)
+            || cx.home(tenant) != cx.me
+            || self.fits_retained(cx, tenant, message.topic(), size)
     }
 }

@@ -85,7 +85,7 @@ impl Recorder {
         recorder.out.moment(shard);
         recorder.witness = Witness::of(shard);
         // Of others nothing is read any more.
-        for conn in shard.plane.conns.iter().flatten().filter(|conn| conn.phase != Phase::Closing) {
+        for conn in shard.cx.plane.conns.iter().flatten().filter(|conn| conn.phase != Phase::Closing) {
             let mut stream = Stream::new(conn.version, payloads.has(Some(conn.mount.tenant())));
             stream.walk(&conn.hold, |_, _| {});
             recorder.received.open(conn.id, stream);
@@ -246,7 +246,7 @@ impl Recorded {
     /// # Errors
     /// Effects have not been polled; nothing was changed.
     pub fn begin_recording(&mut self, now: Now, payloads: Payloads) -> Result<Option<Vec<u8>>, NotWritten> {
-        if !self.shard.effects.is_empty() {
+        if !self.shard.cx.effects.is_empty() {
             return Err(NotWritten::Busy);
         }
         let last = self.end_recording(End::Next);
@@ -260,7 +260,7 @@ impl Recorded {
     /// # Errors
     /// The shard is as it was.
     pub fn reread(&mut self) -> Result<(), NotWritten> {
-        if !self.shard.effects.is_empty() {
+        if !self.shard.cx.effects.is_empty() {
             return Err(NotWritten::Busy);
         }
         let mut out = Sink::whole();

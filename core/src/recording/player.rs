@@ -127,7 +127,7 @@ impl Player {
 
     /// The connections that there are.
     pub fn present(&self) -> impl Iterator<Item = Present<'_>> {
-        let plane = &self.shard.plane;
+        let plane = &self.shard.cx.plane;
         plane.conns.iter().flatten().map(|conn| {
             let session = plane.sessions.get(conn.session.idx, conn.session.generation);
             let client = session.map_or("", |session| &session.client_id);

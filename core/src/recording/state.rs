@@ -6,13 +6,13 @@ use super::stream::Stream;
 use crate::ask::Asked;
 use crate::authz::{Access, Denied, Layer, Verdict};
 use crate::cluster::Elsewhere;
-use crate::cluster::groups::Led;
 use crate::codec::{AckKind, SubOptions};
 use crate::conn::acks::{AckState, PendingAck};
 use crate::conn::handshake::Admission;
 use crate::conn::{Conn, Phase, Reauth};
 use crate::field::{Field, Sink, Source, fields, newtypes, put_none, take_new, variants};
-use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting};
+use crate::group::election::Led;
+use crate::group::{Finished, Group, Member, Outstanding, Waiting};
 use crate::publish::fanout::Work;
 use crate::quota::retained::{Answered, Retaining};
 use crate::quota::{Asking, ConnQuota, Quota, Wait};
@@ -26,7 +26,6 @@ use crate::session::record::{CursorRecord, FilterRecord, SessionRecord, StoredIn
 use crate::session::replays::Replay;
 use crate::session::will::Will;
 use crate::session::{Session, Stored, SubKey, Subscription, Target};
-use crate::shard::Shard;
 use crate::shard::ops::{Connecting, InboundId, Op};
 use crate::shard::tenants::{Refs, RemoteInterest, Retained, TenantState};
 use crate::shard::timers::Timer;
@@ -42,13 +41,6 @@ use alloc::vec::Vec;
 newtypes!(FullSession, Refs);
 
 fields! {
-    Shard {
-        me, shards, rng, hash_seed, interest_seed, plane, tenants, tenancy, ops, gates, tokens, next_token, groups, scans,
-        wheel, absences, expiry, started, burial, work, batches, commits, own_mail, unheld, readmit, asking, moved, restoring, unheard, restored, rejoining,
-        draining, flush_armed, sweep_armed, watermark, flushing, route_now, routes, rules_version, cluster;
-        // Handed out, and memory that is used again.
-        effects(put_none, take_new), lists(put_none, take_new), fired(put_none, take_new)
-    }
     Plane {
         now, settings, sessions, conns, dirty, head, counters, drops, followups, rates;
         // Counted before every snapshot.
@@ -68,7 +60,7 @@ fields! {
     }
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
-        spread, usage, quota,
+        spread, usage,
     }
     Now { mono, wall }
     Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, owed }
@@ -97,7 +89,6 @@ fields! {
     Group {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, durable, finished, moved, inherited,
     }
-    Groups { slab, by_name, waiting, restored }
     Waiting { left, to, reply }
     Elsewhere { owner, uid, revision, offline }
     Led { leader, shard, revision, cursor, writing }

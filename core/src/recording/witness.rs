@@ -25,7 +25,7 @@ impl Witness {
     /// Of a shard that has lived before. What waits for its sockets is not compared: it came out earlier.
     pub fn of(shard: &Shard) -> Witness {
         let mut sent = Streams::default();
-        for conn in shard.plane.conns.iter().flatten() {
+        for conn in shard.cx.plane.conns.iter().flatten() {
             sent.open(conn.id, Stream::behind(conn.out.len(), conn.version));
         }
         Witness { sent, ..Witness::default() }

@@ -6,7 +6,11 @@ use crate::conn::Phase;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::session::absences::Due;
-use crate::session::record::{SessionRecord, inbound_tail};
+use crate::session::offline;
+use crate::session::pages;
+use crate::session::persistence;
+use crate::session::record::inbound_tail;
+use crate::session::sharing;
 use crate::session::will::Will;
 use crate::session::{Away, Session, Sub, SubKey};
 use crate::shard::Shard;
@@ -27,9 +31,9 @@ impl Shard {
     pub(crate) fn add_session(&mut self, session: Session) -> SessionId {
         let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
         let persistent = session.persistent;
-        let (idx, generation) = self.plane.sessions.insert(session);
+        let (idx, generation) = self.cx.plane.sessions.insert(session);
         let id = SessionId { idx, generation };
-        if let Some(tenant) = self.tenant(tenant) {
+        if let Some(tenant) = self.cx.tenant(tenant) {
             tenant.clients.insert(client_id, id);
             tenant.counters.sessions += 1;
             tenant.usage.persistent_sessions += u64::from(persistent);
@@ -39,59 +43,36 @@ impl Shard {
 
     /// The session's connection is online: subscriptions go live, what is unfinished is sent again.
     pub(crate) fn attach(&mut self, conn: ConnId, id: SessionId) {
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         let tenant = session.mount.tenant();
         let subscriptions: Vec<(Box<str>, SubOptions, u32)> =
             session.subscriptions.iter().map(|(filter, s)| (filter.clone(), s.options, s.id)).collect();
         for (filter, options, sub_id) in &subscriptions {
             if let Ok(None) = topic::split_share(filter)
-                && let Some(tenant) = self.tenant(tenant)
+                && let Some(tenant) = self.cx.tenant(tenant)
             {
                 tenant.index.insert(filter, Sub::new(SubKey::session(id), *options, *sub_id));
             }
         }
-        debug_assert!(self.plane.conn(conn).is_some_and(|c| c.phase == Phase::Online));
-        self.unwatch_backlog(id);
-        self.tell_presence(id);
-        self.store_what_waits(id);
-        self.resume_replays(id);
-        self.resume_flow(id);
-    }
-
-    /// Tells the groups of a session how much it takes.
-    pub(crate) fn tell_presence(&mut self, id: SessionId) {
-        let me = self.me;
-        // A connection that waits for its CONNACK takes nothing yet.
-        let attached = self.plane.is_attached(id);
-        let Some(session) = self.plane.session(id) else { return };
-        let window = if attached { session.out.quota } else { 0 };
-        let member = MemberRef { shard: me, session: id, uid: session.uid };
-        // Who may read nothing of a group's filter (any more) takes nothing from those who may.
-        let reads = |filter: &str, qos| {
-            let inner = topic::split_share(filter).ok().flatten().map_or(filter, |s| s.filter);
-            session.may_share(inner, qos)
-        };
-        let groups: Vec<_> = session
-            .subscriptions
-            .iter()
-            .filter_map(|(filter, s)| Some((s.group?, if reads(filter, s.options.qos) { window } else { 0 })))
-            .collect();
-        for (group, window) in groups {
-            self.send(group.leader, PeerMsg::GroupPresence { group, member, window });
-        }
+        debug_assert!(self.cx.plane.conn(conn).is_some_and(|c| c.phase == Phase::Online));
+        offline::unwatch_backlog(&mut self.cx, id);
+        sharing::report_presence(&mut self.cx, id);
+        persistence::store_pending(&mut self.cx, id);
+        self.scans.resume_replays(&mut self.cx, id);
+        pages::resume_flow(&mut self.cx, &self.quotas, id);
     }
 
     /// The connection is leaving its session.
     pub(crate) fn detach(&mut self, conn: ConnId, id: SessionId, publish_will: bool, was_online: bool) {
-        let now = self.plane.now;
-        if let Some(tenant) = self.plane.conn(conn).map(|c| c.mount.tenant())
-            && let Some(state) = self.tenant(tenant)
+        let now = self.cx.plane.now;
+        if let Some(tenant) = self.cx.plane.conn(conn).map(|c| c.mount.tenant())
+            && let Some(state) = self.cx.tenant(tenant)
         {
             state.counters.connected -= 1;
-            self.release_conn(conn, tenant);
+            self.quotas.release_conn(&mut self.cx, conn, tenant);
         }
-        let head = self.plane.head.clone();
-        let Some(session) = self.plane.session(id) else { return };
+        let head = self.cx.plane.head.clone();
+        let Some(session) = self.cx.plane.session(id) else { return };
         if session.conn != Some(conn) {
             return;
         }
@@ -115,14 +96,14 @@ impl Shard {
         let tenant = session.mount.tenant();
         let filters: Vec<Box<str>> = session.subscriptions.keys().cloned().collect();
         let lost = Lost::unseen(lost, Some(QoS::AtMostOnce));
-        self.plane.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
-        if let Some(tenant) = self.tenant(tenant) {
+        self.cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
+        if let Some(tenant) = self.cx.tenant(tenant) {
             for filter in &filters {
                 tenant.index.remove(filter, SubKey::session(id));
             }
         }
         self.scans.cancel(id);
-        if let Some(session) = self.plane.session(id) {
+        if let Some(session) = self.cx.plane.session(id) {
             session.scans = 0;
         }
         self.gone(id);
@@ -131,45 +112,23 @@ impl Shard {
     /// The session has no connection now: it ends, or waits.
     pub(crate) fn gone(&mut self, id: SessionId) {
         let awaited = self.awaits_moved(id);
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         if (!session.persistent || session.expiry_secs == 0) && !awaited {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
             return;
         }
-        self.tell_presence(id);
-        self.return_group_messages(id);
-        self.store_leaving(id);
+        sharing::report_presence(&mut self.cx, id);
+        sharing::return_queued(&mut self.cx, id);
+        self.persistence.store_offline(&mut self.cx, id);
         self.arm_away(id);
-        self.watch_backlog(id);
-    }
-
-    /// Writes cursor and record of a session that went away. Until the store has them, a restart would
-    /// take it for one at the live edge, so no watermark passes it (`leaving`).
-    pub(crate) fn store_leaving(&mut self, id: SessionId) {
-        let listed = self.plane.session(id).is_some_and(|s| s.stored.moved);
-        let mut writes = self.cursor_writes(id);
-        // Last, so that the commit's sequence is the record's revision.
-        writes.push(self.session_write(id));
-        let class = self.class();
-        // The record's revision moves with this write; until it is answered, writes of the session's
-        // next connection hang on the old one, so the next CONNECT waits (`busy`).
-        if let Some(session) = self.plane.session(id) {
-            session.busy = true;
-            session.stored.leaving = true;
-            session.stored.moved = true;
-            if !listed {
-                self.moved.push(id);
-                self.arm_flush();
-            }
-        }
-        self.commit(Op::Away { session: id, cursor: true }, writes, class);
+        offline::watch_backlog(&mut self.cx, id);
     }
 
     /// What comes to an absent session: its end, and its will.
     pub(crate) fn arm_away(&mut self, id: SessionId) {
-        let now = self.plane.now.mono;
-        let Some(session) = self.plane.session(id) else { return };
+        let now = self.cx.plane.now.mono;
+        let Some(session) = self.cx.plane.session(id) else { return };
         let expiry = session.expiry_secs;
         let will = session.will.as_ref().map(|w| w.delay_secs);
         if expiry != u32::MAX {
@@ -184,8 +143,8 @@ impl Shard {
 
     /// Looks at once whether a restored session is over, instead of after its whole interval.
     pub(crate) fn expiry_due_soon(&mut self, id: SessionId) {
-        let now = self.plane.now;
-        let Some(session) = self.plane.session(id) else { return };
+        let now = self.cx.plane.now;
+        let Some(session) = self.cx.plane.session(id) else { return };
         let Some(away) = session.away else { return };
         if session.expiry_secs != u32::MAX {
             let left = away.left_of(session.expiry_secs, now);
@@ -195,8 +154,8 @@ impl Shard {
 
     /// A session's time may be over.
     pub(crate) fn expiry_due(&mut self, id: SessionId) {
-        let (now, patience) = (self.plane.now, self.patience());
-        let Some(session) = self.plane.session(id).filter(|s| s.away.is_some()) else { return };
+        let (now, patience) = (self.cx.plane.now, self.cx.will_hold_secs());
+        let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return };
         if session.expiry_secs == u32::MAX || session.conn.is_some() {
             return;
         }
@@ -207,7 +166,7 @@ impl Shard {
             return;
         }
         let tenant = session.mount.tenant();
-        if let Some(tenant) = self.tenant(tenant) {
+        if let Some(tenant) = self.cx.tenant(tenant) {
             tenant.counters.sessions_expired += 1;
         }
         let writes = self.end_session_writes(id);
@@ -216,9 +175,7 @@ impl Shard {
 
     /// Commits what undoes an earlier write of a session that is there.
     pub(crate) fn commit_undo(&mut self, id: SessionId, mut writes: Vec<Write>) {
-        if self.cluster.is_some() {
-            self.guard(id, &mut writes);
-        }
+        persistence::guard(&mut self.cx, id, &mut writes);
         self.commit_end(writes);
     }
 
@@ -229,33 +186,33 @@ impl Shard {
                 Write::Append(append) => Some(Arc::clone(&append.message)),
                 _ => None,
             });
-            let class = self.class();
-            self.commit(Op::End { will }, writes, class);
+            let class = self.cx.class();
+            self.cx.commit(Op::End { will }, writes, class);
         }
     }
 
     /// Ends a session; returns what the store must do for it, will included.
     pub(crate) fn end_session_writes(&mut self, id: SessionId) -> Vec<Write> {
-        self.unwatch_backlog(id);
+        offline::unwatch_backlog(&mut self.cx, id);
         let mut writes = self.fire_will(id, false);
-        if let Some(session) = self.plane.session(id) {
+        if let Some(session) = self.cx.plane.session(id) {
             // What it hands back must not be assigned to it again before its leaving is heard.
             session.conn = None;
         }
-        self.tell_presence(id);
-        self.return_group_messages(id);
-        self.return_inflight(id, None);
-        self.return_unsent(id, Settled::Returned);
-        self.keep_inflight(id, None);
-        let me = self.me;
-        let Some(session) = self.plane.sessions.remove(id.idx, id.generation) else { return writes };
+        sharing::report_presence(&mut self.cx, id);
+        sharing::return_queued(&mut self.cx, id);
+        sharing::return_inflight(&mut self.cx, id, None);
+        sharing::return_unsent(&mut self.cx, id, Settled::Returned);
+        sharing::keep_inflight(&mut self.cx, id, None);
+        let me = self.cx.me;
+        let Some(session) = self.cx.plane.sessions.remove(id.idx, id.generation) else { return writes };
         self.absences.forget(id);
-        self.readmit.extend(session.waiting);
+        self.cx.readmit.extend(session.waiting);
         let tenant_id = session.mount.tenant();
         let member = MemberRef { shard: me, session: id, uid: session.uid };
         let mut changes: Vec<InterestChange> = Vec::new();
         let mut name = Box::from("");
-        if let Some(tenant) = self.tenants.get_mut(tenant_id.0 as usize) {
+        if let Some(tenant) = self.cx.tenants.get_mut(tenant_id.0 as usize) {
             name = tenant.name.clone();
             tenant.clients.remove(&*session.client_id);
             tenant.counters.sessions -= 1;
@@ -271,18 +228,18 @@ impl Shard {
             }
         }
         for group in session.subscriptions.values().filter_map(|s| s.group) {
-            self.send(group.leader, PeerMsg::GroupLeave { group, member });
+            self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
         }
-        self.announce(tenant_id, changes);
-        self.give(tenant_id, Row::Subscriptions, session.subscriptions.len() as u64);
+        self.cx.announce(tenant_id, changes);
+        self.quotas.release(&mut self.cx, tenant_id, Row::Subscriptions, session.subscriptions.len() as u64);
         if session.persistent {
-            self.release_session(tenant_id);
+            self.quotas.release_session(&mut self.cx, tenant_id);
         }
         self.scans.cancel(id);
         if let Some(revision) = session.stored.revision {
             let client = session.client_id.as_bytes();
             // Where others share the store: only as long as it is ours.
-            let expect = if self.cluster.is_some() { Expect::Revision(revision) } else { Expect::Any };
+            let expect = if self.cx.is_clustered() { Expect::Revision(revision) } else { Expect::Any };
             writes.push(Write::Delete { key: Key::new(Space::Session, &name, &[client]), expect });
             let mut delete = |space, parts: &[&[u8]]| {
                 writes.push(Write::Delete { key: Key::new(space, &name, parts), expect: Expect::Any });
@@ -300,43 +257,10 @@ impl Shard {
         writes
     }
 
-    /// The write of a session's record as it is now.
-    pub(crate) fn session_write(&mut self, id: SessionId) -> Write {
-        let (owner, node) = (self.me.0, self.node().unwrap_or_default());
-        let absent = if self.cluster.is_some() { Expect::Absent } else { Expect::Any };
-        let Some(session) = self.plane.session(id) else {
-            return Write::Check { key: Key::new(Space::Session, "-", &[]), expect: Expect::Any };
-        };
-        let record = SessionRecord {
-            uid: session.uid,
-            epoch: session.epoch,
-            owner,
-            node,
-            persistent: session.persistent,
-            expiry_secs: session.expiry_secs,
-            away_since: session.away.map(|away| away.since),
-            moved: session.moved,
-            principal: session.principal.clone(),
-            claims: session.claims.clone(),
-            will: session.will.as_deref().cloned(),
-            kind: 0,
-        };
-        let expect = session.stored.revision.map_or(absent, Expect::Revision);
-        let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
-        let key = self.key(tenant, Space::Session, &[client_id.as_bytes()]);
-        Write::Put { key, value: record.encode(), expect }
-    }
-
-    /// A key of a tenant.
-    pub(crate) fn key(&self, tenant: crate::ids::TenantId, space: Space, parts: &[&[u8]]) -> Key {
-        let name = self.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
-        Key::new(space, name, parts)
-    }
-
     /// A CONNECT was stored, but its client had left.
     pub(crate) fn left_while_connecting(&mut self, id: SessionId) {
-        let now = self.plane.now;
-        let Some(session) = self.plane.session(id) else { return };
+        let now = self.cx.plane.now;
+        let Some(session) = self.cx.plane.session(id) else { return };
         if session.conn.is_none() {
             session.away.get_or_insert(Away::begin(now));
             self.gone(id);
@@ -345,8 +269,8 @@ impl Shard {
 
     /// A CONNECT could not be stored: the session is as it was before.
     pub(crate) fn connect_failed(&mut self, id: SessionId, present: bool, previous: Option<Box<Will>>) {
-        let now = self.plane.now;
-        let Some(session) = self.plane.session(id) else { return };
+        let now = self.cx.plane.now;
+        let Some(session) = self.cx.plane.session(id) else { return };
         session.conn = None;
         session.will = previous;
         session.away.get_or_insert(Away::begin(now));
@@ -363,7 +287,7 @@ impl Shard {
 
     /// Cursor and record of a session that went away are stored (or not: then the next flush writes them).
     pub(crate) fn left(&mut self, id: SessionId, result: &CommitResult) {
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         match result {
             CommitResult::Done { .. } => session.stored.leaving = false,
             CommitResult::Refused(Refusal::Conflict { .. }) => {
@@ -372,22 +296,22 @@ impl Shard {
             CommitResult::Refused(_) | CommitResult::Unknown => {}
         }
         self.away_stored(id, result);
-        self.store_swept(id);
+        self.persistence.store_swept(&mut self.cx, id);
     }
 
     /// The record of a session that went away is stored (or not).
     pub(crate) fn away_stored(&mut self, id: SessionId, result: &CommitResult) {
-        if self.cluster.is_some()
+        if self.cx.is_clustered()
             && matches!(result, CommitResult::Unknown | CommitResult::Refused(Refusal::Conflict { .. }))
         {
             self.doubt_session(id);
             return;
         }
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         session.busy = false;
         let waiting = session.waiting.take();
-        self.readmit.extend(waiting);
-        let Some(session) = self.plane.session(id) else { return };
+        self.cx.readmit.extend(waiting);
+        let Some(session) = self.cx.plane.session(id) else { return };
         match result {
             CommitResult::Done { last } => {
                 session.stored.revision = Some(*last);
@@ -404,7 +328,7 @@ impl Shard {
     /// answer may have moved it, and then the next one meets a conflict, which names the revision: nobody
     /// else writes this record on this node. True if the revision is known now and was not before.
     pub(crate) fn adopt_revision(&mut self, id: SessionId, result: &CommitResult) -> bool {
-        let Some(session) = self.plane.session(id) else { return false };
+        let Some(session) = self.cx.plane.session(id) else { return false };
         match result {
             CommitResult::Refused(Refusal::Conflict { current, .. }) if session.stored.unsure => {
                 session.stored.revision = *current;

@@ -4,9 +4,12 @@
 use crate::ids::{SessionId, TenantId};
 use crate::message::Message;
 use crate::session::Session;
+use crate::session::pages;
+use crate::session::persistence::Persistence;
+use crate::shard::EMBEDDED;
+use crate::shard::context::Context;
 use crate::shard::ops::Op;
 use crate::shard::slab::Slab;
-use crate::shard::{EMBEDDED, Shard};
 use crate::store::port::{LogPage, Read, ReadResult};
 use crate::store::position::Seq;
 use crate::sys::Drop;
@@ -83,49 +86,59 @@ impl ExpirySweep {
         self.reading = false;
         self.slot += u32::from(!again);
     }
-}
 
-impl Shard {
-    pub(crate) fn sweep_expired(&mut self) {
-        let reads = if self.cluster.is_some() { CLUSTER_READS_PER_TICK } else { READS_PER_TICK };
-        self.expiry.tick(self.plane.now.wall, reads);
-        self.read_backlog_front(false);
-        self.expire_group_backlogs();
+    pub(crate) fn sweep_expired(&mut self, cx: &mut Context) {
+        let reads = if cx.is_clustered() { CLUSTER_READS_PER_TICK } else { READS_PER_TICK };
+        self.tick(cx.plane.now.wall, reads);
+        self.read_backlog_front(cx, false);
     }
 
     /// Reads a session's oldest message, or a `whole_page` once that has turned out to be expired.
-    fn read_backlog_front(&mut self, whole_page: bool) {
-        if self.draining {
+    fn read_backlog_front(&mut self, cx: &mut Context, whole_page: bool) {
+        if cx.draining {
             return;
         }
-        let Some(id) = self.expiry.next(&self.plane.sessions, self.plane.head.get(EMBEDDED)) else { return };
-        let epoch = self.plane.session(id).map_or(0, |session| session.epoch);
-        let Some(mut read) = self.log_read(id) else { return };
+        let Some(id) = self.next(&cx.plane.sessions, cx.plane.head.get(EMBEDDED)) else { return };
+        let epoch = cx.plane.session(id).map_or(0, |session| session.epoch);
+        let Some(mut read) = pages::log_read(cx, id) else { return };
         if !whole_page {
             read.max_entries = 1;
         }
-        self.read(Op::Expire { session: id, epoch }, Read::Log(read.with_expired()));
+        cx.read(Op::Expire { session: id, epoch }, Read::Log(read.with_expired()));
     }
 
-    pub(crate) fn backlog_front_read(&mut self, id: SessionId, epoch: u64, result: ReadResult) {
-        let now = self.plane.now.wall;
-        let offline = self.plane.session(id).filter(|s| s.epoch == epoch && s.conn.is_none());
+    pub(crate) fn backlog_front_read(
+        &mut self,
+        cx: &mut Context,
+        persistence: &mut Persistence,
+        id: SessionId,
+        epoch: u64,
+        result: ReadResult,
+    ) {
+        let now = cx.plane.now.wall;
+        let offline = cx.plane.session(id).filter(|s| s.epoch == epoch && s.conn.is_none());
         let again = match (offline, result) {
-            (Some(_), ReadResult::Page(page)) => self.skip_expired(id, &page),
+            (Some(_), ReadResult::Page(page)) => self.skip_expired(cx, persistence, id, &page),
             (Some(session), _) => {
-                self.expiry.schedule(session.mount.tenant(), now);
+                self.schedule(session.mount.tenant(), now);
                 false
             }
             (None, _) => false,
         };
-        self.expiry.finish(again);
-        self.read_backlog_front(again);
+        self.finish(again);
+        self.read_backlog_front(cx, again);
     }
 
     /// Advances the session past the expired messages at the start of `page`. Returns true if more may follow.
-    fn skip_expired(&mut self, id: SessionId, page: &LogPage) -> bool {
-        let (now, clustered) = (self.plane.now.wall, self.cluster.is_some());
-        let Some(after) = self.plane.session(id).map(|s| s.feed.read_pos.get(EMBEDDED)) else { return false };
+    fn skip_expired(
+        &mut self,
+        cx: &mut Context,
+        persistence: &mut Persistence,
+        id: SessionId,
+        page: &LogPage,
+    ) -> bool {
+        let (now, clustered) = (cx.plane.now.wall, cx.is_clustered());
+        let Some(after) = cx.plane.session(id).map(|s| s.feed.read_pos.get(EMBEDDED)) else { return false };
         // Trimmed and damaged messages are counted when the client returns.
         if !page.lost.is_empty() || !clustered && page.first.0 > after.0 + 1 {
             return false;
@@ -133,32 +146,23 @@ impl Shard {
         let expired = page.entries.iter().take_while(|entry| entry.message.is_expired(now)).count();
         for entry in &page.entries[..expired] {
             let pos = (EMBEDDED, entry.seq);
-            if !self.plane.session(id).is_some_and(|s| s.out.inflight.iter().any(|e| e.is_copy_of(pos))) {
+            if !cx.plane.session(id).is_some_and(|s| s.out.inflight.iter().any(|e| e.is_copy_of(pos))) {
                 let lost = Lost::message(&entry.message, entry.message.qos);
-                self.plane.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
+                cx.plane.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
             }
         }
         let front = page.entries.get(expired);
         if let Some(entry) = front {
-            self.expiry.note(&entry.message);
+            self.note(&entry.message);
         }
         let upto = front.map_or(page.upto, |entry| Seq(entry.seq.0 - 1));
-        let Some(session) = self.plane.session(id) else { return false };
+        let Some(session) = cx.plane.session(id) else { return false };
         session.feed.read_pos.raise(EMBEDDED, upto);
         // A single node trims its log by this position, so the stored cursor has to follow.
         if expired > 0 || upto > after && !clustered {
             session.stored.swept = true;
-            self.store_swept(id);
+            persistence.store_swept(cx, id);
         }
         expired > 0 && front.is_none()
-    }
-
-    /// Stores a cursor that the sweep has advanced, unless the session's record is being written.
-    pub(crate) fn store_swept(&mut self, id: SessionId) {
-        let idle =
-            self.plane.session(id).filter(|s| s.conn.is_none() && !s.busy && s.stored.revision.is_some());
-        if idle.is_some_and(|session| core::mem::take(&mut session.stored.swept)) {
-            self.store_leaving(id);
-        }
     }
 }

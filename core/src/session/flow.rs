@@ -2,19 +2,19 @@
 
 use crate::authz::Request;
 use crate::codec::{AckKind, Reason, Violation};
-use crate::conn::Phase;
 use crate::conn::receive::protocol_error;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
 use crate::session::outflow::{Inflight, Stage};
+use crate::session::persistence;
 use crate::session::plane::Followup;
 use crate::session::record::inbound_tail;
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::shard::ops::Op;
 use crate::store::key::Space;
-use crate::store::port::{CommitResult, Expect, Write};
+use crate::store::port::{Expect, Write};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 
@@ -28,257 +28,228 @@ const fn wrong_type(entry: &Inflight) -> Result<(), Violation> {
     }
 }
 
-impl Shard {
-    /// PUBACK. One for an id that is not in flight is ignored: it may be late, after a resume.
-    pub(crate) fn puback(&mut self, id: SessionId, packet_id: u16) -> Result<(), Violation> {
-        let Some(session) = self.plane.session(id) else { return Ok(()) };
-        let Some(index) = session.out.find(packet_id) else { return Ok(()) };
-        let entry = &session.out.inflight[index];
-        if entry.qos != QoS::AtLeastOnce {
-            return wrong_type(entry);
+/// PUBACK. One for an id that is not in flight is ignored: it may be late, after a resume.
+pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
+    let Some(session) = cx.plane.session(id) else { return Ok(()) };
+    let Some(index) = session.out.find(packet_id) else { return Ok(()) };
+    let entry = &session.out.inflight[index];
+    if entry.qos != QoS::AtLeastOnce {
+        return wrong_type(entry);
+    }
+    if entry.stage == Stage::Sent {
+        finish(cx, id, index);
+    }
+    Ok(())
+}
+
+/// PUBREC.
+pub(crate) fn pubrec(
+    cx: &mut Context,
+    conn: ConnId,
+    id: SessionId,
+    packet_id: u16,
+    reason: Reason,
+) -> Result<(), Violation> {
+    let Some(session) = cx.plane.session(id) else { return Ok(()) };
+    let persistent = session.persistent;
+    let Some(index) = session.out.find(packet_id) else {
+        // Unknown: the exchange is over on our side; PUBREL lets the client finish its own (MQTT 5, 3.6.2.1).
+        // A failure code has already ended it.
+        if !reason.is_error() {
+            cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
         }
+        return Ok(());
+    };
+    let needs = session.stored.version + 1;
+    let entry = &mut session.out.inflight[index];
+    if entry.qos != QoS::ExactlyOnce {
+        return wrong_type(entry);
+    }
+    if reason.is_error() {
+        // The client refuses it; it is delivered as far as we go [MQTT-4.4.0-2].
         if entry.stage == Stage::Sent {
-            self.finish(id, index);
+            finish(cx, id, index);
         }
-        Ok(())
+        return Ok(());
     }
-
-    /// PUBREC.
-    pub(crate) fn pubrec(
-        &mut self,
-        conn: ConnId,
-        id: SessionId,
-        packet_id: u16,
-        reason: Reason,
-    ) -> Result<(), Violation> {
-        let Some(session) = self.plane.session(id) else { return Ok(()) };
-        let persistent = session.persistent;
-        let Some(index) = session.out.find(packet_id) else {
-            // Unknown: the exchange is over on our side; PUBREL lets the client finish its own (MQTT 5, 3.6.2.1).
-            // A failure code has already ended it.
-            if !reason.is_error() {
-                self.put_ack(conn, AckKind::PubRel, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
+    match entry.stage {
+        Stage::Sent if persistent => {
+            entry.stage = Stage::Releasing;
+            entry.needs = needs;
+            if !session.stored.wanted {
+                session.stored.wanted = true;
+                cx.plane.followups.push(Followup::Store(id));
             }
-            return Ok(());
+        }
+        Stage::Sent => {
+            entry.stage = Stage::Released;
+            entry.message = None;
+            cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
+        }
+        Stage::Released => cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS),
+        Stage::Releasing | Stage::Reserving => {}
+    }
+    Ok(())
+}
+
+/// PUBCOMP.
+pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
+    let Some(session) = cx.plane.session(id) else { return Ok(()) };
+    let Some(index) = session.out.find(packet_id) else { return Ok(()) };
+    let entry = &session.out.inflight[index];
+    match entry.stage {
+        Stage::Released => finish(cx, id, index),
+        Stage::Sent => return wrong_type(entry),
+        Stage::Reserving | Stage::Releasing => {}
+    }
+    Ok(())
+}
+
+/// A message in flight is done: its window slot is free.
+fn finish(cx: &mut Context, id: SessionId, index: usize) {
+    let Some(session) = cx.plane.session(id) else { return };
+    let Some(entry) = session.out.inflight.remove(index) else { return };
+    let first_move = session.persistent && !session.stored.moved;
+    session.stored.moved |= first_move;
+    let unsent = session.out.unsent();
+    if first_move {
+        cx.plane.followups.push(Followup::Moved(id));
+    }
+    if let Source::Group { group, delivery } = entry.source {
+        cx.plane.followups.push(Followup::Settled { group, delivery, session: id, done: true });
+    }
+    if unsent {
+        resend(cx, id);
+    }
+    let Some(session) = cx.plane.session(id) else { return };
+    if !session.feed.pending.is_empty() || session.feed.behind || session.scans > 0 {
+        cx.plane.pump(id);
+    }
+}
+
+/// Sends again, in order, what was in flight before this connection [MQTT-4.4.0-1], [MQTT-4.6.0-1]:
+/// as much as the client's Receive Maximum allows, the rest as that is acknowledged.
+pub(super) fn resend(cx: &mut Context, id: SessionId) {
+    let mut index = 0;
+    let Some(session) = cx.plane.session(id) else { return };
+    if is_planted(Planted::ResentOutOfOrder) && session.out.inflight.iter().all(|e| !e.sent) {
+        session.out.inflight.make_contiguous().reverse();
+    }
+    let mut under_way = session.out.inflight.iter().filter(|e| e.sent).count();
+    while let Some(session) = cx.plane.sessions.get_mut(id.idx, id.generation) {
+        let Some(conn) = session.conn else { return };
+        let quota = session.out.quota as usize;
+        let Some(entry) = session.out.inflight.get_mut(index) else {
+            if !session.out.unsent() {
+                session.out.left_over = 0;
+            }
+            return;
         };
-        let needs = session.stored.version + 1;
-        let entry = &mut session.out.inflight[index];
-        if entry.qos != QoS::ExactlyOnce {
-            return wrong_type(entry);
+        if entry.sent {
+            index += 1;
+            continue;
         }
-        if reason.is_error() {
-            // The client refuses it; it is delivered as far as we go [MQTT-4.4.0-2].
-            if entry.stage == Stage::Sent {
-                self.finish(id, index);
+        if under_way >= quota {
+            return;
+        }
+        let rights = session.rights.as_deref();
+        let barred = entry.stage == Stage::Sent
+            && entry
+                .message
+                .as_ref()
+                .is_some_and(|m| rights.is_some_and(|r| !r.check(&Request::receive(m.topic())).allowed));
+        if barred {
+            // The right was taken away since: what was sent once is not sent again.
+            if let Some(message) = &entry.message {
+                let (tenant, name) = (session.mount.tenant(), &*session.client_id);
+                let who = Party { tenant, role: Role::Receiver, name };
+                let counters = (&mut cx.plane.counters, cx.plane.now);
+                let lost = Lost::message(message, entry.qos);
+                cx.plane.drops.note(counters, Drop::NotAuthorized, &who, &lost);
             }
-            return Ok(());
-        }
-        match entry.stage {
-            Stage::Sent if persistent => {
-                entry.stage = Stage::Releasing;
-                entry.needs = needs;
-                if !session.stored.wanted {
-                    session.stored.wanted = true;
-                    self.plane.followups.push(Followup::Store(id));
-                }
-            }
-            Stage::Sent => {
-                entry.stage = Stage::Released;
-                entry.message = None;
-                self.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
-            }
-            Stage::Released => self.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS),
-            Stage::Releasing | Stage::Reserving => {}
-        }
-        Ok(())
-    }
-
-    /// PUBCOMP.
-    pub(crate) fn pubcomp(&mut self, id: SessionId, packet_id: u16) -> Result<(), Violation> {
-        let Some(session) = self.plane.session(id) else { return Ok(()) };
-        let Some(index) = session.out.find(packet_id) else { return Ok(()) };
-        let entry = &session.out.inflight[index];
-        match entry.stage {
-            Stage::Released => self.finish(id, index),
-            Stage::Sent => return wrong_type(entry),
-            Stage::Reserving | Stage::Releasing => {}
-        }
-        Ok(())
-    }
-
-    /// A message in flight is done: its window slot is free.
-    fn finish(&mut self, id: SessionId, index: usize) {
-        let Some(session) = self.plane.session(id) else { return };
-        let Some(entry) = session.out.inflight.remove(index) else { return };
-        let first_move = session.persistent && !session.stored.moved;
-        session.stored.moved |= first_move;
-        let unsent = session.out.unsent();
-        if first_move {
-            self.plane.followups.push(Followup::Moved(id));
-        }
-        if let Source::Group { group, delivery } = entry.source {
-            self.plane.followups.push(Followup::Settled { group, delivery, session: id, done: true });
-        }
-        if unsent {
-            self.resend(id);
-        }
-        let Some(session) = self.plane.session(id) else { return };
-        if !session.feed.pending.is_empty() || session.feed.behind || session.scans > 0 {
-            self.plane.pump(id);
-        }
-    }
-
-    /// Sends again, in order, what was in flight before this connection [MQTT-4.4.0-1], [MQTT-4.6.0-1]:
-    /// as much as the client's Receive Maximum allows, the rest as that is acknowledged.
-    pub(crate) fn resend(&mut self, id: SessionId) {
-        let mut index = 0;
-        let Some(session) = self.plane.session(id) else { return };
-        if is_planted(Planted::ResentOutOfOrder) && session.out.inflight.iter().all(|e| !e.sent) {
-            session.out.inflight.make_contiguous().reverse();
-        }
-        let mut under_way = session.out.inflight.iter().filter(|e| e.sent).count();
-        while let Some(session) = self.plane.sessions.get_mut(id.idx, id.generation) {
-            let Some(conn) = session.conn else { return };
-            let quota = session.out.quota as usize;
-            let Some(entry) = session.out.inflight.get_mut(index) else {
-                if !session.out.unsent() {
-                    session.out.left_over = 0;
-                }
-                return;
-            };
-            if entry.sent {
-                index += 1;
+            if entry.qos == QoS::AtLeastOnce {
+                forget_inflight(cx, id, index);
                 continue;
             }
-            if under_way >= quota {
-                return;
-            }
-            let rights = session.rights.as_deref();
-            let barred = entry.stage == Stage::Sent
-                && entry
-                    .message
-                    .as_ref()
-                    .is_some_and(|m| rights.is_some_and(|r| !r.check(&Request::receive(m.topic())).allowed));
-            if barred {
-                // The right was taken away since: what was sent once is not sent again.
-                if let Some(message) = &entry.message {
-                    let (tenant, name) = (session.mount.tenant(), &*session.client_id);
-                    let who = Party { tenant, role: Role::Receiver, name };
-                    let counters = (&mut self.plane.counters, self.plane.now);
-                    let lost = Lost::message(message, entry.qos);
-                    self.plane.drops.note(counters, Drop::NotAuthorized, &who, &lost);
-                }
-                if entry.qos == QoS::AtLeastOnce {
-                    self.forget_inflight(id, index);
+            // Below it ends as what has no body any more.
+            entry.message = None;
+        }
+        match entry.stage {
+            Stage::Sent if entry.message.is_some() => {
+                entry.sent = true;
+                under_way += 1;
+                let before = session.out.inflight.len();
+                cx.plane.send_inflight(id, index, true);
+                if cx.plane.session(id).is_some_and(|s| s.out.inflight.len() < before) {
+                    under_way -= 1;
                     continue;
                 }
-                // Below it ends as what has no body any more.
-                entry.message = None;
             }
-            match entry.stage {
-                Stage::Sent if entry.message.is_some() => {
-                    entry.sent = true;
-                    under_way += 1;
-                    let before = session.out.inflight.len();
-                    self.plane.send_inflight(id, index, true);
-                    if self.plane.session(id).is_some_and(|s| s.out.inflight.len() < before) {
-                        under_way -= 1;
-                        continue;
-                    }
-                }
-                Stage::Sent if entry.qos == QoS::AtLeastOnce => {
-                    session.out.inflight.remove(index);
-                    let lost = Lost::unseen(1, Some(QoS::AtLeastOnce));
-                    self.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &lost);
-                    continue;
-                }
-                Stage::Sent => {
-                    // A body that is gone for good (age, rights) ends its exchange by PUBREL: the id may be known
-                    // to the client as received, so it may not simply be used anew.
-                    entry.sent = true;
-                    under_way += 1;
-                    entry.stage = Stage::Releasing;
-                    entry.needs = session.stored.version + 1;
-                    if !session.stored.wanted {
-                        session.stored.wanted = true;
-                        self.plane.followups.push(Followup::Store(id));
-                    }
-                }
-                Stage::Released => {
-                    entry.sent = true;
-                    under_way += 1;
-                    let packet_id = entry.packet_id;
-                    self.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
-                }
-                Stage::Releasing | Stage::Reserving => {}
+            Stage::Sent if entry.qos == QoS::AtLeastOnce => {
+                session.out.inflight.remove(index);
+                let lost = Lost::unseen(1, Some(QoS::AtLeastOnce));
+                cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &lost);
+                continue;
             }
-            index += 1;
+            Stage::Sent => {
+                // A body that is gone for good (age, rights) ends its exchange by PUBREL: the id may be known
+                // to the client as received, so it may not simply be used anew.
+                entry.sent = true;
+                under_way += 1;
+                entry.stage = Stage::Releasing;
+                entry.needs = session.stored.version + 1;
+                if !session.stored.wanted {
+                    session.stored.wanted = true;
+                    cx.plane.followups.push(Followup::Store(id));
+                }
+            }
+            Stage::Released => {
+                entry.sent = true;
+                under_way += 1;
+                let packet_id = entry.packet_id;
+                cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
+            }
+            Stage::Releasing | Stage::Reserving => {}
         }
+        index += 1;
     }
+}
 
-    /// A message in flight is given up.
-    fn forget_inflight(&mut self, id: SessionId, index: usize) {
-        let Some(session) = self.plane.session(id) else { return };
-        let Some(entry) = session.out.inflight.remove(index) else { return };
-        if session.persistent && !session.stored.moved {
-            session.stored.moved = true;
-            self.plane.followups.push(Followup::Moved(id));
-        }
-        if let Source::Group { group, delivery } = entry.source {
-            self.plane.followups.push(Followup::Settled { group, delivery, session: id, done: true });
-        }
+/// A message in flight is given up.
+fn forget_inflight(cx: &mut Context, id: SessionId, index: usize) {
+    let Some(session) = cx.plane.session(id) else { return };
+    let Some(entry) = session.out.inflight.remove(index) else { return };
+    if session.persistent && !session.stored.moved {
+        session.stored.moved = true;
+        cx.plane.followups.push(Followup::Moved(id));
     }
+    if let Source::Group { group, delivery } = entry.source {
+        cx.plane.followups.push(Followup::Settled { group, delivery, session: id, done: true });
+    }
+}
 
-    /// PUBREL: the id is free again once that is stored [MQTT-4.3.3-11].
-    pub(crate) fn pubrel(&mut self, conn: ConnId, id: SessionId, packet_id: u16) {
-        let Some(session) = self.plane.session(id) else { return };
-        if !session.inbound.contains(&packet_id) {
-            self.put_ack(conn, AckKind::PubComp, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
-            return;
-        }
-        if session.stored.revision.is_none() || !session.persistent {
-            session.inbound.remove(&packet_id);
-            self.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);
-            return;
-        }
-        let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
-        let tail = inbound_tail(session.uid, packet_id);
-        let key = self.key(tenant, Space::Inbound, &[client_id.as_bytes(), &tail]);
-        if let Some(conn) = self.plane.conn(conn) {
-            conn.pipeline.begin_release();
-        }
-        let class = self.class();
-        self.commit(
-            Op::Release { conn, session: id, packet_id },
-            alloc::vec![Write::Delete { key, expect: Expect::Any }],
-            class,
-        );
+/// PUBREL: the id is free again once that is stored [MQTT-4.3.3-11].
+pub(crate) fn pubrel(cx: &mut Context, conn: ConnId, id: SessionId, packet_id: u16) {
+    let Some(session) = cx.plane.session(id) else { return };
+    if !session.inbound.contains(&packet_id) {
+        cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
+        return;
     }
-
-    pub(crate) fn release_stored(
-        &mut self,
-        conn: ConnId,
-        id: SessionId,
-        packet_id: u16,
-        result: &CommitResult,
-    ) {
-        if let Some(conn) = self.plane.conn(conn) {
-            conn.pipeline.end_release();
-        }
-        self.unhold(conn);
-        match result {
-            CommitResult::Done { .. } => {
-                if let Some(session) = self.plane.session(id) {
-                    session.inbound.remove(&packet_id);
-                }
-                if self.plane.conn(conn).is_some_and(|c| c.phase == Phase::Online) {
-                    self.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);
-                }
-            }
-            // No PUBCOMP: the client keeps the id and releases it again on its next connection.
-            CommitResult::Refused(_) | CommitResult::Unknown => {
-                self.disconnect(conn, Reason::UNSPECIFIED_ERROR)
-            }
-        }
+    if session.stored.revision.is_none() || !session.persistent {
+        session.inbound.remove(&packet_id);
+        cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);
+        return;
     }
+    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    let tail = inbound_tail(session.uid, packet_id);
+    let key = cx.key(tenant, Space::Inbound, &[client_id.as_bytes(), &tail]);
+    if let Some(conn) = cx.plane.conn(conn) {
+        conn.pipeline.begin_release();
+    }
+    persistence::commit_for(
+        cx,
+        id,
+        Op::Release { conn, session: id, packet_id },
+        alloc::vec![Write::Delete { key, expect: Expect::Any }],
+    );
 }

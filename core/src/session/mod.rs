@@ -9,17 +9,19 @@ pub(crate) mod offline;
 pub(crate) mod outflow;
 pub(crate) mod outgoing;
 pub(crate) mod pages;
+pub(crate) mod persistence;
 pub(crate) mod plane;
 pub(crate) mod record;
 pub(crate) mod replays;
 pub(crate) mod restore;
 pub(crate) mod rights;
-pub(crate) mod storing;
+pub(crate) mod sharing;
 pub(crate) mod will;
 
 use crate::authz::Principal;
 use crate::codec::SubOptions;
 use crate::conn::handshake::{Admission, Claims};
+use crate::ids::TenantId;
 use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::message::QoS;
 use crate::session::feed::Feed;
@@ -37,6 +39,9 @@ use crate::time::{Mono, Now, Wall};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
+
+/// A tenant and a client ID.
+pub(crate) type ClientKey = (TenantId, Box<str>);
 
 /// A subscription of a session.
 #[derive(Clone, Debug)]

@@ -2,15 +2,18 @@
 //! windows, wills, retained messages. Records of one session may come in any order, so they are put
 //! together at the end.
 
-use crate::cluster::ClientKey;
 use crate::codec::SubOptions;
 use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::planted::{Planted, is_planted};
+use crate::session::ClientKey;
 use crate::session::feed::Source;
+use crate::session::offline;
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::record::{
     CursorRecord, FilterRecord, SessionRecord, decode_watermark, inbound_tail, parse_inbound_tail,
 };
+use crate::session::rights;
+use crate::session::sharing;
 use crate::session::{Away, Session, Subscription};
 use crate::shard::input::LogEvent;
 use crate::shard::ops::Op;
@@ -73,30 +76,30 @@ impl Shard {
     pub(crate) fn restore(&mut self, record: Restored) {
         match record {
             // Nobody's session is this node's yet.
-            Restored::Key { key, value, revision } if self.cluster.is_some() => {
+            Restored::Key { key, value, revision } if self.cx.is_clustered() => {
                 self.record_seen(&CommittedRecord { seq: revision, key, value: Some(value) });
             }
             Restored::Key { key, value, revision } => {
                 let space = key.split().map(|(space, _, _)| space);
                 if self.restore_key(&key, &value, revision).is_none() {
                     let space = space.map_or("unknown", space_name);
-                    self.log(LogEvent::BadRecord { space });
+                    self.cx.log(LogEvent::BadRecord { space });
                 }
             }
             Restored::Retained { partition, seq, message } => {
-                if self.home(message.tenant) != self.me {
+                if self.cx.home(message.tenant) != self.cx.me {
                     return;
                 }
-                let Some(tenant) = self.tenants.get_mut(message.tenant.0 as usize) else { return };
+                let Some(tenant) = self.cx.tenants.get_mut(message.tenant.0 as usize) else { return };
                 let retained = Retained { partition, seq, message: Arc::clone(&message) };
                 tenant.set_retained(message.topic(), retained);
             }
             Restored::End { head } => {
-                self.plane.head = head;
+                self.cx.plane.head = head;
                 self.finish_restoring();
-                let head = self.plane.head.clone();
+                let head = self.cx.plane.head.clone();
                 self.scans.head_moved(&head);
-                self.answer_early_gets();
+                self.scans.answer_early_gets(&mut self.cx);
             }
         }
     }
@@ -104,7 +107,7 @@ impl Shard {
     /// Takes one key in; `None` if it makes no sense.
     fn restore_key(&mut self, key: &Key, value: &[u8], revision: Seq) -> Option<()> {
         let (space, tenant, rest) = key.split()?;
-        let Some(tenant) = self.tenancy.registry.id(tenant) else {
+        let Some(tenant) = self.cx.tenancy.registry.id(tenant) else {
             // Of a tenant that this node does not serve now, or of none: left alone.
             return Some(());
         };
@@ -118,8 +121,8 @@ impl Shard {
                 let at = rest.iter().position(|b| *b == 0)?;
                 let group: Box<str> = Box::from(core::str::from_utf8(&rest[..at]).ok()?);
                 let filter: Box<str> = Box::from(core::str::from_utf8(&rest[at + 1..]).ok()?);
-                if self.leader_of(tenant, &group, &filter) == self.me {
-                    self.groups.restored.insert((tenant, group, filter), CursorRecord::decode(value)?);
+                if self.cx.leader_of(tenant, &group, &filter) == self.cx.me {
+                    self.groups.restore_cursor((tenant, group, filter), CursorRecord::decode(value)?);
                 }
                 return Some(());
             }
@@ -130,7 +133,7 @@ impl Shard {
         let end = rest.iter().position(|b| *b == 0).unwrap_or(rest.len());
         let client = core::str::from_utf8(&rest[..end]).ok()?;
         let tail = rest.get(end + 1..).unwrap_or_default();
-        if self.shard_for(tenant, client) != self.me {
+        if self.cx.shard_for(tenant, client) != self.cx.me {
             return Some(());
         }
         let parts = self.restored.sessions.entry((tenant, Box::from(client))).or_default();
@@ -139,7 +142,7 @@ impl Shard {
     }
 
     fn finish_restoring(&mut self) {
-        self.restoring = false;
+        self.cx.restoring = false;
         let Restoring { sessions, watermarks } = core::mem::take(&mut self.restored);
         let mut orphans = Vec::new();
         let mut changes: BTreeMap<TenantId, Vec<InterestChange>> = BTreeMap::new();
@@ -150,23 +153,23 @@ impl Shard {
             self.put_together(tenant, client_id, parts, watermark, &mut orphans, changes);
         }
         for (tenant, changes) in changes {
-            self.announce(tenant, changes);
+            self.cx.announce(tenant, changes);
         }
-        let tenants: Vec<TenantId> = self.tenancy.registry.ids().collect();
+        let tenants: Vec<TenantId> = self.cx.tenancy.registry.ids().collect();
         for tenant in tenants {
-            self.report_use(tenant);
+            self.quotas.report_usage(&mut self.cx, tenant);
         }
-        if self.cluster.is_some() || self.rejoining.is_empty() {
+        if self.cx.is_clustered() || !self.groups.is_rejoining() {
             self.tell_restored();
         }
         if !orphans.is_empty() {
             let writes = orphans.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }).collect();
-            self.commit(Op::End { will: None }, writes, Durability::Stored);
+            self.cx.commit(Op::End { will: None }, writes, Durability::Stored);
         }
-        self.answer_early_asks();
+        self.quotas.answer_early_requests(&mut self.cx);
         self.begin_lease();
         let ids: Vec<SessionId> =
-            self.plane.sessions.iter().map(|(idx, generation, _)| SessionId { idx, generation }).collect();
+            self.cx.plane.sessions.iter().map(|(idx, generation, _)| SessionId { idx, generation }).collect();
         for id in ids {
             self.after_restart(id);
         }
@@ -175,9 +178,9 @@ impl Shard {
     /// An empty announcement, behind those of all that was restored here: this was it. Groups that are led elsewhere are
     /// announced from there, once sessions of this shard have joined.
     pub(crate) fn tell_restored(&mut self) {
-        let token = self.new_token();
-        for peer in self.peers() {
-            self.send(peer, PeerMsg::Interest { token, changes: Vec::new() });
+        let token = self.cx.new_token();
+        for peer in self.cx.peers() {
+            self.cx.send(peer, PeerMsg::Interest { token, changes: Vec::new() });
         }
     }
 
@@ -199,7 +202,7 @@ impl Shard {
         let uid = record.uid;
         let client = client_id.clone();
         let mut stale = |space, parts: &[&[u8]]| {
-            orphans.push(self.key(tenant, space, parts));
+            orphans.push(self.cx.key(tenant, space, parts));
         };
         for (filter, ..) in parts.filters.iter().filter(|(_, f, _)| f.owner != uid) {
             stale(Space::Filter, &[client.as_bytes(), filter.as_bytes()]);
@@ -211,7 +214,7 @@ impl Shard {
         parts.inbound.retain(|(_, owner)| *owner == uid);
         let cursor = parts.cursor.filter(|c| c.owner == uid).unwrap_or_default();
         let id = self.rebuild(tenant, client_id, record, revision, watermark, &cursor);
-        if let Some(session) = self.plane.session(id) {
+        if let Some(session) = self.cx.plane.session(id) {
             session.inbound = parts.inbound.into_iter().map(|(id, _)| id).collect();
         }
         for (filter, record, revision) in parts.filters {
@@ -235,7 +238,7 @@ impl Shard {
             let end = rest.iter().position(|b| *b == 0).unwrap_or(rest.len());
             let tail = rest.get(end + 1..).unwrap_or_default().to_vec();
             if parts.take(space, &tail, &value, revision).is_none() {
-                self.log(LogEvent::BadRecord { space: space_name(space) });
+                self.cx.log(LogEvent::BadRecord { space: space_name(space) });
             }
             parts.keys.push(key);
         }
@@ -245,11 +248,11 @@ impl Shard {
         let (mut orphans, mut changes) = (Vec::new(), Vec::new());
         let (tenant, name) = client.clone();
         let id = self.put_together(tenant, name, parts, watermark.as_ref(), &mut orphans, &mut changes);
-        self.announce(tenant, changes);
-        if let Some(session) = id.and_then(|id| self.plane.session(id)) {
+        self.cx.announce(tenant, changes);
+        if let Some(session) = id.and_then(|id| self.cx.plane.session(id)) {
             let (filters, persistent) = (session.subscriptions.len() as u64, session.persistent);
-            self.took(tenant, Row::PersistentSessions, u64::from(persistent));
-            self.took(tenant, Row::Subscriptions, filters);
+            self.quotas.charge(&mut self.cx, tenant, Row::PersistentSessions, u64::from(persistent));
+            self.quotas.charge(&mut self.cx, tenant, Row::Subscriptions, filters);
         }
         if let Some(id) = id
             && !orphans.is_empty()
@@ -269,8 +272,9 @@ impl Shard {
         watermark: Option<&(u64, Position)>,
         cursor: &CursorRecord,
     ) -> SessionId {
-        let now = self.plane.now;
-        let rights = self.rights_of(tenant, record.principal.as_deref(), &client_id, &record.claims);
+        let now = self.cx.plane.now;
+        let rights =
+            rights::rights_of(&self.cx, tenant, record.principal.as_deref(), &client_id, &record.claims);
         let mut session = Session::new(Mount::new(tenant), record.uid, client_id, record.principal);
         session.rights = rights;
         session.claims = record.claims;
@@ -333,7 +337,7 @@ impl Shard {
         cursor: &CursorRecord,
         revision: Seq,
     ) {
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         let Some(subscription) = session.subscriptions.get(filter).cloned() else { return };
         session.restore_replay(filter, number, cursor, (EMBEDDED, revision), &subscription);
     }
@@ -345,8 +349,8 @@ impl Shard {
         record: FilterRecord,
         changes: &mut Vec<InterestChange>,
     ) {
-        let me = self.me;
-        let Some(session) = self.plane.session(id) else { return };
+        let me = self.cx.me;
+        let Some(session) = self.cx.plane.session(id) else { return };
         let (tenant_id, persistent, uid) = (session.mount.tenant(), session.persistent, session.uid);
         let options: SubOptions = record.options;
         let start = record.start.clone();
@@ -366,7 +370,7 @@ impl Shard {
             session.newest_start.max(subscription.start.get(EMBEDDED)).max(record.own_from);
         session.subscriptions.insert(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
-        let Some(tenant) = self.tenant(tenant_id) else { return };
+        let Some(tenant) = self.cx.tenant(tenant_id) else { return };
         tenant.counters.subscriptions += 1;
         match shared {
             None => {
@@ -376,9 +380,9 @@ impl Shard {
                 }
             }
             Some(shared) => {
-                let (token, holds) = (self.new_token(), self.held_of_groups(id));
-                let since = self.record_of(id);
-                self.rejoining.insert(token, filter.clone());
+                let (token, holds) = (self.cx.new_token(), sharing::held_of_groups(&mut self.cx, id));
+                let since = sharing::revision_of(&mut self.cx, id);
+                self.groups.expect_rejoin(token, filter.clone());
                 let join = GroupJoin {
                     tenant: tenant_id,
                     group: Box::from(shared.group),
@@ -392,7 +396,7 @@ impl Shard {
                     holds,
                     token,
                 };
-                self.send_join(join);
+                self.groups.send_join(&mut self.cx, join);
             }
         }
     }
@@ -401,7 +405,7 @@ impl Shard {
     /// from the restart, because nobody could come back before it.
     pub(crate) fn after_restart(&mut self, id: SessionId) {
         let awaited = self.awaits_moved(id);
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         if (!session.persistent || session.expiry_secs == 0) && !awaited {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
@@ -409,10 +413,10 @@ impl Shard {
         }
         // The expiry times in its backlog are unknown.
         let tenant = session.mount.tenant();
-        self.expiry.schedule(tenant, self.plane.now.wall);
+        self.expiry.schedule(tenant, self.cx.plane.now.wall);
         self.arm_away(id);
         self.expiry_due_soon(id);
-        self.watch_backlog(id);
+        offline::watch_backlog(&mut self.cx, id);
     }
 }
 

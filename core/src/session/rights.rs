@@ -9,7 +9,8 @@ use crate::message::{Message, QoS};
 use crate::session::Session;
 use crate::session::feed::Source;
 use crate::session::plane::Followup;
-use crate::shard::Shard;
+use crate::session::sharing;
+use crate::shard::context::Context;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 use crate::tenant::rules::Rules;
@@ -17,155 +18,148 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-impl Shard {
-    /// The rules of a client; `None` where everything is allowed.
-    pub(crate) fn rights_of(
-        &self,
-        tenant: TenantId,
-        user: Option<&str>,
-        client_id: &str,
-        claims: &Claims,
-    ) -> Option<Box<Principal>> {
-        let policy = self.tenancy.rules.policy(tenant);
-        let name = self.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
-        let principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
-        (!principal.is_open()).then(|| Box::new(principal))
-    }
+/// The rules of a client; `None` where everything is allowed.
+pub(crate) fn rights_of(
+    cx: &Context,
+    tenant: TenantId,
+    user: Option<&str>,
+    client_id: &str,
+    claims: &Claims,
+) -> Option<Box<Principal>> {
+    let policy = cx.tenancy.rules.policy(tenant);
+    let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
+    let principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
+    (!principal.is_open()).then(|| Box::new(principal))
+}
 
-    /// New rules are in use: the rights of all sessions are made anew for whose tenants they say something else.
-    pub(crate) fn refresh_rights(&mut self, former: &Rules) {
-        let tenants = self.tenancy.rules.changed_since(former);
-        if tenants.is_none() {
-            return;
-        }
-        let mut changed = Vec::new();
-        let sessions = self.plane.sessions.iter();
-        for (idx, generation, session) in sessions.filter(|(_, _, s)| tenants.has(s.mount.tenant())) {
-            let (tenant, user) = (session.mount.tenant(), session.principal.as_deref());
-            let rights = self.rights_of(tenant, user, &session.client_id, &session.claims);
-            if rights.is_some() || session.rights.is_some() {
-                changed.push((SessionId { idx, generation }, rights));
-            }
-        }
-        for (id, rights) in changed {
-            self.give_rights(id, rights);
+/// New rules are in use: the rights of all sessions are made anew for whose tenants they say something else.
+pub(crate) fn refresh_rights(cx: &mut Context, former: &Rules) {
+    let tenants = cx.tenancy.rules.changed_since(former);
+    if tenants.is_none() {
+        return;
+    }
+    let mut changed = Vec::new();
+    let sessions = cx.plane.sessions.iter();
+    for (idx, generation, session) in sessions.filter(|(_, _, s)| tenants.has(s.mount.tenant())) {
+        let (tenant, user) = (session.mount.tenant(), session.principal.as_deref());
+        let rights = rights_of(cx, tenant, user, &session.client_id, &session.claims);
+        if rights.is_some() || session.rights.is_some() {
+            changed.push((SessionId { idx, generation }, rights));
         }
     }
-
-    /// A session has these rights from now on.
-    pub(crate) fn give_rights(&mut self, id: SessionId, rights: Option<Box<Principal>>) {
-        let Some(session) = self.plane.session(id) else { return };
-        session.rights = rights;
-        let shares = session.subscriptions.values().any(|s| s.group.is_some());
-        let online = session.conn.is_some();
-        if let Some(conn) = session.conn
-            && let Some(conn) = self.plane.conn(conn)
-        {
-            // What is known of its topic was found out under other rights.
-            conn.route = None;
-        }
-        if online {
-            self.withhold(id);
-        }
-        if online && shares {
-            self.tell_presence(id);
-        }
+    for (id, rights) in changed {
+        give_rights(cx, id, rights);
     }
+}
 
-    /// Takes out of a session's queue what its client may not receive any more.
-    fn withhold(&mut self, id: SessionId) {
-        let Some(session) = self.plane.sessions.get_mut(id.idx, id.generation) else { return };
-        let Some(rights) = session.rights.as_deref().filter(|r| !r.reads_everything()) else { return };
-        let who = Party { tenant: session.mount.tenant(), role: Role::Receiver, name: &session.client_id };
-        let mut settled = Vec::new();
-        let before = session.feed.pending.len();
-        session.feed.pending.retain(|queued| {
-            let allowed = rights.check(&Request::receive(queued.message.topic())).allowed;
-            if let (false, Source::Group { group, delivery }) = (allowed, queued.source) {
-                settled.push(Followup::Settled { group, delivery, session: id, done: true });
-            }
-            if !allowed {
-                let counters = (&mut self.plane.counters, self.plane.now);
-                let lost = Lost::message(&queued.message, queued.qos);
-                self.plane.drops.note(counters, Drop::NotAuthorized, &who, &lost);
-            }
-            allowed
-        });
-        if session.feed.pending.len() == before {
-            return;
-        }
-        session.feed.recount();
-        session.recount_replays();
-        if session.persistent && !session.stored.moved {
-            session.stored.moved = true;
-            settled.push(Followup::Moved(id));
-        }
-        self.plane.followups.append(&mut settled);
-        self.plane.pump(id);
+/// A session has these rights from now on.
+pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Principal>>) {
+    let Some(session) = cx.plane.session(id) else { return };
+    session.rights = rights;
+    let shares = session.subscriptions.values().any(|s| s.group.is_some());
+    let online = session.conn.is_some();
+    if let Some(conn) = session.conn
+        && let Some(conn) = cx.plane.conn(conn)
+    {
+        // What is known of its topic was found out under other rights.
+        conn.route = None;
     }
+    if online {
+        withhold(cx, id);
+    }
+    if online && shares {
+        sharing::report_presence(cx, id);
+    }
+}
 
-    /// Whether a session may get a message, which would come with this QoS. Counts it if not.
-    pub(crate) fn may_receive(&mut self, session: SessionId, message: &Message, qos: QoS) -> bool {
-        let rights = self.plane.session(session).and_then(|s| s.rights.as_deref());
-        let allowed = rights.is_none_or(|r| r.check(&Request::receive(message.topic())).allowed);
+/// Takes out of a session's queue what its client may not receive any more.
+fn withhold(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.plane.sessions.get_mut(id.idx, id.generation) else { return };
+    let Some(rights) = session.rights.as_deref().filter(|r| !r.reads_everything()) else { return };
+    let who = Party { tenant: session.mount.tenant(), role: Role::Receiver, name: &session.client_id };
+    let mut settled = Vec::new();
+    let before = session.feed.pending.len();
+    session.feed.pending.retain(|queued| {
+        let allowed = rights.check(&Request::receive(queued.message.topic())).allowed;
+        if let (false, Source::Group { group, delivery }) = (allowed, queued.source) {
+            settled.push(Followup::Settled { group, delivery, session: id, done: true });
+        }
         if !allowed {
-            let lost = Lost::message(message, qos);
-            self.plane.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);
+            let counters = (&mut cx.plane.counters, cx.plane.now);
+            let lost = Lost::message(&queued.message, queued.qos);
+            cx.plane.drops.note(counters, Drop::NotAuthorized, &who, &lost);
         }
         allowed
+    });
+    if session.feed.pending.len() == before {
+        return;
     }
+    session.feed.recount();
+    session.recount_replays();
+    if session.persistent && !session.stored.moved {
+        session.stored.moved = true;
+        settled.push(Followup::Moved(id));
+    }
+    cx.plane.followups.append(&mut settled);
+    cx.plane.pump(id);
+}
 
-    /// Notes that a client was denied what it attempted.
-    pub(crate) fn note_denial(
-        &mut self,
-        tenant: TenantId,
-        client_id: &str,
-        access: Access,
-        topic: &str,
-        verdict: Verdict,
-    ) {
-        let most = usize::from(self.plane.settings.denials_kept);
-        let (now, rules, seed) = (self.plane.now.wall, self.rules_version, self.hash_seed);
-        let policy = self.tenancy.rules.of(tenant).unwrap_or_default();
-        let Some(tenant) = self.tenants.get_mut(tenant.0 as usize).filter(|_| most > 0) else { return };
-        let denials = tenant.denials.get_or_insert_with(|| Box::new(Denials::new(seed)));
-        let attempt = Attempt { client_id, access, topic, verdict };
-        denials.note(most, now, &attempt, rules, || policy.reason(verdict));
+/// Whether a session may get a message, which would come with this QoS. Counts it if not.
+pub(crate) fn may_receive(cx: &mut Context, session: SessionId, message: &Message, qos: QoS) -> bool {
+    let rights = cx.plane.session(session).and_then(|s| s.rights.as_deref());
+    let allowed = rights.is_none_or(|r| r.check(&Request::receive(message.topic())).allowed);
+    if !allowed {
+        let lost = Lost::message(message, qos);
+        cx.plane.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);
     }
+    allowed
+}
 
-    /// As [`Shard::note_denial`], of a session's client.
-    pub(crate) fn note_denied(&mut self, id: SessionId, access: Access, topic: &str, verdict: Verdict) {
-        let Some(session) = self.plane.session(id) else { return };
-        let tenant = session.mount.tenant();
-        // Taken out for the call, and put back.
-        let client_id = core::mem::take(&mut session.client_id);
-        self.note_denial(tenant, &client_id, access, topic, verdict);
-        if let Some(session) = self.plane.session(id) {
-            session.client_id = client_id;
-        }
-    }
+/// Notes that a client was denied what it attempted.
+pub(crate) fn note_denial(
+    cx: &mut Context,
+    tenant: TenantId,
+    client_id: &str,
+    access: Access,
+    topic: &str,
+    verdict: Verdict,
+) {
+    let most = usize::from(cx.plane.settings.denials_kept);
+    let (now, rules, seed) = (cx.plane.now.wall, cx.rules_version, cx.hash_seed);
+    let policy = cx.tenancy.rules.of(tenant).unwrap_or_default();
+    let Some(tenant) = cx.tenants.get_mut(tenant.0 as usize).filter(|_| most > 0) else { return };
+    let denials = tenant.denials.get_or_insert_with(|| Box::new(Denials::new(seed)));
+    let attempt = Attempt { client_id, access, topic, verdict };
+    denials.note(most, now, &attempt, rules, || policy.reason(verdict));
+}
 
-    /// What decided, in words.
-    pub(crate) fn reason_of_denial(&self, tenant: TenantId, verdict: Verdict) -> String {
-        self.tenancy.rules.of(tenant).as_ref().unwrap_or(&Policy::default()).reason(verdict)
+/// As [`note_denial`], of a session's client.
+pub(crate) fn note_denied(cx: &mut Context, id: SessionId, access: Access, topic: &str, verdict: Verdict) {
+    let Some(session) = cx.plane.session(id) else { return };
+    let tenant = session.mount.tenant();
+    // Taken out for the call, and put back.
+    let client_id = core::mem::take(&mut session.client_id);
+    note_denial(cx, tenant, &client_id, access, topic, verdict);
+    if let Some(session) = cx.plane.session(id) {
+        session.client_id = client_id;
     }
+}
 
-    /// A Reason String for a client that wants such [MQTT-3.1.2-29], where clients may know why.
-    pub(crate) fn explanation(&mut self, id: ConnId, why: &str) -> PropsBuf {
-        let mut props = PropsBuf::new();
-        let wanted = self.plane.settings.explain_denials
-            && self.plane.conn(id).is_some_and(|c| c.version.is_v5() && c.problem_info);
-        if wanted && props.push(&Property::ReasonString(why)).is_err() {
-            // Longer than a property may be: none then.
-            return PropsBuf::new();
-        }
-        props
-    }
+/// What decided, in words.
+pub(crate) fn reason_of_denial(cx: &Context, tenant: TenantId, verdict: Verdict) -> String {
+    cx.tenancy.rules.of(tenant).as_ref().unwrap_or(&Policy::default()).reason(verdict)
+}
 
-    /// What clients were denied, by tenant.
-    pub fn denials(&self) -> impl Iterator<Item = (&str, &Denials)> {
-        self.tenants.iter().filter_map(|t| Some((&*t.name, t.denials.as_deref()?)))
+/// A Reason String for a client that wants such [MQTT-3.1.2-29], where clients may know why.
+pub(crate) fn explanation(cx: &mut Context, id: ConnId, why: &str) -> PropsBuf {
+    let mut props = PropsBuf::new();
+    let wanted = cx.plane.settings.explain_denials
+        && cx.plane.conn(id).is_some_and(|c| c.version.is_v5() && c.problem_info);
+    if wanted && props.push(&Property::ReasonString(why)).is_err() {
+        // Longer than a property may be: none then.
+        return PropsBuf::new();
     }
+    props
 }
 
 impl Session {

@@ -7,6 +7,8 @@ use crate::message::{Message, MessageParts, QoS};
 use crate::planted::{Planted, is_planted};
 use crate::session::absences::Due;
 use crate::session::outgoing::Outgoing;
+use crate::session::persistence;
+use crate::session::rights;
 use crate::settings::Settings;
 use crate::shard::Shard;
 use crate::shard::ops::Op;
@@ -79,8 +81,8 @@ impl Shard {
     /// into the same commit as whatever ends its cause; a will that needs no store is routed at once, but `again`, when it
     /// may have gone out by a write without an answer.
     pub(crate) fn fire_will(&mut self, id: SessionId, again: bool) -> Vec<Write> {
-        let wall = self.plane.now.wall;
-        let Some(session) = self.plane.session(id) else { return Vec::new() };
+        let wall = self.cx.plane.now.wall;
+        let Some(session) = self.cx.plane.session(id) else { return Vec::new() };
         let Some(will) = session.will.take() else { return Vec::new() };
         if is_planted(Planted::WillTwice) {
             session.will = Some(will.clone());
@@ -94,14 +96,14 @@ impl Shard {
             .unwrap_or(Verdict::OPEN);
         if !verdict.allowed {
             let lost = Lost::message(&message, message.qos);
-            self.plane.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
-            self.note_denied(id, Access::Publish, message.topic(), verdict);
+            self.cx.plane.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
+            rights::note_denied(&mut self.cx, id, Access::Publish, message.topic(), verdict);
             return Vec::new();
         }
         if self.is_over_match_budget(message.tenant, message.topic(), message.qos) {
             // Nobody is there to be told. An absent session that is full gets a will all the same.
             let lost = Lost::message(&message, message.qos);
-            self.plane.dropped_of(id, Role::Publisher, Drop::MatchBudget, &lost);
+            self.cx.plane.dropped_of(id, Role::Publisher, Drop::MatchBudget, &lost);
             return Vec::new();
         }
         // With a record in the store, what may go out once alone goes out by the write that says so: a crash in
@@ -118,8 +120,8 @@ impl Shard {
 
     /// A will's delay is over, or there is none.
     pub(crate) fn will_due(&mut self, id: SessionId) {
-        let (now, patience) = (self.plane.now, self.patience());
-        let Some(session) = self.plane.session(id).filter(|s| s.away.is_some()) else { return };
+        let (now, patience) = (self.cx.plane.now, self.cx.will_hold_secs());
+        let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return };
         let Some(will) = session.will.as_ref().filter(|_| session.conn.is_none()) else { return };
         let left = session.absence_left(will.delay_secs, patience, now);
         if session.busy && session.stored.revision.is_some() || left > 0 {
@@ -129,9 +131,9 @@ impl Shard {
         if session.stored.unsure {
             // First the record alone: only then is it known what a conflict of the will's write means.
             session.busy = true;
-            let write = self.session_write(id);
-            let class = self.class();
-            self.commit(Op::Away { session: id, cursor: false }, alloc::vec![write], class);
+            let write = persistence::session_write(&mut self.cx, id);
+            let class = self.cx.class();
+            self.cx.commit(Op::Away { session: id, cursor: false }, alloc::vec![write], class);
             self.absences.set(id, Due::Will, now.mono.after_millis(RETRY_MS));
             return;
         }
@@ -139,33 +141,33 @@ impl Shard {
     }
 
     fn send_will(&mut self, id: SessionId, again: bool) {
-        let found = self.plane.session(id).and_then(|s| Some((s.mount.tenant(), s.will.clone()?)));
+        let found = self.cx.plane.session(id).and_then(|s| Some((s.mount.tenant(), s.will.clone()?)));
         let Some((tenant, will)) = found else { return };
         let mut writes = self.fire_will(id, again);
         let stored = !writes.is_empty();
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         if session.stored.revision.is_some() {
             session.busy = true;
             // Will and "it is sent" are one commit, so it goes out once.
-            writes.push(self.session_write(id));
+            writes.push(persistence::session_write(&mut self.cx, id));
         }
         if writes.is_empty() {
             return;
         }
-        let class = self.class();
+        let class = self.cx.class();
         // A will that needed no storing is out already, whatever becomes of the record.
         let op = if stored {
             Op::Will { tenant, session: id, will, again }
         } else {
             Op::Away { session: id, cursor: false }
         };
-        self.commit(op, writes, class);
+        self.cx.commit(op, writes, class);
     }
 
     /// Whether a session's will waits for nothing but its sending.
     pub(crate) fn will_is_due(&mut self, id: SessionId) -> bool {
-        let (now, patience) = (self.plane.now, self.patience());
-        let Some(session) = self.plane.session(id).filter(|s| s.away.is_some()) else { return false };
+        let (now, patience) = (self.cx.plane.now, self.cx.will_hold_secs());
+        let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return false };
         let Some(will) = &session.will else { return false };
         session.conn.is_none() && session.absence_left(will.delay_secs, patience, now) == 0
     }
@@ -179,14 +181,14 @@ impl Shard {
         again: bool,
         result: &CommitResult,
     ) {
-        if self.cluster.is_some()
+        if self.cx.is_clustered()
             && matches!(result, CommitResult::Unknown | CommitResult::Refused(Refusal::Conflict { .. }))
         {
             // Whether it went out stands in the session's record.
             self.doubt_session(id);
             return;
         }
-        let recorded = self.plane.session(id).is_some_and(|s| s.stored.revision.is_some());
+        let recorded = self.cx.plane.session(id).is_some_and(|s| s.stored.revision.is_some());
         let retry = match result {
             CommitResult::Done { .. } => None,
             CommitResult::Refused(Refusal::Conflict { .. }) => {
@@ -201,7 +203,7 @@ impl Shard {
             CommitResult::Refused(_) => Some(again),
             CommitResult::Unknown => recorded.then_some(true),
         };
-        if let (Some(again), Some(session)) = (retry, self.plane.session(id))
+        if let (Some(again), Some(session)) = (retry, self.cx.plane.session(id))
             && session.waiting.is_none()
             && session.conn.is_none()
         {
@@ -213,17 +215,23 @@ impl Shard {
                 return;
             }
             session.busy = false;
-            let at = self.plane.now.mono.after_millis(RETRY_MS);
+            let at = self.cx.plane.now.mono.after_millis(RETRY_MS);
             self.absences.set(id, Due::Will, at);
             return;
         }
         if !matches!(result, CommitResult::Done { .. }) {
             // The session may be over by now.
-            let client_id = self.plane.session(id).map(|s| s.client_id.clone()).unwrap_or_default();
+            let client_id = self.cx.plane.session(id).map(|s| s.client_id.clone()).unwrap_or_default();
             let who = Party { tenant, role: Role::Publisher, name: &client_id };
             let lost = Lost::packet(&will.topic, will.qos, &will.payload);
-            self.plane.dropped(Drop::StoreRefused, &who, &lost);
+            self.cx.plane.dropped(Drop::StoreRefused, &who, &lost);
         }
         self.away_stored(id, result);
+    }
+
+    /// Whether a session is one of a client that was moved, and its will still waits for it to come back.
+    pub(crate) fn awaits_moved(&mut self, id: SessionId) -> bool {
+        let (now, patience) = (self.cx.plane.now, self.cx.will_hold_secs());
+        self.cx.plane.session(id).is_some_and(|s| s.awaits_moved(patience, now))
     }
 }

@@ -1,17 +1,32 @@
 //! Answers from outside, led back to what waited for them. A late answer for an operation whose
 //! deadline was faster finds nothing and is dropped.
 
+use crate::ask::read;
 use crate::codec::Reason;
 use crate::conn::handshake::AuthAnswer;
+use crate::ids::SessionId;
 use crate::ids::{OpId, ShardIx};
+use crate::quota::Unblocked;
+use crate::session::offline;
+use crate::session::outgoing::Outgoing;
+use crate::session::pages;
+use crate::session::persistence;
+use crate::session::persistence::Fenced;
 use crate::session::plane::Followup;
+use crate::session::sharing;
 use crate::shard::Shard;
 use crate::shard::input::LogEvent;
 use crate::shard::ops::Op;
+use crate::shard::peer::InterestChange;
+use crate::shard::peer::InterestKind;
 use crate::shard::peer::{MemberRef, PeerMsg, Settled};
 use crate::store::port::{CommitResult, ReadResult, Refusal};
+use crate::subscribe::amend;
+use crate::subscribe::scan::PageRequest;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
+use crate::sys::topics;
+use alloc::vec::Vec;
 
 /// The MQTT 5 reason for what could not be stored.
 pub(crate) fn reason_of(result: &CommitResult) -> Reason {
@@ -37,7 +52,7 @@ fn outcome(result: &CommitResult) -> &'static str {
 
 impl Shard {
     pub(crate) fn commit_done(&mut self, id: OpId, result: CommitResult) {
-        if let Some(op) = self.ops.end(id) {
+        if let Some(op) = self.cx.ops.end(id) {
             self.complete(op, result);
         }
     }
@@ -47,12 +62,12 @@ impl Shard {
         let by_many = matches!(op, Op::Lease | Op::Bring { .. } | Op::Lead { .. } | Op::Unlead { .. });
         // Its session went to another node meanwhile.
         let of_session = matches!(op, Op::Cursor { .. } | Op::Away { .. } | Op::Amend { .. });
-        let contest = (by_many || of_session && self.cluster.is_some())
+        let contest = (by_many || of_session && self.cx.is_clustered())
             && matches!(result, CommitResult::Refused(Refusal::Conflict { .. }));
         if !matches!(result, CommitResult::Done { .. }) && !contest {
-            self.plane.counters.store_failures += 1;
+            self.cx.plane.counters.store_failures += 1;
             let what = name(&op);
-            self.log(LogEvent::StoreTrouble { what, outcome: outcome(&result) });
+            self.cx.log(LogEvent::StoreTrouble { what, outcome: outcome(&result) });
         }
         match op {
             Op::Connect(connecting) => self.connect_stored(*connecting, &result),
@@ -63,11 +78,21 @@ impl Shard {
                 self.release_stored(conn, session, packet_id, &result)
             }
             Op::Gate { idx, generation } => self.gate_stored((idx, generation), &result),
-            Op::Cursor { session, version, flush } => self.cursor_stored(session, version, flush, &result),
-            Op::Amend { session, filters } => self.amended(session, &filters, &result),
-            Op::Spill { session } => self.spill_stored(session, &result),
-            Op::GroupSpill { idx, generation } => self.group_spill_stored((idx, generation), &result),
-            Op::GroupCursor { idx, generation } => self.group_cursor_stored((idx, generation), &result),
+            Op::Cursor { session, version, flush } => {
+                if self.persistence.cursor_stored(&mut self.cx, session, version, flush, &result)
+                    == Err(Fenced)
+                {
+                    self.session_fenced(session);
+                }
+            }
+            Op::Amend { session, filters } => amend::amended(&mut self.cx, session, &filters, &result),
+            Op::Spill { session } => pages::spill_stored(&mut self.cx, &self.quotas, session, &result),
+            Op::GroupSpill { idx, generation } => {
+                self.groups.spill_stored(&mut self.cx, (idx, generation), &result)
+            }
+            Op::GroupCursor { idx, generation } => {
+                self.groups.cursor_stored(&mut self.cx, (idx, generation), &result)
+            }
             Op::Will { tenant, session, will, again } => {
                 self.will_stored((tenant, session), will, again, &result)
             }
@@ -77,18 +102,18 @@ impl Shard {
                 if let Some(will) = will.filter(|_| !matches!(result, CommitResult::Done { .. })) {
                     // Its session is no more, and its client's name with it.
                     let who = Party { tenant: will.tenant, role: Role::Publisher, name: "" };
-                    self.plane.dropped(Drop::StoreRefused, &who, &Lost::message(&will, will.qos));
+                    self.cx.plane.dropped(Drop::StoreRefused, &who, &Lost::message(&will, will.qos));
                 }
             }
             Op::Watermark | Op::Lease => {}
             Op::Bring { client } => self.claimed(client, &result),
-            Op::Lead { name } => self.lead_stored(name, &result),
-            Op::Unlead { name } => self.unlead_stored(name, &result),
+            Op::Lead { name } => self.groups.election_stored(&mut self.cx, &mut self.quotas, name, &result),
+            Op::Unlead { name } => self.groups.resignation_stored(&mut self.cx, name, &result),
             Op::LedCursor { idx, generation, name } => {
-                if self.led_cursor_stored(&name, &result) {
-                    self.group_cursor_stored((idx, generation), &result);
+                if self.groups.led_cursor_stored(&name, &result) {
+                    self.groups.cursor_stored(&mut self.cx, (idx, generation), &result);
                 } else {
-                    self.lose_group((idx, generation));
+                    self.groups.step_down(&mut self.cx, &self.quotas, (idx, generation));
                 }
             }
             Op::Asked { token, then } => self.asked_stored(token, then, &result),
@@ -106,16 +131,31 @@ impl Shard {
         }
     }
 
+    /// Stops serving a session whose record was written by another owner.
+    fn session_fenced(&mut self, id: SessionId) {
+        if self.cx.is_clustered() {
+            self.doubt_session(id);
+        } else if let Some(conn) = self.cx.plane.session(id).and_then(|session| session.conn) {
+            self.disconnect(conn, Reason::SESSION_TAKEN_OVER);
+        }
+    }
+
     pub(crate) fn read_done(&mut self, id: OpId, result: ReadResult) {
-        let Some(op) = self.ops.end(id) else { return };
+        let Some(op) = self.cx.ops.end(id) else { return };
         match op {
-            Op::Page { session } => self.page_read(id, session, result),
-            Op::Bound { session } => self.bound_read(id, session, result),
-            Op::Backlog { session } => self.backlog_read(id, session, result),
-            Op::Expire { session, epoch } => self.backlog_front_read(session, epoch, result),
-            Op::Count { session, token } => self.backlog_counted(token, session, &result),
-            Op::Revive { session } => self.revived(id, session, result),
-            Op::GroupPage { idx, generation } => self.group_page_read(id, (idx, generation), result),
+            Op::Page { session } => pages::page_read(&mut self.cx, &self.quotas, id, session, result),
+            Op::Bound { session } => pages::bound_read(&mut self.cx, &mut self.quotas, id, session, result),
+            Op::Backlog { session } => {
+                offline::backlog_read(&mut self.cx, &mut self.quotas, id, session, result)
+            }
+            Op::Expire { session, epoch } => {
+                self.expiry.backlog_front_read(&mut self.cx, &mut self.persistence, session, epoch, result)
+            }
+            Op::Count { session, token } => read::backlog_counted(&mut self.cx, token, session, &result),
+            Op::Revive { session } => pages::bodies_read(&mut self.cx, &self.quotas, id, session, result),
+            Op::GroupPage { idx, generation } => {
+                self.groups.page_read(&mut self.cx, id, (idx, generation), result)
+            }
             Op::Arrive { conn, admission } => {
                 let at = if let ReadResult::Barrier { at } = result { Some(at) } else { None };
                 self.arrival_told(conn, admission, at);
@@ -157,17 +197,31 @@ impl Shard {
             | Op::GroupPage { .. }
             | Op::Arrive { .. }
             | Op::Fence { .. } => {
-                self.plane.counters.store_failures += 1;
+                self.cx.plane.counters.store_failures += 1;
                 let failed = ReadResult::Failed(Refusal::Unavailable);
                 match op {
-                    Op::Page { session } => self.page_read(id, session, failed),
-                    Op::Bound { session } => self.bound_read(id, session, failed),
-                    Op::Backlog { session } => self.backlog_read(id, session, failed),
-                    Op::Expire { session, epoch } => self.backlog_front_read(session, epoch, failed),
-                    Op::Count { session, token } => self.backlog_counted(token, session, &failed),
-                    Op::Revive { session } => self.revived(id, session, failed),
+                    Op::Page { session } => pages::page_read(&mut self.cx, &self.quotas, id, session, failed),
+                    Op::Bound { session } => {
+                        pages::bound_read(&mut self.cx, &mut self.quotas, id, session, failed)
+                    }
+                    Op::Backlog { session } => {
+                        offline::backlog_read(&mut self.cx, &mut self.quotas, id, session, failed)
+                    }
+                    Op::Expire { session, epoch } => self.expiry.backlog_front_read(
+                        &mut self.cx,
+                        &mut self.persistence,
+                        session,
+                        epoch,
+                        failed,
+                    ),
+                    Op::Count { session, token } => {
+                        read::backlog_counted(&mut self.cx, token, session, &failed)
+                    }
+                    Op::Revive { session } => {
+                        pages::bodies_read(&mut self.cx, &self.quotas, id, session, failed)
+                    }
                     Op::GroupPage { idx, generation } => {
-                        self.group_page_read(id, (idx, generation), failed);
+                        self.groups.page_read(&mut self.cx, id, (idx, generation), failed);
                     }
                     Op::Arrive { conn, admission } => self.arrived(conn, admission, None),
                     Op::Fence { conn } => self.fence_read(conn),
@@ -184,28 +238,25 @@ impl Shard {
     }
 
     pub(crate) fn auth_done(&mut self, id: OpId, answer: AuthAnswer) {
-        if let Some(Op::Auth { conn }) = self.ops.end(id) {
+        if let Some(Op::Auth { conn }) = self.cx.ops.end(id) {
             self.reauthenticated(conn, answer);
         }
     }
 
     pub(crate) fn follow_up(&mut self, followup: Followup) {
         match followup {
-            Followup::Read(session) => self.read_on(session),
-            Followup::Store(session) => self.store_cursor(session),
-            Followup::Moved(session) => {
-                self.moved.push(session);
-                self.arm_flush();
-            }
-            Followup::Spill { session, message } => self.spill(session, message),
+            Followup::Read(session) => pages::read_next(&mut self.cx, &self.quotas, session),
+            Followup::Store(session) => persistence::store_cursor(&mut self.cx, session),
+            Followup::Moved(session) => self.persistence.cursor_moved(&mut self.cx, session),
+            Followup::Spill { session, message } => pages::spill(&mut self.cx, session, message),
             Followup::Settled { group, delivery, session, done } => {
-                let uid = self.plane.uid_of(session);
-                let member = MemberRef { shard: self.me, session, uid };
+                let uid = self.cx.plane.uid_of(session);
+                let member = MemberRef { shard: self.cx.me, session, uid };
                 let outcome = if done { Settled::Done } else { Settled::Returned };
-                self.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome });
+                self.cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome });
             }
             Followup::Scan(session) => self.scans.wake(session),
-            Followup::Tokens(tenant) => self.tokens_missed(tenant),
+            Followup::Tokens(tenant) => self.quotas.tokens_missed(&mut self.cx, tenant),
         }
     }
 
@@ -215,37 +266,81 @@ impl Shard {
             PeerMsg::InterestSeen { token } => self.gate_token(token),
             PeerMsg::Fence { conn } => self.fence_read(conn),
             PeerMsg::Full { tenant, session, filters, full } => {
-                self.session_full(tenant, session, &filters, full);
+                offline::session_full(&mut self.cx, tenant, session, &filters, full);
             }
             PeerMsg::Route { message } => self.routed(message),
             PeerMsg::Routes(batch) => self.routed_all(&batch),
             PeerMsg::RetainedRead { tenant, cursor, fence, max, token } => {
-                self.retained_read(from, tenant, cursor, fence, max, token);
+                self.scans
+                    .retained_read(&mut self.cx, PageRequest { from, tenant, cursor, fence, max, token });
             }
             PeerMsg::RetainedPage { token, cursor, entries, done } => {
-                self.retained_page(token, cursor, entries, done);
+                self.scans.retained_page(&mut self.cx, token, cursor, entries, done);
             }
             PeerMsg::RetainedGet { tenant, session, fence, names } => {
-                self.retained_get(from, tenant, session, fence, names);
+                self.scans.retained_get(&mut self.cx, from, tenant, session, fence, names);
             }
-            PeerMsg::RetainedGot { session, entries } => self.retained_got(session, &entries),
-            PeerMsg::GroupJoin(join) => self.group_join(*join),
+            PeerMsg::RetainedGot { session, entries } => {
+                pages::retained_bodies_read(&mut self.cx, &self.quotas, session, &entries)
+            }
+            PeerMsg::GroupJoin(join) => self.groups.join(&mut self.cx, &mut self.quotas, *join),
             PeerMsg::Joined { token, member, group, ok } => self.joined(token, member, group, ok),
-            PeerMsg::GroupLeave { group, member } => self.group_leave(group, member),
-            PeerMsg::GroupPresence { group, member, window } => self.group_presence(group, member, window),
+            PeerMsg::GroupLeave { group, member } => {
+                self.groups.leave(&mut self.cx, &self.quotas, group, member)
+            }
+            PeerMsg::GroupPresence { group, member, window } => {
+                self.groups.set_window(&mut self.cx, group, member, window)
+            }
             PeerMsg::GroupDeliver { group, delivery, member, message, seq, qos } => {
-                self.group_deliver(group, delivery, member, message, seq, qos);
+                sharing::deliver(&mut self.cx, group, delivery, member, message, seq, qos);
             }
             PeerMsg::GroupSettled { group, delivery, member, outcome } => {
-                self.group_settled(group, delivery, member, outcome);
+                self.groups.settled(&mut self.cx, group, delivery, member, outcome);
             }
             PeerMsg::Remains { node, any: None } => self.remains_asked(from, node),
             PeerMsg::Remains { node, any: Some(any) } => self.remains_told(node, any),
-            PeerMsg::GroupRecall { group, member } => self.group_recall(group, member),
-            PeerMsg::GroupAsk { group, member } => self.join_if_member(group, member),
-            PeerMsg::Quota(msg) => self.quota_msg(from, *msg),
-            PeerMsg::SysReport { tenant, counters } => self.sys_report(from, tenant, *counters),
+            PeerMsg::GroupRecall { group, member } => sharing::recall(&mut self.cx, group, member),
+            PeerMsg::GroupAsk { group, member } => self.groups.join_if_member(&mut self.cx, group, member),
+            PeerMsg::Quota(msg) => match self.quotas.receive(&mut self.cx, from, *msg) {
+                Some(Unblocked::Refuse(conn, reason)) => self.refuse_admission(conn, reason),
+                Some(Unblocked::Join { from, join, granted, current }) => {
+                    self.groups.quota_decided(&mut self.cx, &mut self.quotas, from, *join, granted, current)
+                }
+                Some(Unblocked::Publishers(tenant)) => {
+                    self.wake_publishers(tenant);
+                    self.quotas.request_leases(&mut self.cx, tenant);
+                }
+                None => {}
+            },
+            PeerMsg::SysReport { tenant, counters } => {
+                // Each node publishes its own figures to its own clients.
+                for message in topics::sys_report(&mut self.cx, from, tenant, *counters, self.started) {
+                    self.route_on_node(&mut Outgoing::shared(&message, None));
+                }
+            }
         }
+    }
+
+    /// Another shard's interest changed.
+    pub(crate) fn interest(&mut self, from: ShardIx, token: u64, changes: Vec<InterestChange>) {
+        if changes.is_empty() {
+            self.cx.unheard.remove(&from);
+            self.quotas.answer_early_requests(&mut self.cx);
+        }
+        for change in changes {
+            let Some(tenant) = self.cx.tenants.get_mut(change.tenant.0 as usize) else { continue };
+            let Some(remote) = tenant.remote.get_mut(from.0 as usize) else { continue };
+            let counters = match change.kind {
+                InterestKind::Live => &mut remote.live,
+                InterestKind::Durable => &mut remote.durable,
+            };
+            if change.on {
+                counters.add(change.key);
+            } else {
+                counters.remove(change.key);
+            }
+        }
+        self.cx.send(from, crate::shard::peer::PeerMsg::InterestSeen { token });
     }
 }
 

@@ -2,11 +2,11 @@
 //! answer is an outcome too.
 
 use crate::ask::Asked;
-use crate::cluster::ClientKey;
 use crate::conn::handshake::Admission;
 use crate::group::GroupName;
 use crate::ids::{ConnId, OpId, SessionId, TenantId};
 use crate::message::Message;
+use crate::session::ClientKey;
 use crate::session::will::Will;
 use crate::shard::slab::Slab;
 use crate::time::Mono;

@@ -4,11 +4,13 @@
 use crate::authz::Denials;
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::message::Message;
-use crate::quota::Quota;
+use crate::session::ClientKey;
 use crate::session::Sub;
 use crate::session::offline::FullSession;
-use crate::shard::Shard;
+use crate::shard::context::Context;
 use crate::shard::peer::{InterestChange, InterestKind};
+use crate::store::key::Key;
+use crate::store::key::Space;
 use crate::store::position::{Partition, Seq};
 use crate::sys::tree::SysTree;
 use crate::sys::{TenantCounters, Usage};
@@ -74,8 +76,6 @@ pub(crate) struct TenantState {
     pub spread: bool,
     /// What its clients have here of what may be limited.
     pub usage: Usage,
-    /// Its limits; `None` = it never had any.
-    pub quota: Option<Box<Quota>>,
 }
 
 impl TenantState {
@@ -97,7 +97,6 @@ impl TenantState {
             sys: SysTree::default(),
             spread: true,
             usage: Usage::default(),
-            quota: None,
         }
     }
 
@@ -154,10 +153,10 @@ impl TenantState {
     }
 }
 
-impl Shard {
+impl Context {
     /// Puts tenants and what holds for them in force, and makes the state of new ones. Clients of removed ones are let
     /// in no more; what is held of them goes with [`crate::ask::Ask::EndTenant`].
-    pub(crate) fn take_tenancy(&mut self, tenancy: Tenancy) {
+    pub(super) fn set_tenancy(&mut self, tenancy: Tenancy) {
         let seeds = (self.hash_seed, self.interest_seed);
         for number in self.tenants.len() as u32..tenancy.registry.numbers() {
             let name = tenancy.registry.name(TenantId(number)).unwrap_or_default();
@@ -166,7 +165,6 @@ impl Shard {
             self.tenants.push(state);
         }
         self.tenancy = tenancy;
-        self.take_limits();
     }
 
     /// The state of a mounted topic's tenant: the only way to an index is through the topic itself.
@@ -211,30 +209,45 @@ impl Shard {
         Some(token)
     }
 
-    pub(crate) fn new_token(&mut self) -> u64 {
-        self.next_token += 1;
-        self.next_token
+    pub(crate) fn client(&mut self, tenant: TenantId, client: &str) -> Option<SessionId> {
+        self.tenant(tenant)?.clients.get(client).copied()
     }
 
-    /// Another shard's interest changed.
-    pub(crate) fn interest(&mut self, from: ShardIx, token: u64, changes: Vec<InterestChange>) {
-        if changes.is_empty() {
-            self.unheard.remove(&from);
-            self.answer_early_asks();
-        }
-        for change in changes {
-            let Some(tenant) = self.tenants.get_mut(change.tenant.0 as usize) else { continue };
-            let Some(remote) = tenant.remote.get_mut(from.0 as usize) else { continue };
-            let counters = match change.kind {
-                InterestKind::Live => &mut remote.live,
-                InterestKind::Durable => &mut remote.durable,
-            };
-            if change.on {
-                counters.add(change.key);
-            } else {
-                counters.remove(change.key);
-            }
-        }
-        self.send(from, crate::shard::peer::PeerMsg::InterestSeen { token });
+    /// The session of a client on this shard.
+    pub(crate) fn session_of(&self, (tenant, client): &ClientKey) -> Option<SessionId> {
+        self.tenants.get(tenant.0 as usize)?.clients.get(client).copied()
+    }
+
+    pub(crate) fn client_of(&mut self, id: SessionId) -> Option<ClientKey> {
+        self.plane.session(id).map(|s| (s.mount.tenant(), s.client_id.clone()))
+    }
+
+    /// The shard that leads a group.
+    pub(crate) fn leader_of(&self, tenant: TenantId, group: &str, filter: &str) -> ShardIx {
+        let mut name = alloc::string::String::with_capacity(group.len() + filter.len() + 1);
+        name.push_str(group);
+        name.push('/');
+        name.push_str(filter);
+        self.shard_for(tenant, &name)
+    }
+
+    /// Its use is counted by its home shard, because it is on several.
+    pub(crate) fn is_spread(&self, tenant: TenantId) -> bool {
+        self.shards > 1 && self.tenants.get(tenant.0 as usize).is_some_and(|t| t.spread)
+    }
+
+    /// What the tenant uses here.
+    pub(crate) fn usage(&self, tenant: TenantId) -> Usage {
+        self.tenants.get(tenant.0 as usize).map_or_else(Usage::default, |t| {
+            let mut usage = t.usage.clone();
+            usage.subscriptions = t.counters.subscriptions;
+            usage
+        })
+    }
+
+    /// A key of a tenant.
+    pub(crate) fn key(&self, tenant: crate::ids::TenantId, space: Space, parts: &[&[u8]]) -> Key {
+        let name = self.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
+        Key::new(space, name, parts)
     }
 }

@@ -1,10 +1,20 @@
 //! The shard's timers: lazy entries on one wheel. Nothing there is ever cancelled; whoever fires looks whether
 //! it is still due. What may be weeks away is in [`Absences`](crate::session::absences::Absences).
 
+use crate::cluster::links::RESEND_MS;
+use crate::conn::timing;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::session::absences::Due;
+use crate::session::offline;
+use crate::session::pages;
+use crate::session::persistence;
 use crate::shard::Shard;
+use crate::shard::input::Effect;
+use crate::store::position::Position;
+use crate::subscribe::amend;
+use crate::sys::topics;
 use crate::time::Mono;
+use alloc::vec::Vec;
 
 /// What may be due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,46 +61,29 @@ pub(crate) enum Timer {
     Move,
 }
 
-/// How often overdue operations are looked for, ms.
-const SWEEP_MS: u64 = 500;
 /// How often the floor of the log is told to the store, ms.
 pub(crate) const FLOOR_MS: u64 = 5_000;
 
 impl Shard {
     pub(crate) fn arm_periodic(&mut self) {
-        let now = self.plane.now.mono;
-        self.wheel.insert(now.after_millis(FLOOR_MS), Timer::Floor);
-        if self.plane.settings.sys_interval_ms > 0 {
-            self.wheel.insert(now.after_millis(self.plane.settings.sys_interval_ms), Timer::Sys);
+        let now = self.cx.plane.now.mono;
+        self.cx.wheel.insert(now.after_millis(FLOOR_MS), Timer::Floor);
+        if self.cx.plane.settings.sys_interval_ms > 0 {
+            self.cx.wheel.insert(now.after_millis(self.cx.plane.settings.sys_interval_ms), Timer::Sys);
         }
     }
 
-    pub(crate) fn arm_sweep(&mut self) {
-        if !self.sweep_armed {
-            self.sweep_armed = true;
-            self.wheel.insert(self.plane.now.mono.after_millis(SWEEP_MS), Timer::Sweep);
-        }
-    }
-
-    pub(crate) fn arm_flush(&mut self) {
-        if !self.flush_armed {
-            self.flush_armed = true;
-            self.wheel
-                .insert(self.plane.now.mono.after_millis(self.plane.settings.cursor_flush_ms), Timer::Flush);
-        }
-    }
-
-    pub(crate) fn at(&mut self, at: Mono, timer: Timer) {
-        self.wheel.insert(at, timer);
+    pub(crate) fn flush_cursors(&mut self) {
+        self.persistence.flush(&mut self.cx, |cx| self.groups.flush_cursors(cx));
     }
 
     /// When something is due next.
     pub(crate) fn next_timer(&self) -> Option<Mono> {
-        self.wheel.next_wake().into_iter().chain(self.absences.next()).min()
+        self.cx.wheel.next_wake().into_iter().chain(self.absences.next()).min()
     }
 
     pub(crate) fn run_timers(&mut self) {
-        let now = self.plane.now.mono;
+        let now = self.cx.plane.now.mono;
         if self.next_timer().is_none_or(|at| at > now) {
             return;
         }
@@ -101,59 +94,95 @@ impl Shard {
             }
         }
         let mut fired = core::mem::take(&mut self.fired);
-        self.wheel.expire(now, &mut fired);
+        self.cx.wheel.expire(now, &mut fired);
         for (_, timer) in fired.drain(..) {
+            self.cx.disarm(timer);
             self.fire(timer);
         }
         self.fired = fired;
     }
 
     fn fire(&mut self, timer: Timer) {
-        let now = self.plane.now.mono;
+        let now = self.cx.plane.now.mono;
         match timer {
-            Timer::Idle(conn) => self.idle_due(conn),
+            Timer::Idle(conn) => {
+                if let Some(reason) = timing::idle_due(&mut self.cx, conn) {
+                    self.disconnect(conn, reason);
+                }
+            }
             Timer::Sweep => {
-                self.sweep_armed = false;
-                for (id, op) in self.ops.overdue(now) {
+                for (id, op) in self.cx.ops.overdue(now) {
                     self.overdue(id, op);
                 }
-                if !self.ops.is_empty() {
-                    self.arm_sweep();
+                if !self.cx.ops.is_empty() {
+                    self.cx.arm_sweep();
                 }
             }
             Timer::Flush => {
-                self.flush_armed = false;
                 self.flush_cursors();
             }
             Timer::Floor => {
                 self.tell_floors();
-                self.strays_due();
-                self.bury_retained();
-                self.sweep_expired();
-                self.at(now.after_millis(FLOOR_MS), Timer::Floor);
+                self.groups.expire_orphans(&mut self.cx);
+                self.scans.sweep_expired(&mut self.cx);
+                self.expiry.sweep_expired(&mut self.cx);
+                self.groups.expire_backlogs(&mut self.cx);
+                self.cx.at(now.after_millis(FLOOR_MS), Timer::Floor);
             }
             Timer::Sys => {
-                self.publish_sys();
-                let every = self.plane.settings.sys_interval_ms;
+                topics::publish_sys(&mut self.cx);
+                let every = self.cx.plane.settings.sys_interval_ms;
                 if every > 0 {
-                    self.at(now.after_millis(every), Timer::Sys);
+                    self.cx.at(now.after_millis(every), Timer::Sys);
                 }
             }
-            Timer::Retry(session) => self.retry_store(session),
-            Timer::EmptyGroup(id) => self.end_if_empty(id),
-            Timer::Sharing => self.sharing_due(),
+            Timer::Retry(session) => {
+                persistence::retry_store(&mut self.cx, session);
+                pages::read_next(&mut self.cx, &self.quotas, session);
+            }
+            Timer::EmptyGroup(id) => self.groups.end_if_empty(&mut self.cx, &self.quotas, id),
+            Timer::Sharing => self.quotas.report_due(&mut self.cx),
             Timer::Brought(session) => self.brought_for(session),
-            Timer::Joins => self.joins_due(),
-            Timer::Amend(session) => self.amend(session),
-            Timer::Backlog(session) => self.backlog_due(session),
-            Timer::Absence { group, member } => self.absence_due(group, member),
-            Timer::Rates(tenant) => self.rates_due(tenant),
+            Timer::Joins => self.groups.joins_due(&mut self.cx, &self.quotas),
+            Timer::Amend(session) => amend::amend(&mut self.cx, session),
+            Timer::Backlog(session) => offline::backlog_due(&mut self.cx, session),
+            Timer::Absence { group, member } => self.groups.absence_due(&mut self.cx, group, member),
+            Timer::Rates(tenant) => {
+                if self.quotas.refill(&mut self.cx, tenant) {
+                    self.wake_publishers(tenant);
+                    self.quotas.wake_deliveries(&mut self.cx, tenant);
+                }
+            }
             Timer::Bring => self.bring_due(),
             Timer::Lease => self.lease_due(),
             Timer::Inherit => self.inherit_due(),
-            Timer::Unlead => self.unlead_due(),
-            Timer::Letters => self.letters_due(),
-            Timer::Move => self.move_due(),
+            Timer::Unlead => self.groups.retry_resignations(&mut self.cx),
+            Timer::Letters => {
+                if self.cx.links.retransmit(&mut self.cx.effects) {
+                    self.cx.arm_once(Timer::Letters, RESEND_MS);
+                }
+            }
+            Timer::Move => self.move_some(),
+        }
+    }
+
+    /// Tells the store, per tenant, up to where its sessions here need nothing.
+    pub(crate) fn tell_floors(&mut self) {
+        self.groups.delete_memberless(&mut self.cx);
+        let head = self.cx.plane.head.clone();
+        // What comes after the head may be for a session that does not exist yet.
+        let mut floors: Vec<Position> = self.cx.tenants.iter().map(|_| head.clone()).collect();
+        for (_, _, session) in self.cx.plane.sessions.iter() {
+            if session.needs_log()
+                && !session.subscriptions.is_empty()
+                && let Some(floor) = floors.get_mut(session.mount.tenant().0 as usize)
+            {
+                floor.lower_to(&session.floor(&head));
+            }
+        }
+        self.groups.lower_floors(&head, &mut floors);
+        for (index, floor) in floors.into_iter().enumerate() {
+            self.cx.effects.push(Effect::Floor { tenant: TenantId(index as u32), floor });
         }
     }
 }

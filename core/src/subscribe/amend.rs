@@ -2,10 +2,15 @@
 //! may have been applied. They are written behind it as they are now, until the store has them.
 
 use crate::ids::SessionId;
-use crate::shard::Shard;
+use crate::session::persistence;
+use crate::session::record::FilterRecord;
+use crate::shard::context::Context;
 use crate::shard::ops::Op;
 use crate::shard::timers::Timer;
+use crate::store::key::Space;
 use crate::store::port::CommitResult;
+use crate::store::port::Expect;
+use crate::store::port::Write;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -23,77 +28,98 @@ pub(crate) struct Owed {
 
 crate::field::fields! { Owed { filters, writing } }
 
-impl Shard {
-    /// The records of some filters are in doubt.
-    pub(crate) fn owe(&mut self, id: SessionId, filters: Vec<Box<str>>) {
-        let Some(session) = self.plane.session(id).filter(|_| !filters.is_empty()) else { return };
-        let owed = session.stored.owed.get_or_insert_default();
-        let writing = owed.writing;
-        for filter in filters {
-            owed.filters.entry(filter).and_modify(|again| *again = writing).or_insert(false);
-        }
-        self.amend(id);
+/// The records of some filters are in doubt.
+pub(super) fn mark_uncertain(cx: &mut Context, id: SessionId, filters: Vec<Box<str>>) {
+    let Some(session) = cx.plane.session(id).filter(|_| !filters.is_empty()) else { return };
+    let owed = session.stored.owed.get_or_insert_default();
+    let writing = owed.writing;
+    for filter in filters {
+        owed.filters.entry(filter).and_modify(|again| *again = writing).or_insert(false);
     }
+    amend(cx, id);
+}
 
-    /// Writes them as they are now: with their options, or not at all.
-    pub(crate) fn amend(&mut self, id: SessionId) {
-        let owed = self.plane.session(id).and_then(|s| s.stored.owed.as_ref()).filter(|o| !o.writing);
-        let names: Vec<Box<str>> = owed.into_iter().flat_map(|o| o.filters.keys().cloned()).collect();
-        let (mut writes, mut written, mut forget) = (Vec::new(), Vec::new(), Vec::new());
-        for filter in names {
-            let Some(state) = self.plane.session(id) else { return };
-            let write = match state.subscriptions.get_mut(&filter) {
-                // An UNSUBSCRIBE is under way: with the next try.
-                Some(subscription) if subscription.leaving => continue,
-                Some(subscription) if !subscription.confirmed => {
-                    // So is a SUBSCRIBE, which writes it, and if it fails sees to it that nothing stays.
-                    subscription.doubtful = true;
-                    None
-                }
-                Some(_) => {
-                    let replay = state.replay_of(&filter);
-                    self.filter_put(id, &filter, replay)
-                }
-                None => self.filter_delete(id, &filter),
-            };
-            match write {
-                Some(write) => {
-                    writes.push(write);
-                    written.push(filter);
-                }
-                None => forget.push(filter),
+/// Writes them as they are now: with their options, or not at all.
+pub(crate) fn amend(cx: &mut Context, id: SessionId) {
+    let owed = cx.plane.session(id).and_then(|s| s.stored.owed.as_ref()).filter(|o| !o.writing);
+    let names: Vec<Box<str>> = owed.into_iter().flat_map(|o| o.filters.keys().cloned()).collect();
+    let (mut writes, mut written, mut forget) = (Vec::new(), Vec::new(), Vec::new());
+    for filter in names {
+        let Some(state) = cx.plane.session(id) else { return };
+        let write = match state.subscriptions.get_mut(&filter) {
+            // An UNSUBSCRIBE is under way: with the next try.
+            Some(subscription) if subscription.leaving => continue,
+            Some(subscription) if !subscription.confirmed => {
+                // So is a SUBSCRIBE, which writes it, and if it fails sees to it that nothing stays.
+                subscription.doubtful = true;
+                None
             }
+            Some(_) => {
+                let replay = state.replay_of(&filter);
+                filter_put(cx, id, &filter, replay)
+            }
+            None => filter_delete(cx, id, &filter),
+        };
+        match write {
+            Some(write) => {
+                writes.push(write);
+                written.push(filter);
+            }
+            None => forget.push(filter),
         }
-        let Some(owed) = self.plane.session(id).and_then(|s| s.stored.owed.as_mut()) else { return };
-        owed.filters.retain(|filter, _| !forget.contains(filter));
-        if writes.is_empty() {
-            self.amend_later(id);
-            return;
-        }
-        owed.writing = true;
-        if self.cluster.is_some() {
-            self.guard(id, &mut writes);
-        }
-        let class = self.class();
-        self.commit(Op::Amend { session: id, filters: written }, writes, class);
     }
+    let Some(owed) = cx.plane.session(id).and_then(|s| s.stored.owed.as_mut()) else { return };
+    owed.filters.retain(|filter, _| !forget.contains(filter));
+    if writes.is_empty() {
+        amend_later(cx, id);
+        return;
+    }
+    owed.writing = true;
+    persistence::commit_for(cx, id, Op::Amend { session: id, filters: written }, writes);
+}
 
-    pub(crate) fn amended(&mut self, id: SessionId, written: &[Box<str>], result: &CommitResult) {
-        let Some(owed) = self.plane.session(id).and_then(|s| s.stored.owed.as_mut()) else { return };
-        owed.writing = false;
-        // Refused for a condition as well: the session's record moved on, by a reconnect.
-        let done = matches!(result, CommitResult::Done { .. });
-        owed.filters.retain(|filter, again| core::mem::take(again) || !done || !written.contains(filter));
-        self.amend_later(id);
-    }
+pub(crate) fn amended(cx: &mut Context, id: SessionId, written: &[Box<str>], result: &CommitResult) {
+    let Some(owed) = cx.plane.session(id).and_then(|s| s.stored.owed.as_mut()) else { return };
+    owed.writing = false;
+    // Refused for a condition as well: the session's record moved on, by a reconnect.
+    let done = matches!(result, CommitResult::Done { .. });
+    owed.filters.retain(|filter, again| core::mem::take(again) || !done || !written.contains(filter));
+    amend_later(cx, id);
+}
 
-    fn amend_later(&mut self, id: SessionId) {
-        let at = self.plane.now.mono.after_millis(RETRY_MS);
-        let Some(session) = self.plane.session(id) else { return };
-        match &session.stored.owed {
-            Some(owed) if owed.filters.is_empty() => session.stored.owed = None,
-            Some(owed) if !owed.writing => self.at(at, Timer::Amend(id)),
-            Some(_) | None => {}
-        }
+fn amend_later(cx: &mut Context, id: SessionId) {
+    let at = cx.plane.now.mono.after_millis(RETRY_MS);
+    let Some(session) = cx.plane.session(id) else { return };
+    match &session.stored.owed {
+        Some(owed) if owed.filters.is_empty() => session.stored.owed = None,
+        Some(owed) if !owed.writing => cx.at(at, Timer::Amend(id)),
+        Some(_) | None => {}
     }
+}
+
+/// The write of a filter as it is now; `replay` = what its retained messages are sent as.
+pub(super) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: u64) -> Option<Write> {
+    let session = cx.plane.session(id)?;
+    session.stored.revision?;
+    let subscription = session.subscriptions.get(filter)?;
+    let record = FilterRecord {
+        owner: session.uid,
+        options: subscription.options,
+        id: subscription.id,
+        start: subscription.start.clone(),
+        replay,
+        own_from: subscription.own_from,
+    };
+    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    let key = cx.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
+    Some(Write::Put { key, value: record.encode(), expect: Expect::Any })
+}
+
+/// The delete of a stored filter.
+pub(super) fn filter_delete(cx: &mut Context, id: SessionId, filter: &str) -> Option<Write> {
+    let session = cx.plane.session(id)?;
+    session.stored.revision?;
+    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    let key = cx.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
+    Some(Write::Delete { key, expect: Expect::Any })
 }

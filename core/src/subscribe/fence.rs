@@ -72,31 +72,31 @@ crate::field::fields! { Arrival { until, conn, admission, at } }
 impl Shard {
     /// True if a SUBSCRIBE may be handled now. Otherwise it is asked for again later.
     pub(crate) fn may_subscribe(&mut self, id: ConnId) -> bool {
-        let (me, alone) = (self.me, self.shards == 1);
-        let shared = self.cluster.is_some();
+        let (me, alone) = (self.cx.me, self.cx.shards == 1);
+        let shared = self.cx.is_clustered();
         // Such a node can't hear what was acknowledged on others, however long it waits. It may also have stood still.
-        let cut_off = self.is_cut_off();
+        let cut_off = self.cx.is_cut_off();
         let all_delivered = self.commits.announced == self.commits.delivered;
-        let Some(conn) = self.plane.conn(id) else { return false };
+        let Some(conn) = self.cx.plane.conn(id) else { return false };
         if matches!(conn.fence, Fence::Passed | Fence::FannedOut) || (alone && all_delivered && !shared) {
             return self.is_fanned_out(id);
         }
         conn.fence = if cut_off { Fence::Alone } else { Fence::Waiting };
         if shared && !cut_off {
             // What was acknowledged on other nodes counts too.
-            self.read(Op::Fence { conn: id }, Read::Barrier);
+            self.cx.read(Op::Fence { conn: id }, Read::Barrier);
         } else if alone && !shared {
             self.commits.waiting.push((self.commits.announced, id));
         } else {
             // Through the driver's mailbox, and not by the short way for mail to itself.
-            self.effects.push(Effect::Peer { to: me, msg: PeerMsg::Fence { conn: id } });
+            self.cx.effects.push(Effect::Peer { to: me, msg: PeerMsg::Fence { conn: id } });
         }
         false
     }
 
     /// True if no message accepted earlier still waits for its fan-out. Otherwise the connection resumes later.
     pub(crate) fn is_fanned_out(&mut self, id: ConnId) -> bool {
-        let Some(conn) = self.plane.conn(id) else { return false };
+        let Some(conn) = self.cx.plane.conn(id) else { return false };
         let done = conn.fence == Fence::FannedOut || self.work.is_empty();
         conn.fence = if done { Fence::Open } else { Fence::Waiting };
         if !done {
@@ -106,9 +106,9 @@ impl Shard {
     }
 
     pub(crate) fn fanned_out(&mut self, id: ConnId) {
-        if let Some(conn) = self.plane.conn(id) {
+        if let Some(conn) = self.cx.plane.conn(id) {
             conn.fence = Fence::FannedOut;
-            self.unheld.push(id);
+            self.cx.unheld.push(id);
         }
     }
 
@@ -135,15 +135,15 @@ impl Shard {
         let delivered = self.commits.delivered;
         let mut waiting = core::mem::take(&mut self.commits.waiting);
         for (_, id) in waiting.extract_if(.., |(until, _)| *until <= delivered) {
-            let cut_off = self.is_cut_off();
-            let Some(conn) = self.plane.conn(id).filter(|conn| conn.fence.is_waiting()) else { continue };
+            let cut_off = self.cx.is_cut_off();
+            let Some(conn) = self.cx.plane.conn(id).filter(|conn| conn.fence.is_waiting()) else { continue };
             if conn.fence == Fence::Alone && !cut_off {
                 // It had stood still, and the mail said so.
                 conn.fence = Fence::Waiting;
-                self.read(Op::Fence { conn: id }, Read::Barrier);
+                self.cx.read(Op::Fence { conn: id }, Read::Barrier);
             } else {
                 conn.fence = Fence::Passed;
-                self.unheld.push(id);
+                self.cx.unheld.push(id);
             }
         }
         self.commits.waiting = waiting;

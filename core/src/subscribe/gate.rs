@@ -4,10 +4,13 @@
 use crate::codec::{Packet, PropsBuf, Reason, SubAck, Version};
 use crate::conn::Phase;
 use crate::ids::{ConnId, SessionId};
+use crate::session::rights;
+use crate::session::sharing;
 use crate::shard::Shard;
 use crate::shard::complete::reason_of;
 use crate::shard::peer::{GroupRef, PeerMsg};
 use crate::store::port::CommitResult;
+use crate::subscribe::amend;
 use crate::subscribe::scan::ScanRequest;
 use crate::sys::FilterRefused;
 use crate::topic;
@@ -57,7 +60,7 @@ pub(crate) struct Gate {
 impl Shard {
     /// Puts a gate up; with nothing to wait for it opens at once.
     pub(crate) fn set_gate(&mut self, gate: Gate) -> (u32, u32) {
-        if let Some(conn) = self.plane.conn(gate.conn) {
+        if let Some(conn) = self.cx.plane.conn(gate.conn) {
             conn.pipeline.begin_subscription();
         }
         self.gates.insert(gate)
@@ -72,12 +75,13 @@ impl Shard {
         match (kind, reason.is_error()) {
             (GateKind::Subscribe, false) => {
                 for Stored { filter, index, .. } in stored {
-                    let present = self.plane.session(session).and_then(|s| s.subscriptions.get_mut(&filter));
+                    let present =
+                        self.cx.plane.session(session).and_then(|s| s.subscriptions.get_mut(&filter));
                     let Some(subscription) = present else { continue };
                     subscription.confirmed = true;
                     let qos = subscription.options.qos;
                     if let Ok(Some(shared)) = topic::split_share(&filter) {
-                        let token = self.join_group(session, shared, qos, None);
+                        let token = self.groups.request_join(&mut self.cx, session, shared, qos, None);
                         self.wait_for_join(gate_id, token, &filter, index);
                     }
                 }
@@ -87,7 +91,7 @@ impl Shard {
                 for stored in &stored {
                     gate.codes[stored.index] = reason.0;
                 }
-                if let Some(session) = self.plane.session(session) {
+                if let Some(session) = self.cx.plane.session(session) {
                     scans.iter().for_each(|scan| session.end_replay(scan.replay));
                 }
                 self.take_back(session, stored, result);
@@ -124,7 +128,7 @@ impl Shard {
     fn take_back(&mut self, session: SessionId, failed: Vec<Stored>, result: &CommitResult) {
         let mut owed = Vec::new();
         for Stored { filter, serial, new, .. } in failed {
-            let present = self.plane.session(session).and_then(|s| s.subscriptions.get_mut(&filter));
+            let present = self.cx.plane.session(session).and_then(|s| s.subscriptions.get_mut(&filter));
             // Gone, or it was there before.
             let Some(present) = present.filter(|_| new) else { continue };
             present.doubtful |= *result == CommitResult::Unknown;
@@ -140,7 +144,7 @@ impl Shard {
         }
         self.drop_unmatched(session);
         // It may have been applied: then it is taken back behind it.
-        self.owe(session, owed);
+        amend::mark_uncertain(&mut self.cx, session, owed);
     }
 
     /// An UNSUBSCRIBE could not be stored: its filters stay. Those that may be deleted all the same are
@@ -148,7 +152,7 @@ impl Shard {
     fn keep_filters(&mut self, session: SessionId, failed: &[Stored], result: &CommitResult) {
         let mut owed = Vec::new();
         for Stored { filter, serial, .. } in failed {
-            let Some(state) = self.plane.session(session) else { return };
+            let Some(state) = self.cx.plane.session(session) else { return };
             if let Some(subscription) = state.subscriptions.get_mut(filter).filter(|s| s.serial == *serial) {
                 subscription.leaving = false;
                 if *result == CommitResult::Unknown {
@@ -156,20 +160,20 @@ impl Shard {
                 }
             }
         }
-        self.owe(session, owed);
+        amend::mark_uncertain(&mut self.cx, session, owed);
     }
 
     /// 3.x has no way to say that an UNSUBSCRIBE failed, so its client gets no answer and is disconnected.
     fn refuse_unsubscribe(&mut self, gate_id: (u32, u32)) {
         let Some(conn) = self.gates.get(gate_id.0, gate_id.1).map(|g| g.conn) else { return };
-        if self.plane.conn(conn).is_some_and(|c| c.version < Version::V5) {
+        if self.cx.plane.conn(conn).is_some_and(|c| c.version < Version::V5) {
             self.disconnect(conn, Reason::UNSPECIFIED_ERROR);
         }
     }
 
     /// An interest change is in effect on one more shard.
     pub(crate) fn gate_token(&mut self, token: u64) {
-        if self.group_token(token) {
+        if self.groups.interest_applied(&mut self.cx, token) {
             return;
         }
         let Some(gate_id) = self.tokens.get(&token).copied() else { return };
@@ -183,13 +187,11 @@ impl Shard {
 
     /// A group's leader answered.
     pub(crate) fn joined(&mut self, token: u64, member: SessionId, group: GroupRef, ok: bool) {
-        if self.stray_joined(token, group, ok) {
+        if self.orphan_joined(token, group, ok) {
             return;
         }
         let gate_id = self.tokens.remove(&token);
-        if let Some(cluster) = &mut self.cluster {
-            cluster.joins.remove(&token);
-        }
+        let rejoined = self.groups.finish_join(token);
         let mut filter = None;
         if let Some((idx, generation)) = gate_id
             && let Some(gate) = self.gates.get_mut(idx, generation)
@@ -201,30 +203,30 @@ impl Shard {
                 gate.codes[index] = Reason::QUOTA_EXCEEDED.0;
             }
             filter = Some(name);
-        } else if let Some(name) = self.rejoining.remove(&token) {
+        } else if let Some(name) = rejoined {
             filter = Some(name);
-            if self.cluster.is_none() && self.rejoining.is_empty() {
+            if !self.cx.is_clustered() && !self.groups.is_rejoining() {
                 self.tell_restored();
             }
         } else if ok {
-            self.joined_again(member, group);
+            sharing::joined_again(&mut self.cx, member, group);
         }
         if let Some(filter) = filter {
-            let uid = self.plane.uid_of(member);
-            let member_ref = crate::shard::peer::MemberRef { shard: self.me, session: member, uid };
-            match self.plane.session(member).and_then(|s| s.subscriptions.get_mut(&filter)) {
+            let uid = self.cx.plane.uid_of(member);
+            let member_ref = crate::shard::peer::MemberRef { shard: self.cx.me, session: member, uid };
+            match self.cx.plane.session(member).and_then(|s| s.subscriptions.get_mut(&filter)) {
                 Some(subscription) if ok => {
                     subscription.group = Some(group);
                     // It may have come online since it asked.
-                    self.tell_presence(member);
+                    sharing::report_presence(&mut self.cx, member);
                 }
                 Some(_) => {
                     // It was stored before its group could refuse it.
                     self.drop_subscription(member, &filter);
-                    self.owe(member, [filter].into());
+                    amend::mark_uncertain(&mut self.cx, member, [filter].into());
                 }
                 // Unsubscribed or gone meanwhile.
-                None if ok => self.send(group.leader, PeerMsg::GroupLeave { group, member: member_ref }),
+                None if ok => self.cx.send(group.leader, PeerMsg::GroupLeave { group, member: member_ref }),
                 None => {}
             }
         }
@@ -240,33 +242,36 @@ impl Shard {
         }
         let Some(gate) = self.gates.remove(gate_id.0, gate_id.1) else { return };
         self.tokens.retain(|_, g| *g != gate_id);
-        if let Some(conn) = self.plane.conn(gate.conn) {
+        if let Some(conn) = self.cx.plane.conn(gate.conn) {
             conn.pipeline.end_subscription();
         }
-        self.unhold(gate.conn);
-        if !self.plane.conn(gate.conn).is_some_and(|c| c.phase == Phase::Online) {
+        self.cx.unhold(gate.conn);
+        if !self.cx.plane.conn(gate.conn).is_some_and(|c| c.phase == Phase::Online) {
             // The session is owed its retained messages all the same.
             for request in gate.scans.into_iter().filter(|r| r.replay > 0) {
-                self.begin_scan(gate.session, request);
+                self.scans.begin(&mut self.cx, gate.session, request);
             }
             return;
         }
         let mut codes = gate.codes;
         if gate.kind == GateKind::Subscribe {
             for refused in codes.iter().filter_map(|code| FilterRefused::of(*code)) {
-                self.plane.counters.filters_refused[refused as usize] += 1;
+                self.cx.plane.counters.filters_refused[refused as usize] += 1;
             }
         }
-        let Some(conn) = self.plane.conn(gate.conn) else { return };
+        let Some(conn) = self.cx.plane.conn(gate.conn) else { return };
         if conn.version < Version::V5 {
             // 3.x knows 0, 1, 2 and 0x80; 3.1 not even 0x80, but its clients read it as "not granted".
             for code in &mut codes {
                 *code = if *code >= 0x80 { 0x80 } else { *code };
             }
         }
-        let mut props =
-            if gate.why.is_empty() { PropsBuf::new() } else { self.explanation(gate.conn, &gate.why) };
-        let Some(conn) = self.plane.conn(gate.conn) else { return };
+        let mut props = if gate.why.is_empty() {
+            PropsBuf::new()
+        } else {
+            rights::explanation(&mut self.cx, gate.conn, &gate.why)
+        };
+        let Some(conn) = self.cx.plane.conn(gate.conn) else { return };
         let long = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };
         if Packet::SubAck(long).encoded_len(conn.version) > conn.max_packet_out as usize {
             // [MQTT-3.9.2-1]
@@ -278,7 +283,7 @@ impl Shard {
             GateKind::Unsubscribe => Packet::UnsubAck(ack),
         };
         let mut failed = false;
-        self.plane.write(gate.conn, |conn| {
+        self.cx.plane.write(gate.conn, |conn| {
             failed = packet.encoded_len(conn.version) > conn.max_packet_out as usize
                 || packet.encode(conn.version, conn.out.tail()).is_err();
         });
@@ -287,7 +292,7 @@ impl Shard {
             return;
         }
         for request in gate.scans {
-            self.begin_scan(gate.session, request);
+            self.scans.begin(&mut self.cx, gate.session, request);
         }
     }
 }

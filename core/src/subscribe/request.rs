@@ -6,18 +6,22 @@ use crate::conn::receive::protocol_error;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::session::feed::Source;
-use crate::session::record::FilterRecord;
+use crate::session::offline;
+use crate::session::persistence;
+use crate::session::rights;
+use crate::session::sharing;
 use crate::session::{Sub, SubKey, Subscription};
 use crate::shard::ops::Op;
-use crate::shard::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
+use crate::shard::peer::{InterestChange, MemberRef, PeerMsg};
 use crate::shard::{EMBEDDED, Shard};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
-use crate::store::position::{Position, Seq};
+use crate::store::position::Seq;
+use crate::subscribe::amend;
 use crate::subscribe::gate::{Gate, GateKind, Stored};
 use crate::subscribe::scan::ScanRequest;
 use crate::tenant::limits::Row;
-use crate::topic::{self, Shared};
+use crate::topic::{self};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -46,14 +50,14 @@ impl Shard {
         packet: &Subscribe<'_>,
     ) -> Result<(), Violation> {
         let sub_id = packet.props.subscription_id().unwrap_or(0);
-        if sub_id != 0 && !self.plane.settings.subscription_id_available {
+        if sub_id != 0 && !self.cx.plane.settings.subscription_id_available {
             return Err(Violation {
                 reason: Reason::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED,
                 why: "subscription identifier, but they are off",
                 statement: "",
             });
         }
-        let Some(conn) = self.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
         check_syntax(conn.version, packet.filters.iter().map(|(filter, _)| filter))?;
         let (bridge, limited, tenant) = (conn.bridge, conn.quota.limited, conn.mount.tenant());
         let gate = Gate {
@@ -74,7 +78,7 @@ impl Shard {
                 options.no_local = true;
                 options.retain_as_published = true;
             }
-            let code = if pass.gate.codes.len() >= self.plane.settings.max_filters_per_subscribe as usize {
+            let code = if pass.gate.codes.len() >= self.cx.plane.settings.max_filters_per_subscribe as usize {
                 Reason::QUOTA_EXCEEDED
             } else {
                 self.subscribe_one(id, session, filter, options, sub_id, &mut pass)
@@ -82,7 +86,7 @@ impl Shard {
             pass.gate.codes.push(code.0);
         }
         if limited {
-            self.give_filters(id, tenant);
+            self.quotas.release_filters(&mut self.cx, id, tenant);
         }
         self.close_pass(session, pass);
         Ok(())
@@ -91,10 +95,10 @@ impl Shard {
     /// Starts what a pass has to wait for.
     fn close_pass(&mut self, session: SessionId, pass: Pass) {
         let Pass { mut gate, writes, changes } = pass;
-        let Some(tenant) = self.plane.session(session).map(|s| s.mount.tenant()) else { return };
-        let announced = self.announce(tenant, changes);
+        let Some(tenant) = self.cx.plane.session(session).map(|s| s.mount.tenant()) else { return };
+        let announced = self.cx.announce(tenant, changes);
         gate.pending = u32::from(!writes.is_empty())
-            + announced.map_or(0, |_| u32::from(self.shards) - 1)
+            + announced.map_or(0, |_| u32::from(self.cx.shards) - 1)
             + gate.joins.len() as u32;
         let tokens: Vec<u64> = announced.into_iter().chain(gate.joins.iter().map(|j| j.0)).collect();
         let gate_id = self.set_gate(gate);
@@ -102,8 +106,12 @@ impl Shard {
             self.tokens.insert(token, gate_id);
         }
         if !writes.is_empty() {
-            let class = self.class();
-            self.commit(Op::Gate { idx: gate_id.0, generation: gate_id.1 }, writes, class);
+            persistence::commit_for(
+                &mut self.cx,
+                session,
+                Op::Gate { idx: gate_id.0, generation: gate_id.1 },
+                writes,
+            );
         }
         self.try_open(gate_id);
     }
@@ -118,7 +126,7 @@ impl Shard {
         sub_id: u32,
         pass: &mut Pass,
     ) -> Reason {
-        let settings = &self.plane.settings;
+        let settings = &self.cx.plane.settings;
         let shared = match topic::split_share(raw) {
             Ok(shared) => shared,
             Err(_) => return Reason::TOPIC_FILTER_INVALID,
@@ -134,15 +142,15 @@ impl Shard {
             return Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED;
         }
         let max_filters = settings.max_filters_per_session as usize;
-        let limited = self.plane.conn(conn).filter(|c| c.quota.limited).map(|c| c.mount.tenant());
+        let limited = self.cx.plane.conn(conn).filter(|c| c.quota.limited).map(|c| c.mount.tenant());
         if let Some(tenant) = limited
-            && let Err(reason) = self.check_filter(tenant, filter, shared.is_some(), &mut options)
+            && let Err(reason) = self.quotas.check_filter(tenant, filter, shared.is_some(), &mut options)
         {
             return reason;
         }
-        let serial = self.new_token();
-        let head = self.plane.head.clone();
-        let Some(session) = self.plane.session(id) else { return Reason::UNSPECIFIED_ERROR };
+        let serial = self.cx.new_token();
+        let head = self.cx.plane.head.clone();
+        let Some(session) = self.cx.plane.session(id) else { return Reason::UNSPECIFIED_ERROR };
         let verdict = session
             .rights
             .as_ref()
@@ -157,11 +165,11 @@ impl Shard {
         }
         let has = session.subscriptions.len() as u64;
         if let Some(tenant) = limited.filter(|_| existing.is_none())
-            && !self.take_filter(conn, tenant, has)
+            && !self.quotas.take_filter(&mut self.cx, conn, tenant, has)
         {
             return Reason::QUOTA_EXCEEDED;
         }
-        let Some(session) = self.plane.session(id) else { return Reason::UNSPECIFIED_ERROR };
+        let Some(session) = self.cx.plane.session(id) else { return Reason::UNSPECIFIED_ERROR };
         // A filter that was there goes on where it is [MQTT-3.8.4-3]; a new one begins now.
         let start =
             existing.as_ref().filter(|e| e.is_durable()).map_or_else(|| head.clone(), |e| e.start.clone());
@@ -206,11 +214,11 @@ impl Shard {
         if let (true, Some(revision)) = (persistent, stored) {
             if pass.writes.is_empty() {
                 pass.writes.push(Write::Check {
-                    key: self.key(tenant, Space::Session, &[client_id.as_bytes()]),
+                    key: self.cx.key(tenant, Space::Session, &[client_id.as_bytes()]),
                     expect: Expect::Revision(revision),
                 });
             }
-            pass.writes.extend(self.filter_put(id, raw, named));
+            pass.writes.extend(amend::filter_put(&mut self.cx, id, raw, named));
             let new = !confirmed;
             pass.gate.stored.push(Stored { filter: Box::from(raw), index, serial, new });
         }
@@ -219,7 +227,7 @@ impl Shard {
             // lost for the group.
             Some(_) if persistent && stored.is_some() => {}
             Some(shared) => {
-                let token = self.join_group(id, shared, options.qos, None);
+                let token = self.groups.request_join(&mut self.cx, id, shared, options.qos, None);
                 pass.gate.joins.push((token, Box::from(raw), index));
             }
             None => {
@@ -231,7 +239,7 @@ impl Shard {
             }
         }
         if existing.is_none()
-            && let Some(tenant) = self.tenant(tenant)
+            && let Some(tenant) = self.cx.tenant(tenant)
         {
             tenant.counters.subscriptions += 1;
         }
@@ -240,10 +248,10 @@ impl Shard {
 
     /// A rule forbids a filter.
     fn deny_filter(&mut self, id: SessionId, raw: &str, verdict: Verdict, pass: &mut Pass) {
-        self.note_denied(id, Access::Subscribe, raw, verdict);
-        let Some(tenant) = self.plane.session(id).map(|s| s.mount.tenant()) else { return };
-        if self.plane.settings.explain_denials {
-            let why = self.reason_of_denial(tenant, verdict);
+        rights::note_denied(&mut self.cx, id, Access::Subscribe, raw, verdict);
+        let Some(tenant) = self.cx.plane.session(id).map(|s| s.mount.tenant()) else { return };
+        if self.cx.plane.settings.explain_denials {
+            let why = rights::reason_of_denial(&self.cx, tenant, verdict);
             let why_all = &mut pass.gate.why;
             if !why_all.is_empty() {
                 why_all.push_str("; ");
@@ -262,11 +270,11 @@ impl Shard {
         existing: Option<&Subscription>,
         pass: &mut Pass,
     ) {
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         let (persistent, mount) = (session.persistent, session.mount);
         let was_durable = existing.is_some_and(Subscription::is_durable);
         let mounted = mount.mount(filter);
-        let Some(tenant) = self.of_topic(&mounted) else { return };
+        let Some(tenant) = self.cx.of_topic(&mounted) else { return };
         tenant
             .index
             .insert(mounted.local(), Sub::new(SubKey::session(id), subscription.options, subscription.id));
@@ -281,47 +289,13 @@ impl Shard {
         }
     }
 
-    /// Asks the leader of a shared subscription to take the session in; returns the token of its answer. `again`: it was
-    /// in it, under another leader.
-    pub(crate) fn join_group(
-        &mut self,
-        id: SessionId,
-        shared: Shared<'_>,
-        qos: QoS,
-        start: Option<Position>,
-    ) -> u64 {
-        let token = self.new_token();
-        let me = self.me;
-        let attached = self.plane.is_attached(id);
-        let (holds, since) = (self.held_of_groups(id), self.record_of(id));
-        let Some(session) = self.plane.session(id) else { return token };
-        let tenant = session.mount.tenant();
-        // Who could read nothing of it gets nothing to lose.
-        let takes = attached && session.may_share(shared.filter, qos);
-        let join = GroupJoin {
-            tenant,
-            group: Box::from(shared.group),
-            filter: Box::from(shared.filter),
-            member: MemberRef { shard: me, session: id, uid: session.uid },
-            qos,
-            persistent: session.persistent,
-            window: if takes { session.out.quota } else { 0 },
-            start,
-            since,
-            holds,
-            token,
-        };
-        self.send_join(join);
-        token
-    }
-
     pub(crate) fn unsubscribe(
         &mut self,
         id: ConnId,
         session: SessionId,
         packet: &Unsubscribe<'_>,
     ) -> Result<(), Violation> {
-        let Some(conn) = self.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
         check_syntax(conn.version, packet.filters.iter())?;
         let mut codes = Vec::new();
         let mut writes = Vec::new();
@@ -334,7 +308,7 @@ impl Shard {
             let malformed = match topic::split_share(filter) {
                 Ok(shared) => {
                     let inner = shared.map_or(filter, |s| s.filter);
-                    topic::check_filter(inner, &self.plane.settings.topic_limits).is_err()
+                    topic::check_filter(inner, &self.cx.plane.settings.topic_limits).is_err()
                 }
                 Err(_) => true,
             };
@@ -342,13 +316,13 @@ impl Shard {
                 codes.push(Reason::TOPIC_FILTER_INVALID.0);
                 continue;
             }
-            let known = self.plane.session(session).is_some_and(|s| s.subscriptions.contains_key(filter));
+            let known = self.cx.plane.session(session).is_some_and(|s| s.subscriptions.contains_key(filter));
             if !known {
                 codes.push(Reason::NO_SUBSCRIPTION_EXISTED.0);
                 continue;
             }
             let serial = self.mark_leaving(session, filter);
-            match self.filter_delete(session, filter) {
+            match amend::filter_delete(&mut self.cx, session, filter) {
                 Some(write) => {
                     writes.push(write);
                     stored.push(Stored { filter: Box::from(filter), index: codes.len(), serial, new: false });
@@ -378,8 +352,12 @@ impl Shard {
         };
         let gate_id = self.set_gate(gate);
         if !writes.is_empty() {
-            let class = self.class();
-            self.commit(Op::Gate { idx: gate_id.0, generation: gate_id.1 }, writes, class);
+            persistence::commit_for(
+                &mut self.cx,
+                session,
+                Op::Gate { idx: gate_id.0, generation: gate_id.1 },
+                writes,
+            );
         }
         self.try_open(gate_id);
         Ok(())
@@ -387,7 +365,7 @@ impl Shard {
 
     /// Notes that an UNSUBSCRIBE of the filter is under way; returns which SUBSCRIBE it ends.
     fn mark_leaving(&mut self, id: SessionId, filter: &str) -> u64 {
-        let subscription = self.plane.session(id).and_then(|s| s.subscriptions.get_mut(filter));
+        let subscription = self.cx.plane.session(id).and_then(|s| s.subscriptions.get_mut(filter));
         subscription.map_or(0, |s| {
             s.leaving = true;
             s.serial
@@ -396,54 +374,27 @@ impl Shard {
 
     /// An UNSUBSCRIBE is in effect, unless a later SUBSCRIBE has made the filter anew.
     pub(crate) fn leave_filter(&mut self, id: SessionId, filter: &str, serial: u64) {
-        let present = self.plane.session(id).and_then(|s| s.subscriptions.get(filter));
+        let present = self.cx.plane.session(id).and_then(|s| s.subscriptions.get(filter));
         if present.is_some_and(|s| s.serial == serial) {
             self.drop_subscription(id, filter);
         }
     }
 
-    /// The write of a filter as it is now; `replay` = what its retained messages are sent as.
-    pub(crate) fn filter_put(&mut self, id: SessionId, filter: &str, replay: u64) -> Option<Write> {
-        let session = self.plane.session(id)?;
-        session.stored.revision?;
-        let subscription = session.subscriptions.get(filter)?;
-        let record = FilterRecord {
-            owner: session.uid,
-            options: subscription.options,
-            id: subscription.id,
-            start: subscription.start.clone(),
-            replay,
-            own_from: subscription.own_from,
-        };
-        let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
-        let key = self.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
-        Some(Write::Put { key, value: record.encode(), expect: Expect::Any })
-    }
-
-    /// The delete of a stored filter.
-    pub(crate) fn filter_delete(&mut self, id: SessionId, filter: &str) -> Option<Write> {
-        let session = self.plane.session(id)?;
-        session.stored.revision?;
-        let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
-        let key = self.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
-        Some(Write::Delete { key, expect: Expect::Any })
-    }
-
     /// Takes a subscription out of session, index and interest.
     pub(crate) fn drop_subscription(&mut self, id: SessionId, filter: &str) {
-        let me = self.me;
-        if !self.plane.session(id).is_some_and(|s| s.subscriptions.contains_key(filter)) {
+        let me = self.cx.me;
+        if !self.cx.plane.session(id).is_some_and(|s| s.subscriptions.contains_key(filter)) {
             return;
         }
         // The session may be absent, when its SUBSCRIBE failed behind it.
-        self.unwatch_backlog(id);
-        let Some(session) = self.plane.session(id) else { return };
+        offline::unwatch_backlog(&mut self.cx, id);
+        let Some(session) = self.cx.plane.session(id) else { return };
         let Some(subscription) = session.subscriptions.remove(filter) else { return };
         session.log_filters = None;
         session.end_replays_of(filter, u64::MAX);
         let (tenant_id, persistent) = (session.mount.tenant(), session.persistent);
         let member = MemberRef { shard: me, session: id, uid: session.uid };
-        let Some(tenant) = self.tenant(tenant_id) else { return };
+        let Some(tenant) = self.cx.tenant(tenant_id) else { return };
         tenant.counters.subscriptions -= 1;
         let mut changes = Vec::new();
         if matches!(topic::split_share(filter), Ok(None)) {
@@ -453,24 +404,24 @@ impl Shard {
                 changes.extend(tenant.remove_durable(filter));
             }
         }
-        self.announce(tenant_id, changes);
-        self.give(tenant_id, Row::Subscriptions, 1);
+        self.cx.announce(tenant_id, changes);
+        self.quotas.release(&mut self.cx, tenant_id, Row::Subscriptions, 1);
         self.scans.cancel_filter(id, filter);
         if let Some(group) = subscription.group {
-            self.return_group_messages_of(id, Some(group));
-            self.keep_inflight(id, Some(group));
-            self.send(group.leader, PeerMsg::GroupLeave { group, member });
+            sharing::return_queued_of(&mut self.cx, id, Some(group));
+            sharing::keep_inflight(&mut self.cx, id, Some(group));
+            self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
         }
-        self.watch_backlog(id);
+        offline::watch_backlog(&mut self.cx, id);
     }
 
     /// Forgets queued messages that no subscription matches any more.
     pub(crate) fn drop_unmatched(&mut self, id: SessionId) {
-        let Some(session) = self.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.session(id) else { return };
         let (tenant, uid) = (session.mount.tenant(), session.uid);
         // The index tells in the time of one publish, however many filters the session has.
-        let Some(index) = self.tenants.get(tenant.0 as usize).map(|t| &t.index) else { return };
-        let lists = &mut self.lists;
+        let Some(index) = self.cx.tenants.get(tenant.0 as usize).map(|t| &t.index) else { return };
+        let lists = &mut self.cx.lists;
         session.feed.pending.retain(|queued| {
             if matches!(queued.source, Source::Group { .. }) {
                 return true;
@@ -483,6 +434,6 @@ impl Shard {
         });
         session.feed.recount();
         session.recount_replays();
-        self.plane.pump(id);
+        self.cx.plane.pump(id);
     }
 }

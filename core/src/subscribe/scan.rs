@@ -4,10 +4,11 @@
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::message::{Message, QoS};
 use crate::session::feed::{Queued, Source};
-use crate::session::outflow::Stage;
 use crate::session::plane::Followup;
+use crate::session::rights;
+use crate::shard::EMBEDDED;
+use crate::shard::context::Context;
 use crate::shard::peer::PeerMsg;
-use crate::shard::{EMBEDDED, Shard};
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Position, Seq};
 use crate::subscribe::updates::RacingUpdates;
@@ -25,6 +26,8 @@ const PAGE: u32 = 256;
 const PAGE_BYTES: usize = 256 * 1024;
 /// Names visited for one page at most: what a filter skips costs too.
 const PAGE_VISITS: u32 = 4096;
+/// Topics visited in one step of the expiry sweep: about a millisecond.
+const SWEEP_VISITS: u32 = 16_384;
 
 /// A subscription whose retained messages are due.
 #[derive(Clone, Debug)]
@@ -51,18 +54,18 @@ struct Scan {
 
 crate::field::fields! { Scan { session, request, cursor, fence } }
 
-/// A page asked of this shard before its index had come as far as the asker.
+/// A request for a page, handled on the tenant's home shard once its index has reached `fence`.
 #[derive(Debug)]
-struct Early {
-    from: ShardIx,
-    tenant: TenantId,
-    cursor: Box<RetainedCursor>,
-    fence: (Partition, Seq),
-    max: u32,
-    token: u64,
+pub(crate) struct PageRequest {
+    pub from: ShardIx,
+    pub tenant: TenantId,
+    pub cursor: Box<RetainedCursor>,
+    pub fence: (Partition, Seq),
+    pub max: u32,
+    pub token: u64,
 }
 
-crate::field::fields! { Early { from, tenant, cursor, fence, max, token } }
+crate::field::fields! { PageRequest { from, tenant, cursor, fence, max, token } }
 
 /// A [`PeerMsg::RetainedGet`] that came early.
 type EarlyGet = (ShardIx, TenantId, SessionId, (Partition, Seq), Vec<Box<str>>);
@@ -78,13 +81,15 @@ pub(crate) struct Scans {
     of: BTreeMap<SessionId, BTreeMap<Box<str>, u64>>,
     /// Tokens of those that wait until their session has room.
     parked: BTreeMap<SessionId, BTreeSet<u64>>,
-    early: Vec<Early>,
-    due: Vec<Early>,
+    early: Vec<PageRequest>,
+    due: Vec<PageRequest>,
     early_gets: Vec<EarlyGet>,
     racing: RacingUpdates,
+    /// The tenant and topic at which the expiry sweep continues.
+    sweep: (u32, Option<Box<RetainedCursor>>),
 }
 
-crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing } }
+crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing, sweep } }
 
 impl Scans {
     pub fn has_ready(&self) -> bool {
@@ -172,15 +177,13 @@ impl Scans {
     pub fn len(&self) -> usize {
         self.scans.len() + self.early.len() + self.due.len()
     }
-}
 
-impl Shard {
     /// Begins to send retained messages of a subscription that is in effect.
-    pub(crate) fn begin_scan(&mut self, session: SessionId, request: ScanRequest) {
+    pub(super) fn begin(&mut self, cx: &mut Context, session: SessionId, request: ScanRequest) {
         // An UNSUBSCRIBE may have overtaken a SUBSCRIBE that the store still had [MQTT-3.10.4-2].
-        let fence = (EMBEDDED, self.plane.head.get(EMBEDDED));
-        let attached = self.plane.is_attached(session);
-        let Some(state) = self.plane.session(session) else { return };
+        let fence = (EMBEDDED, cx.plane.head.get(EMBEDDED));
+        let attached = cx.plane.is_attached(session);
+        let Some(state) = cx.plane.session(session) else { return };
         if !state.subscriptions.contains_key(&request.filter) {
             state.end_replay(request.replay);
             return;
@@ -192,17 +195,17 @@ impl Shard {
         }
         // A second SUBSCRIBE of a filter replaces the scan of the first.
         state.end_replays_of(&request.filter, if request.replay == 0 { u64::MAX } else { request.replay });
-        self.scans.cancel_filter(session, &request.filter);
+        self.cancel_filter(session, &request.filter);
         if attached {
             let cursor = RetainedCursor::new(&request.filter);
-            self.start_scan(session, request, cursor, fence);
+            self.start_scan(cx, session, request, cursor, fence);
         }
     }
 
     /// A session is back: what its replays still owe.
-    pub(crate) fn resume_replays(&mut self, id: SessionId) {
-        self.scans.cancel(id);
-        let Some(session) = self.plane.session(id) else { return };
+    pub(crate) fn resume_replays(&mut self, cx: &mut Context, id: SessionId) {
+        self.cancel(id);
+        let Some(session) = cx.plane.session(id) else { return };
         let mut due = Vec::new();
         for replay in session.replays.iter().flat_map(|r| r.all.values()) {
             let (Some(fence), Some(s)) = (replay.fence, session.subscriptions.get(&replay.filter)) else {
@@ -215,86 +218,80 @@ impl Shard {
             due.push((request, cursor, fence));
         }
         for (request, cursor, fence) in due {
-            self.start_scan(id, request, cursor, fence);
+            self.start_scan(cx, id, request, cursor, fence);
         }
     }
 
     fn start_scan(
         &mut self,
+        cx: &mut Context,
         session: SessionId,
         request: ScanRequest,
         cursor: RetainedCursor,
         fence: (Partition, Seq),
     ) {
         let cursor = Some(Box::new(cursor));
-        let token = self.new_token();
-        self.scans.start(token, Scan { session, request, cursor, fence });
-        self.count_scans(session);
+        let token = cx.new_token();
+        self.start(token, Scan { session, request, cursor, fence });
+        self.count_scans(cx, session);
     }
 
     /// Keeps the session's own note of its scans, which decides whether it wakes them.
-    fn count_scans(&mut self, session: SessionId) {
-        let n = self.scans.count(session);
-        if let Some(session) = self.plane.session(session) {
+    fn count_scans(&mut self, cx: &mut Context, session: SessionId) {
+        let n = self.count(session);
+        if let Some(session) = cx.plane.session(session) {
             session.scans = n as u32;
         }
     }
 
     /// Asks for one page of the first ready scan, or answers one that came early.
-    pub(crate) fn step_scans(&mut self, budget: &mut u32) {
+    pub(crate) fn step(&mut self, cx: &mut Context, budget: &mut u32) {
         *budget = budget.saturating_sub(PAGE);
-        if let Some(due) = self.scans.due.pop() {
-            self.retained_read(due.from, due.tenant, due.cursor, due.fence, due.max, due.token);
+        if let Some(due) = self.due.pop() {
+            self.retained_read(cx, due);
             return;
         }
-        let Some(token) = self.scans.ready.pop_first() else { return };
-        let Some(session_id) = self.scans.scans.get(&token).map(|s| s.session) else { return };
-        let settings = &self.plane.settings;
+        let Some(token) = self.ready.pop_first() else { return };
+        let Some(session_id) = self.scans.get(&token).map(|s| s.session) else { return };
+        let settings = &cx.plane.settings;
         let (queue, bytes, high) = (settings.queue_messages, settings.queue_bytes, settings.out_high_water);
-        let room = self.plane.session(session_id).map(|s| {
+        let room = cx.plane.session(session_id).map(|s| {
             let free = (queue / 2).max(1).saturating_sub(s.feed.pending.len());
             (if s.feed.pending_bytes >= bytes / 2 { 0 } else { free }, s.conn, s.mount.tenant())
         });
         let (room, conn, tenant) = match room {
             Some((room, Some(conn), tenant)) => (room, conn, tenant),
             Some((_, None, _)) | None => {
-                self.scans.cancel(session_id);
+                self.cancel(session_id);
                 return;
             }
         };
-        let blocked = self.plane.conn(conn).is_none_or(|c| c.out.len() >= high / 2);
-        let Some(scan) = self.scans.scans.get_mut(&token) else { return };
+        let blocked = cx.plane.conn(conn).is_none_or(|c| c.out.len() >= high / 2);
+        let Some(scan) = self.scans.get_mut(&token) else { return };
         if room == 0 || blocked {
             // `pump` wakes it when there is room.
-            self.plane.counters.scans_parked += 1;
-            self.scans.parked.entry(session_id).or_default().insert(token);
+            cx.plane.counters.scans_parked += 1;
+            self.parked.entry(session_id).or_default().insert(token);
             return;
         }
         let Some(cursor) = scan.cursor.take() else { return };
         // The home shard must have seen every update that this shard has delivered.
-        let fence = (EMBEDDED, self.plane.head.get(EMBEDDED));
-        self.scans.racing.begin(token, fence.1);
-        let home = self.home(tenant);
+        let fence = (EMBEDDED, cx.plane.head.get(EMBEDDED));
+        self.racing.begin(token, fence.1);
+        let home = cx.home(tenant);
         let max = PAGE.min(room as u32);
-        self.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
+        cx.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
     }
 
     /// Another shard (or this one) asks for a page.
-    pub(crate) fn retained_read(
-        &mut self,
-        from: ShardIx,
-        tenant: TenantId,
-        mut cursor: Box<RetainedCursor>,
-        fence: (Partition, Seq),
-        max: u32,
-        token: u64,
-    ) {
-        if !self.plane.head.covers(fence.0, fence.1) {
-            self.scans.early.push(Early { from, tenant, cursor, fence, max, token });
+    pub(crate) fn retained_read(&mut self, cx: &mut Context, request: PageRequest) {
+        let PageRequest { from, tenant, mut cursor, fence, max, token } = request;
+        if !cx.plane.head.covers(fence.0, fence.1) {
+            self.early.push(PageRequest { from, tenant, cursor, fence, max, token });
             return;
         }
-        let now = self.plane.now.wall;
-        let Some(state) = self.tenant(tenant) else { return };
+        let now = cx.plane.now.wall;
+        let Some(state) = cx.tenant(tenant) else { return };
         let mut entries = Vec::new();
         let mut expired: Vec<Box<str>> = Vec::new();
         let mut budget = PAGE_VISITS;
@@ -317,136 +314,194 @@ impl Shard {
             state.remove_retained(&name);
         }
         let done = step == ScanStep::Done;
-        self.send(from, PeerMsg::RetainedPage { token, cursor, entries, done });
+        cx.send(from, PeerMsg::RetainedPage { token, cursor, entries, done });
     }
 
     /// A page arrived for one of our sessions.
     pub(crate) fn retained_page(
         &mut self,
+        cx: &mut Context,
         token: u64,
         cursor: Box<RetainedCursor>,
         mut entries: Vec<(Seq, Arc<Message>)>,
         done: bool,
     ) {
-        let Some(scan) = self.scans.scans.get_mut(&token) else { return };
+        let Some(scan) = self.scans.get_mut(&token) else { return };
         let (session, request) = (scan.session, scan.request.clone());
         scan.cursor = Some(cursor);
         entries.retain(|(seq, _)| *seq <= scan.fence.1);
-        self.scans.racing.remove_stale(&mut entries);
-        self.scans.racing.end(token);
+        self.racing.remove_stale(&mut entries);
+        self.racing.end(token);
         for (seq, message) in entries {
-            self.queue_retained(session, &request, seq, message);
+            queue_retained(cx, session, &request, seq, message);
         }
         if done {
-            self.scans.cancel_filter(session, &request.filter);
-            self.replay_scanned(session, request.replay);
+            self.cancel_filter(session, &request.filter);
+            replay_scanned(cx, session, request.replay);
         } else {
-            self.scans.ready.insert(token);
+            self.ready.insert(token);
         }
-        self.count_scans(session);
-        self.plane.pump(session);
-    }
-
-    /// All of a replay is queued.
-    fn replay_scanned(&mut self, id: SessionId, number: u64) {
-        let Some(session) = self.plane.session(id) else { return };
-        if session.replay_scanned(number) && session.persistent && !session.stored.moved {
-            session.stored.moved = true;
-            self.plane.followups.push(Followup::Moved(id));
-        }
-    }
-
-    fn queue_retained(&mut self, session: SessionId, request: &ScanRequest, seq: Seq, message: Arc<Message>) {
-        let qos = message.qos.min(request.qos);
-        if !self.may_receive(session, &message, qos) {
-            return;
-        }
-        if request.resumed && qos == QoS::AtMostOnce {
-            return;
-        }
-        // [MQTT-3.8.3-3] speaks of retained messages as of others.
-        let state = self.plane.session(session).filter(|s| s.uid == message.publisher);
-        let filter = state.and_then(|s| s.subscriptions.get(&request.filter));
-        if filter.is_some_and(|s| s.options.no_local) {
-            return;
-        }
-        if let Some(replay) = self.plane.session(session).and_then(|s| s.replay(request.replay)) {
-            replay.queued += 1;
-        }
-        let mut sub_ids = SmallVec::new();
-        if request.sub_id != 0 {
-            sub_ids.push(request.sub_id);
-        }
-        // [MQTT-3.3.1-8] A message sent because of a new subscription has RETAIN 1.
-        self.plane.enqueue(
-            session,
-            Queued {
-                message,
-                pos: (qos > QoS::AtMostOnce).then_some((EMBEDDED, seq)),
-                source: Source::Retained { replay: request.replay },
-                qos,
-                retain: true,
-                sub_ids,
-            },
-        );
-    }
-}
-
-/// Bodies of retained messages that were in flight when the node died.
-impl Shard {
-    /// Asks the home shard for them.
-    pub(crate) fn ask_lost_bodies(&mut self, id: SessionId) {
-        let fence = (EMBEDDED, self.plane.head.get(EMBEDDED));
-        let Some(session) = self.plane.session(id) else { return };
-        let Some(replays) = &session.replays else { return };
-        let names = replays.names.values().cloned().collect();
-        let tenant = session.mount.tenant();
-        let home = self.home(tenant);
-        self.send(home, PeerMsg::RetainedGet { tenant, session: id, fence, names });
+        self.count_scans(cx, session);
+        cx.plane.pump(session);
     }
 
     /// The index may have come as far as those who asked early.
-    pub(crate) fn answer_early_gets(&mut self) {
-        for (from, tenant, session, fence, names) in self.scans.take_early_gets() {
-            self.retained_get(from, tenant, session, fence, names);
+    pub(crate) fn answer_early_gets(&mut self, cx: &mut Context) {
+        for (from, tenant, session, fence, names) in self.take_early_gets() {
+            self.retained_get(cx, from, tenant, session, fence, names);
         }
     }
 
     /// Another shard (or this one) asks for single messages.
     pub(crate) fn retained_get(
         &mut self,
+        cx: &mut Context,
         from: ShardIx,
         tenant: TenantId,
         session: SessionId,
         fence: (Partition, Seq),
         names: Vec<Box<str>>,
     ) {
-        if self.restoring || !self.plane.head.covers(fence.0, fence.1) {
-            self.scans.early_gets.push((from, tenant, session, fence, names));
+        if cx.restoring || !cx.plane.head.covers(fence.0, fence.1) {
+            self.early_gets.push((from, tenant, session, fence, names));
             return;
         }
-        let Some(state) = self.tenant(tenant) else { return };
+        let Some(state) = cx.tenant(tenant) else { return };
         let found = names.iter().filter_map(|name| state.retained.get(name));
         let entries = found.map(|r| (r.seq, Arc::clone(&r.message))).collect();
-        self.send(from, PeerMsg::RetainedGot { session, entries });
+        cx.send(from, PeerMsg::RetainedGot { session, entries });
     }
 
-    /// They came, but for those that were replaced: the newer message comes through the subscription.
-    pub(crate) fn retained_got(&mut self, id: SessionId, entries: &[(Seq, Arc<Message>)]) {
-        let attached = self.plane.is_attached(id);
-        let Some(session) = self.plane.session(id) else { return };
-        let asked = session.replays.as_mut().map(|r| core::mem::take(&mut r.names)).unwrap_or_default();
-        if asked.is_empty() {
-            return;
-        }
-        for entry in &mut session.out.inflight {
-            let body = entries.iter().find(|(seq, _)| entry.pos == Some((EMBEDDED, *seq)));
-            if let (Some((_, message)), Stage::Sent, None) = (body, entry.stage, &entry.message) {
-                entry.message = Some(Arc::clone(message));
+    /// Forgets retained messages that have expired, of all tenants in turn and some at a time: a subscriber that finds them may
+    /// never come, and they take the room of others. Those of topics that begin with `$` wait for one.
+    pub(crate) fn sweep_expired(&mut self, cx: &mut Context) {
+        let now = cx.plane.now.wall;
+        let mut budget = SWEEP_VISITS;
+        for _ in 0..cx.tenants.len() {
+            let (number, cursor) = core::mem::take(&mut self.sweep);
+            let number = if (number as usize) < cx.tenants.len() { number } else { 0 };
+            let Some(tenant) = cx.tenants.get_mut(number as usize) else { return };
+            if tenant.retained.is_empty() {
+                self.sweep = (number + 1, None);
+                continue;
             }
+            let mut cursor = cursor.unwrap_or_else(|| Box::new(RetainedCursor::new("#")));
+            let mut expired: Vec<Box<str>> = Vec::new();
+            let step = tenant.retained.scan_with(&mut cursor, &mut budget, |name, retained| {
+                if retained.message.is_expired(now) {
+                    expired.push(Box::from(name));
+                }
+                ControlFlow::Continue(())
+            });
+            for name in expired {
+                tenant.remove_retained(&name);
+            }
+            if step == ScanStep::More {
+                self.sweep = (number, Some(cursor));
+                return;
+            }
+            self.sweep = (number + 1, None);
         }
-        if attached {
-            self.resume_flow(id);
+    }
+}
+
+/// All of a replay is queued.
+fn replay_scanned(cx: &mut Context, id: SessionId, number: u64) {
+    let Some(session) = cx.plane.session(id) else { return };
+    if session.replay_scanned(number) && session.persistent && !session.stored.moved {
+        session.stored.moved = true;
+        cx.plane.followups.push(Followup::Moved(id));
+    }
+}
+
+fn queue_retained(
+    cx: &mut Context,
+    session: SessionId,
+    request: &ScanRequest,
+    seq: Seq,
+    message: Arc<Message>,
+) {
+    let qos = message.qos.min(request.qos);
+    if !rights::may_receive(cx, session, &message, qos) {
+        return;
+    }
+    if request.resumed && qos == QoS::AtMostOnce {
+        return;
+    }
+    // [MQTT-3.8.3-3] speaks of retained messages as of others.
+    let state = cx.plane.session(session).filter(|s| s.uid == message.publisher);
+    let filter = state.and_then(|s| s.subscriptions.get(&request.filter));
+    if filter.is_some_and(|s| s.options.no_local) {
+        return;
+    }
+    if let Some(replay) = cx.plane.session(session).and_then(|s| s.replay(request.replay)) {
+        replay.queued += 1;
+    }
+    let mut sub_ids = SmallVec::new();
+    if request.sub_id != 0 {
+        sub_ids.push(request.sub_id);
+    }
+    // [MQTT-3.3.1-8] A message sent because of a new subscription has RETAIN 1.
+    cx.plane.enqueue(
+        session,
+        Queued {
+            message,
+            pos: (qos > QoS::AtMostOnce).then_some((EMBEDDED, seq)),
+            source: Source::Retained { replay: request.replay },
+            qos,
+            retain: true,
+            sub_ids,
+        },
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::fixture::*;
+    use crate::shard::tenants::Retained;
+
+    #[test]
+    fn a_page_waits_until_the_index_has_reached_its_fence() {
+        let (mut scans, mut cx) = (Scans::default(), context(1));
+        scans.retained_read(
+            &mut cx,
+            PageRequest {
+                from: ShardIx(0),
+                tenant: TENANT,
+                cursor: Box::new(RetainedCursor::new("#")),
+                fence: (EMBEDDED, Seq(5)),
+                max: 10,
+                token: 1,
+            },
+        );
+        assert!(sent(&mut cx).is_empty() && !scans.has_ready());
+        for (topic, seq) in [("before", Seq(5)), ("after", Seq(6))] {
+            cx.tenants[0].set_retained(topic, Retained { partition: EMBEDDED, seq, message: message(topic) });
+            cx.plane.head.raise(EMBEDDED, seq);
         }
+        scans.head_moved(&cx.plane.head);
+        scans.step(&mut cx, &mut 1);
+        let Some(PeerMsg::RetainedPage { entries, done: true, .. }) = sent(&mut cx).pop() else {
+            panic!("no page")
+        };
+        assert_eq!(entries, [(Seq(5), message("before"))]);
+    }
+
+    #[test]
+    fn a_scan_pauses_while_the_queue_is_full() {
+        let (mut scans, mut cx) = (Scans::default(), context(1));
+        let id = connect(&mut cx, "c");
+        let request =
+            ScanRequest { filter: "#".into(), qos: QoS::AtLeastOnce, sub_id: 0, replay: 0, resumed: false };
+        scans.start_scan(&mut cx, id, request, RetainedCursor::new("#"), (EMBEDDED, Seq(0)));
+        for (queued_bytes, requests) in [(usize::MAX, 0), (0, 1)] {
+            cx.plane.session(id).unwrap().feed.pending_bytes = queued_bytes;
+            scans.wake(id);
+            scans.step(&mut cx, &mut 1);
+            assert_eq!(sent(&mut cx).len(), requests);
+        }
+        scans.cancel(id);
+        assert_eq!(scans.len(), 0);
     }
 }

@@ -1,0 +1,376 @@
+//! Reliable links to the shards of other nodes. NATS may lose, duplicate or delay a message; a link delivers it once and in
+//! order while both nodes live. After either side declares the other dead, both start a new epoch.
+//!
+//! Each link has a local shard number above this node's own, so senders need not know where a shard is.
+
+use super::mail::Letter;
+use crate::ids::NodeId;
+use crate::ids::ShardIx;
+use crate::ids::TenantId;
+use crate::shard::input::Effect;
+use crate::shard::peer::PeerMsg;
+use crate::time::Mono;
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// Numbers from here on are shards of other nodes.
+const FIRST_REMOTE: u16 = 0x8000;
+/// How long an answer is waited for before letters are sent again, ms.
+pub(crate) const RESEND_MS: u64 = 200;
+/// Letters that are sent again at a time.
+const RESEND_MAX: usize = 64;
+
+/// The correspondence with one shard of another node.
+#[derive(Debug)]
+struct Link {
+    node: NodeId,
+    shard: ShardIx,
+    run: u64,
+    /// Sent and not confirmed.
+    out: VecDeque<Letter>,
+    /// The last that was sent again while more waited behind it; 0 = none.
+    repeated: u64,
+    sent: u64,
+    heard: (u64, u64),
+    /// Something came since this side last wrote.
+    ack_due: bool,
+    /// The other node is gone, or was taken for it: whatever comes later goes by another link.
+    closed: bool,
+}
+
+crate::field::fields! { Link { node, shard, run, out, repeated, sent, heard, ack_due, closed } }
+
+impl Link {
+    /// The other side took this one for gone and knows nothing of what was said, if a letter of a new run of its does not
+    /// go on from there.
+    fn is_reset_by(&self, letter: &Letter) -> bool {
+        let confirmed = self.sent - self.out.len() as u64;
+        let is_new = self.heard.0 > 0 && letter.run > self.heard.0;
+        is_new && (letter.heard.0 != self.run || letter.heard.1 < confirmed)
+    }
+
+    /// The oldest that are not confirmed, to be sent again.
+    fn retransmission(&mut self) -> Vec<Letter> {
+        let (heard, more) = (self.heard, self.out.len() > RESEND_MAX);
+        let letters = self.out.iter_mut().take(RESEND_MAX).map(|letter| {
+            letter.heard = heard;
+            letter.clone()
+        });
+        let letters: Vec<Letter> = letters.collect();
+        self.repeated = letters.last().filter(|_| more).map_or(0, |last| last.number);
+        letters
+    }
+
+    /// The other side has heard all up to `upto`. If that is just what was sent again, something had been lost, and it has taken
+    /// nothing behind that: the next are due at once, or a busy link would never catch up.
+    fn confirm(&mut self, upto: u64) -> Vec<Letter> {
+        while self.out.front().is_some_and(|letter| letter.number <= upto) {
+            self.out.pop_front();
+        }
+        if self.repeated > 0 && self.repeated == upto { self.retransmission() } else { Vec::new() }
+    }
+
+    fn begun(&self) -> Mono {
+        Mono(self.run >> 8)
+    }
+
+    fn close(&mut self) {
+        self.closed = true;
+        self.out.clear();
+        self.ack_due = false;
+    }
+
+    /// Letters about a tenant that has ended could not be read any more. Their places are kept, or the receiver would wait
+    /// for them before it reads on.
+    pub fn forget_tenant(&mut self, tenant: TenantId) {
+        for letter in &mut self.out {
+            let is_void = match letter.msg.as_deref() {
+                Some(PeerMsg::GroupJoin(join)) => join.tenant == tenant,
+                Some(PeerMsg::GroupDeliver { message, .. }) => message.tenant == tenant,
+                Some(_) | None => false,
+            };
+            if is_void {
+                letter.msg = None;
+                letter.places = Vec::new();
+            }
+        }
+    }
+}
+
+/// Calls `f` with each number of a shard that a message holds.
+fn each_shard(msg: &mut PeerMsg, mut f: impl FnMut(&mut ShardIx)) {
+    match msg {
+        PeerMsg::GroupJoin(join) => f(&mut join.member.shard),
+        PeerMsg::Joined { group, .. } => f(&mut group.leader),
+        PeerMsg::GroupLeave { group, member }
+        | PeerMsg::GroupPresence { group, member, .. }
+        | PeerMsg::GroupDeliver { group, member, .. }
+        | PeerMsg::GroupRecall { group, member }
+        | PeerMsg::GroupAsk { group, member }
+        | PeerMsg::GroupSettled { group, member, .. } => {
+            f(&mut group.leader);
+            f(&mut member.shard);
+        }
+        // These stay within a node.
+        PeerMsg::Remains { .. }
+        | PeerMsg::Interest { .. }
+        | PeerMsg::Fence { .. }
+        | PeerMsg::InterestSeen { .. }
+        | PeerMsg::Full { .. }
+        | PeerMsg::Route { .. }
+        | PeerMsg::Routes(_)
+        | PeerMsg::RetainedRead { .. }
+        | PeerMsg::RetainedPage { .. }
+        | PeerMsg::RetainedGet { .. }
+        | PeerMsg::RetainedGot { .. }
+        | PeerMsg::Quota(_)
+        | PeerMsg::SysReport { .. } => {}
+    }
+}
+
+/// Whether a shard number belongs to another node.
+pub(crate) const fn is_remote(shard: ShardIx) -> bool {
+    shard.0 >= FIRST_REMOTE
+}
+
+/// The epoch of an incoming message, compared with its link's.
+pub(crate) enum Epoch {
+    Current,
+    /// Both sides have just restarted the link. The message is ignored and will be retransmitted.
+    Contested,
+    /// The peer restarted the link that had this number. Messages in flight on it are lost.
+    Replaced(ShardIx),
+}
+
+/// All links of one shard.
+#[derive(Debug)]
+pub(crate) struct Links {
+    /// This node; `None` outside a cluster.
+    node: Option<NodeId>,
+    links: Vec<Link>,
+}
+
+crate::field::fields! { Links { node, links } }
+
+impl Links {
+    pub const fn new(node: Option<NodeId>) -> Links {
+        Links { node, links: Vec::new() }
+    }
+
+    fn get(&self, number: ShardIx) -> Option<&Link> {
+        self.links.get(usize::from(number.0.checked_sub(FIRST_REMOTE)?))
+    }
+
+    fn get_mut(&mut self, number: ShardIx) -> Option<&mut Link> {
+        self.links.get_mut(usize::from(number.0.checked_sub(FIRST_REMOTE)?))
+    }
+
+    /// The local number of any node's shard. Opens a link if necessary.
+    pub fn number_of(&mut self, node: NodeId, shard: ShardIx, now: Mono) -> ShardIx {
+        if self.node.is_none_or(|own| own == node) {
+            return shard;
+        }
+        let known = self.links.iter().position(|l| l.node == node && l.shard == shard && !l.closed);
+        let at = known.unwrap_or_else(|| {
+            let run = now.0 << 8 | (self.links.len() as u64 & 0xFF);
+            let (out, heard) = (VecDeque::new(), (0, 0));
+            self.links.push(Link {
+                node,
+                shard,
+                run,
+                out,
+                repeated: 0,
+                sent: 0,
+                heard,
+                ack_due: false,
+                closed: false,
+            });
+            self.links.len() - 1
+        });
+        ShardIx(FIRST_REMOTE + at as u16)
+    }
+
+    /// The node and shard that a local number stands for.
+    pub fn place_of(&self, number: ShardIx) -> Option<(NodeId, ShardIx)> {
+        if is_remote(number) {
+            self.get(number).map(|l| (l.node, l.shard))
+        } else {
+            Some((self.node?, number))
+        }
+    }
+
+    pub fn node_at(&self, number: ShardIx) -> Option<NodeId> {
+        self.place_of(number).map(|(node, _)| node)
+    }
+
+    /// The numbers of all links to a node, including closed ones.
+    pub fn numbers_of(&self, node: NodeId) -> Vec<ShardIx> {
+        (FIRST_REMOTE..=u16::MAX)
+            .zip(&self.links)
+            .filter(|(_, l)| l.node == node)
+            .map(|(number, _)| ShardIx(number))
+            .collect()
+    }
+
+    /// Like [`Links::place_of`], but only if the link is closed.
+    pub fn closed_at(&self, number: ShardIx) -> Option<(NodeId, ShardIx)> {
+        self.get(number).filter(|l| l.closed).map(|l| (l.node, l.shard))
+    }
+
+    /// Sends a message, or only the epoch. Returns true if the retransmission timer is needed.
+    pub fn send(&mut self, to: ShardIx, mut msg: Option<Box<PeerMsg>>, effects: &mut Vec<Effect>) -> bool {
+        let mut places = Vec::new();
+        if let Some(msg) = &mut msg {
+            each_shard(msg, |shard| {
+                places.push(self.place_of(*shard).unwrap_or((self.node.unwrap_or_default(), *shard)));
+                *shard = ShardIx(places.len() as u16 - 1);
+            });
+        }
+        let Some(link) = self.get_mut(to).filter(|l| !l.closed) else { return false };
+        link.sent += 1;
+        link.ack_due = false;
+        let letter = Letter { run: link.run, number: link.sent, heard: link.heard, places, msg };
+        link.out.push_back(letter.clone());
+        effects.push(Effect::Letter { to: link.node, shard: link.shard, letter });
+        link.out.len() == 1
+    }
+
+    /// Retransmits unacknowledged messages. Returns true if there are any.
+    pub fn retransmit(&mut self, effects: &mut Vec<Effect>) -> bool {
+        for link in &mut self.links {
+            let (to, shard) = (link.node, link.shard);
+            effects.extend(link.retransmission().into_iter().map(|letter| Effect::Letter {
+                to,
+                shard,
+                letter,
+            }));
+        }
+        self.links.iter().any(|link| !link.out.is_empty())
+    }
+
+    /// Sends the acknowledgements that no message has carried.
+    #[inline]
+    pub fn acknowledge(&mut self, effects: &mut Vec<Effect>) {
+        for link in self.links.iter_mut().filter(|l| l.ack_due) {
+            link.ack_due = false;
+            let letter =
+                Letter { run: link.run, number: 0, heard: link.heard, places: Vec::new(), msg: None };
+            effects.push(Effect::Letter { to: link.node, shard: link.shard, letter });
+        }
+    }
+
+    /// Replaces the link if `letter` shows that the peer has restarted it.
+    pub fn check_epoch(&mut self, (from, shard): (NodeId, ShardIx), letter: &Letter, now: Mono) -> Epoch {
+        // If both sides have just restarted, the lower node ID yields first.
+        let hold_ms = if self.node < Some(from) { RESEND_MS } else { 10 * RESEND_MS };
+        let former = self.number_of(from, shard, now);
+        let Some(link) = self.get_mut(former).filter(|link| link.is_reset_by(letter)) else {
+            return Epoch::Current;
+        };
+        if now.micros_since(link.begun()) < hold_ms * 1000 {
+            return Epoch::Contested;
+        }
+        link.close();
+        let number = self.number_of(from, shard, now);
+        if let Some(link) = self.get_mut(number) {
+            // Without this the peer would restart again.
+            link.heard = (letter.run, 0);
+        }
+        Epoch::Replaced(former)
+    }
+
+    /// Returns the message and its sender's local number if it is the next in order.
+    pub fn receive(
+        &mut self,
+        (to, shard): (NodeId, ShardIx),
+        letter: Letter,
+        now: Mono,
+        effects: &mut Vec<Effect>,
+    ) -> Option<(ShardIx, PeerMsg)> {
+        let number = self.number_of(to, shard, now);
+        let link = self.get_mut(number)?;
+        if letter.run > link.heard.0 {
+            link.heard = (letter.run, 0);
+        }
+        if letter.heard.0 == link.run {
+            effects.extend(link.confirm(letter.heard.1).into_iter().map(|letter| Effect::Letter {
+                to,
+                shard,
+                letter,
+            }));
+        }
+        if letter.number == 0 || letter.run < link.heard.0 {
+            return None;
+        }
+        link.ack_due = true;
+        if letter.number != link.heard.1 + 1 {
+            return None;
+        }
+        link.heard.1 += 1;
+        let mut msg = letter.msg?;
+        let places: Vec<ShardIx> =
+            letter.places.into_iter().map(|(node, shard)| self.number_of(node, shard, now)).collect();
+        each_shard(&mut msg, |shard| *shard = places.get(usize::from(shard.0)).copied().unwrap_or(*shard));
+        Some((number, *msg))
+    }
+
+    /// The shards of a node to which there has been a link.
+    pub fn shards_of(&self, node: NodeId) -> BTreeSet<ShardIx> {
+        self.links.iter().filter(|l| l.node == node).map(|l| l.shard).collect()
+    }
+
+    /// Closes the links to one node, or to all.
+    pub fn close(&mut self, node: Option<NodeId>) {
+        self.links.iter_mut().filter(|l| node.is_none_or(|node| l.node == node)).for_each(Link::close);
+    }
+
+    pub fn forget_tenant(&mut self, tenant: TenantId) {
+        self.links.iter_mut().for_each(|link| link.forget_tenant(tenant));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn link(letters: u64) -> Link {
+        let letter = |number| Letter { run: 1, number, heard: (0, 0), places: Vec::new(), msg: None };
+        let (node, shard, out) = (NodeId(2), ShardIx(0), (1..=letters).map(letter).collect());
+        Link {
+            node,
+            shard,
+            run: 1,
+            out,
+            repeated: 0,
+            sent: letters,
+            heard: (0, 0),
+            ack_due: false,
+            closed: false,
+        }
+    }
+
+    #[test]
+    fn behind_a_lost_letter_all_is_sent_again_as_fast_as_it_is_confirmed() {
+        let mut link = link(300);
+        let (mut taken, mut again) = (0, link.retransmission());
+        while let Some(last) = again.last() {
+            assert_eq!(again[0].number, taken + 1);
+            taken = last.number;
+            // The confirmation may come in parts.
+            assert!(link.confirm(taken - 1).is_empty());
+            again = link.confirm(taken);
+        }
+        assert_eq!((taken, link.out.len()), (300, 0));
+    }
+
+    #[test]
+    fn where_nothing_was_lost_nothing_more_is_sent_again() {
+        let mut link = link(300);
+        assert_eq!(link.retransmission().len(), RESEND_MAX);
+        // It had them, and those behind them.
+        assert!(link.confirm(200).is_empty());
+        assert!(link.confirm(300).is_empty());
+    }
+}

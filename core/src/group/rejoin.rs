@@ -1,0 +1,277 @@
+//! Members of shared subscriptions join again, when their leader is another from now on, or when mail between the two began
+//! anew ([`crate::cluster::mail`]) and whatever was on its way is lost. Either side may be the only one to know of that: so
+//! sessions join by themselves, and a leader asks members whom it can no longer reach.
+
+use crate::group::Groups;
+use crate::group::{Group, GroupName};
+use crate::ids::{NodeId, SessionId, SessionUid, ShardIx};
+use crate::message::QoS;
+use crate::quota::Quotas;
+use crate::session::sharing;
+use crate::shard::EMBEDDED;
+use crate::shard::context::Context;
+use crate::shard::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg};
+use crate::shard::timers::Timer;
+use crate::store::position::{Position, Seq};
+use crate::topic;
+use crate::topic::Shared;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// Pause before a join without an answer is sent again, ms: whoever passed it on may have taken a node for alive.
+const JOIN_MS: u64 = 2000;
+
+/// A session of this shard in a group.
+pub(crate) struct LocalMember {
+    session: SessionId,
+    filter: Box<str>,
+    qos: QoS,
+    pub group: GroupRef,
+    /// The leader's node.
+    pub node: Option<NodeId>,
+}
+
+impl Groups {
+    /// The others took this node for gone: what they knew of its members they have forgotten.
+    pub(crate) fn lease_lost(&mut self, cx: &mut Context, quotas: &Quotas) {
+        let own = cx.node();
+        cx.links.close(None);
+        self.rejoin(cx, None, |m| m.node != own);
+        self.resend_joins(cx);
+        self.probe_members(cx, quotas);
+    }
+
+    /// As [`Groups::lease_lost`], by one shard of another node, whose number here was `shard` until now.
+    pub(crate) fn link_reset(&mut self, cx: &mut Context, quotas: &Quotas, shard: ShardIx) {
+        self.rejoin(cx, None, |m| m.group.leader == shard);
+        for id in self.suspend_members(cx, &[shard]) {
+            self.assign(cx, id);
+        }
+        self.resend_joins(cx);
+        self.probe_members(cx, quotas);
+    }
+
+    /// Nobody reads any more what is sent to members by these numbers of their shards. What they had comes back, and they
+    /// get nothing until they have joined again. Returns the groups that it concerns.
+    pub(super) fn suspend_members(&mut self, cx: &mut Context, numbers: &[ShardIx]) -> Vec<(u32, u32)> {
+        let now = cx.plane.now.mono;
+        let gone = |at: &MemberRef| numbers.contains(&at.shard);
+        let concerns = |group: &Group| {
+            group.members.iter().any(|m| gone(&m.at)) || group.outstanding.values().any(|o| gone(&o.to))
+        };
+        let groups = self.slab.iter().filter(|(_, _, group)| concerns(group));
+        let found: Vec<(u32, u32)> = groups.map(|(idx, generation, _)| (idx, generation)).collect();
+        for id in &found {
+            let Some(group) = self.get(*id) else { continue };
+            group.take_back(gone);
+            for member in group.members.iter_mut().filter(|m| gone(&m.at)) {
+                member.window = 0;
+                member.away_since = Some(now);
+            }
+        }
+        found
+    }
+
+    /// A node is back before anybody had to take over what it left: its members have as long as they would after a failure.
+    pub(crate) fn node_returned(&mut self, cx: &mut Context, quotas: &Quotas, node: NodeId) {
+        let mut numbers = cx.links.numbers_of(node);
+        // Some may have joined again already.
+        numbers.retain(|number| cx.links.closed_at(*number).is_some());
+        for id in self.suspend_members(cx, &numbers) {
+            self.assign(cx, id);
+        }
+        self.probe_members(cx, quotas);
+    }
+
+    /// Asks members that cannot be reached by the number that is known of their shard whether they are still there. Who is
+    /// joins again. A session that has ended says nothing, and is in the group no more after some time.
+    fn probe_members(&mut self, cx: &mut Context, quotas: &Quotas) {
+        let members = self.slab.iter().flat_map(|(_, _, group)| &group.members);
+        let cut = members.filter(|m| m.away_since.is_none() && cx.links.closed_at(m.at.shard).is_some());
+        let numbers: Vec<ShardIx> = cut.map(|m| m.at.shard).collect();
+        if !numbers.is_empty() {
+            for id in self.suspend_members(cx, &numbers) {
+                self.assign(cx, id);
+            }
+        }
+        let Some(membership) = &cx.membership else { return };
+        let (now, grace) = (cx.plane.now.mono, membership.config().grace_ms * 1000);
+        let mut lost: Vec<((u32, u32), SessionUid)> = Vec::new();
+        let mut asked: Vec<(NodeId, ShardIx, PeerMsg)> = Vec::new();
+        for (idx, generation, group) in self.slab.iter() {
+            for member in &group.members {
+                // Of nodes that are gone others take over the sessions, and join for them.
+                let Some((node, shard)) =
+                    cx.links.closed_at(member.at.shard).filter(|at| membership.is_live(at.0))
+                else {
+                    continue;
+                };
+                if member.away_since.is_some_and(|since| now.micros_since(since) >= grace) {
+                    lost.push(((idx, generation), member.at.uid));
+                } else {
+                    let group = GroupRef { leader: cx.me, idx, generation };
+                    asked.push((node, shard, PeerMsg::GroupAsk { group, member: member.at }));
+                }
+            }
+        }
+        for (id, uid) in lost {
+            self.remove_members(cx, quotas, id, |m| m.at.uid == uid);
+        }
+        if !asked.is_empty() {
+            arm_joins(cx);
+        }
+        for (node, shard, ask) in asked {
+            let to = cx.number_of(node, shard);
+            cx.send(to, ask);
+        }
+    }
+
+    /// A leader could not reach one of our sessions. Many may be asked about at once, so only this one is looked at.
+    pub(crate) fn join_if_member(&mut self, cx: &mut Context, group: GroupRef, member: MemberRef) {
+        let Some(session) = cx.plane.session(member.session).filter(|s| s.uid == member.uid) else {
+            return;
+        };
+        let of_group = session.subscriptions.iter().filter(|(_, s)| s.group == Some(group));
+        let found: Vec<(Box<str>, QoS)> = of_group.map(|(f, s)| (f.clone(), s.options.qos)).collect();
+        let start = cx.plane.head.clone();
+        for (filter, qos) in found {
+            self.rejoin_session(cx, member.session, filter, qos, start.clone());
+        }
+    }
+
+    /// Joins may still be without an answer, and members too.
+    pub(crate) fn joins_due(&mut self, cx: &mut Context, quotas: &Quotas) {
+        self.resend_joins(cx);
+        self.probe_members(cx, quotas);
+    }
+
+    /// Joins that were on their way go there again.
+    pub(super) fn resend_joins(&mut self, cx: &mut Context) {
+        let waiting: Vec<GroupJoin> = self.joins.values().cloned().collect();
+        for join in waiting {
+            self.send_join(cx, join);
+        }
+    }
+
+    /// Sends a join to the shard that speaks for the group on this node.
+    pub(crate) fn send_join(&mut self, cx: &mut Context, join: GroupJoin) {
+        let to = cx.leader_of(join.tenant, &join.group, &join.filter);
+        if cx.is_clustered() {
+            self.joins.insert(join.token, join.clone());
+        }
+        arm_joins(cx);
+        cx.send(to, PeerMsg::GroupJoin(Box::new(join)));
+    }
+
+    /// Sessions of which `again` is true join once more, wherever their group is led now. A group whose record has no cursor
+    /// goes on above `from`, or with what comes now: nobody is known to have handed out what came after a leader's last sign of
+    /// life.
+    pub(super) fn rejoin(
+        &mut self,
+        cx: &mut Context,
+        from: Option<Seq>,
+        again: impl Fn(&LocalMember) -> bool,
+    ) {
+        let mut start = cx.plane.head.clone();
+        if let Some(from) = from {
+            start.lower(EMBEDDED, from);
+        }
+        let mut found: Vec<LocalMember> = Vec::new();
+        for (idx, generation, session) in cx.plane.sessions.iter() {
+            for (filter, subscription) in &session.subscriptions {
+                let Some(group) = subscription.group else { continue };
+                found.push(LocalMember {
+                    session: SessionId { idx, generation },
+                    filter: filter.clone(),
+                    qos: subscription.options.qos,
+                    group,
+                    node: cx.links.node_at(group.leader),
+                });
+            }
+        }
+        for LocalMember { session: id, filter, qos, .. } in found.into_iter().filter(again) {
+            self.rejoin_session(cx, id, filter, qos, start.clone());
+        }
+    }
+
+    /// The same for one group, which is led by `leader` now. Records of groups come with each new one of all tenants, so only
+    /// this filter is looked for.
+    pub(super) fn rejoin_one(
+        &mut self,
+        cx: &mut Context,
+        (tenant, group, filter): &GroupName,
+        leader: NodeId,
+    ) {
+        let raw = alloc::format!("$share/{group}/{filter}");
+        let start = cx.plane.head.clone();
+        let mut found = Vec::new();
+        for (idx, generation, session) in cx.plane.sessions.iter() {
+            if session.mount.tenant() == *tenant
+                && let Some(subscription) = session.subscriptions.get(&*raw)
+                && subscription.group.is_some_and(|group| cx.links.node_at(group.leader) != Some(leader))
+            {
+                found.push((SessionId { idx, generation }, subscription.options.qos));
+            }
+        }
+        for (id, qos) in found {
+            self.rejoin_session(cx, id, Box::from(&*raw), qos, start.clone());
+        }
+    }
+
+    fn rejoin_session(
+        &mut self,
+        cx: &mut Context,
+        id: SessionId,
+        filter: Box<str>,
+        qos: QoS,
+        start: Position,
+    ) {
+        let Ok(Some(shared)) = topic::split_share(&filter) else { return };
+        if let Some(subscription) = cx.plane.session(id).and_then(|s| s.subscriptions.get_mut(&filter)) {
+            subscription.group = None;
+        }
+        let token = self.request_join(cx, id, shared, qos, Some(start));
+        self.rejoining.insert(token, filter);
+    }
+
+    /// Asks the leader of a shared subscription to take the session in; returns the token of its answer. `again`: it was
+    /// in it, under another leader.
+    pub(crate) fn request_join(
+        &mut self,
+        cx: &mut Context,
+        id: SessionId,
+        shared: Shared<'_>,
+        qos: QoS,
+        start: Option<Position>,
+    ) -> u64 {
+        let token = cx.new_token();
+        let me = cx.me;
+        let attached = cx.plane.is_attached(id);
+        let (holds, since) = (sharing::held_of_groups(cx, id), sharing::revision_of(cx, id));
+        let Some(session) = cx.plane.session(id) else { return token };
+        let tenant = session.mount.tenant();
+        // Who could read nothing of it gets nothing to lose.
+        let takes = attached && session.may_share(shared.filter, qos);
+        let join = GroupJoin {
+            tenant,
+            group: Box::from(shared.group),
+            filter: Box::from(shared.filter),
+            member: MemberRef { shard: me, session: id, uid: session.uid },
+            qos,
+            persistent: session.persistent,
+            window: if takes { session.out.quota } else { 0 },
+            start,
+            since,
+            holds,
+            token,
+        };
+        self.send_join(cx, join);
+        token
+    }
+}
+
+pub(super) fn arm_joins(cx: &mut Context) {
+    if cx.is_clustered() {
+        cx.arm_once(Timer::Joins, JOIN_MS);
+    }
+}

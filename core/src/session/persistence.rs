@@ -1,0 +1,521 @@
+//! Writing a session's cursor and window: at once where a packet waits for it, in batches otherwise; and
+//! telling the store what nobody needs any more.
+
+use crate::codec::{AckKind, Reason};
+use crate::ids::SessionId;
+use crate::message::QoS;
+use crate::planted::{Planted, is_planted};
+use crate::session::feed::Source;
+use crate::session::outflow::{Inflight, Stage};
+use crate::session::plane::Followup;
+use crate::session::record::SessionRecord;
+use crate::session::record::{CursorRecord, StoredInflight, encode_watermark};
+use crate::shard::EMBEDDED;
+use crate::shard::context::Context;
+use crate::shard::ops::Op;
+use crate::shard::timers::Timer;
+use crate::store::key::Key;
+use crate::store::key::Space;
+use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
+use crate::store::position::{Position, Seq};
+use crate::tenant::registry::OWN;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// Pause before a failed cursor write is tried again, ms.
+const RETRY_MS: u64 = 1000;
+/// Cursors that are written in one step.
+const FLUSH_STEP: u32 = 256;
+
+/// A flush of cursors under way.
+#[derive(Debug, Default)]
+struct Flushing {
+    /// The head when it began.
+    position: Position,
+    /// Cursor writes that are not answered.
+    pending: u32,
+    /// One of them failed.
+    failed: bool,
+    /// Sessions with another write under way, and how many cursor writes they had issued.
+    deferred: Vec<(SessionId, u64)>,
+    /// Sessions whose turn has not come, with the same.
+    todo: Vec<(SessionId, u64)>,
+}
+
+crate::field::fields! { Flushing { position, pending, failed, deferred, todo } }
+
+impl Flushing {
+    /// True while sessions wait for their turn.
+    pub fn has_todo(&self) -> bool {
+        !self.todo.is_empty()
+    }
+}
+
+/// Tracks which cursors have to be written, and the watermark that covers all idle sessions.
+#[derive(Debug, Default)]
+pub(crate) struct Persistence {
+    /// Sessions whose cursor has moved since the last flush began.
+    moved: Vec<SessionId>,
+    flushing: Flushing,
+    /// The last watermark written.
+    watermark: Option<Position>,
+}
+
+crate::field::fields! { Persistence { moved, flushing, watermark } }
+
+/// A write failed because the session's record has changed: another owner may have the session.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Fenced;
+
+impl Persistence {
+    /// Includes a session in the next flush.
+    pub(crate) fn cursor_moved(&mut self, cx: &mut Context, id: SessionId) {
+        self.moved.push(id);
+        cx.arm_flush();
+    }
+
+    /// Whether a flush has sessions left to write.
+    #[inline]
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.flushing.has_todo()
+    }
+
+    pub(crate) fn cursor_stored(
+        &mut self,
+        cx: &mut Context,
+        id: SessionId,
+        version: u64,
+        flush: bool,
+        result: &CommitResult,
+    ) -> Result<(), Fenced> {
+        let retry_at = cx.plane.now.mono.after_millis(RETRY_MS);
+        if flush {
+            self.flushing.pending -= 1;
+            self.flushing.failed |= !matches!(result, CommitResult::Done { .. });
+            self.write_watermark(cx);
+        }
+        let Some(session) = cx.plane.session(id) else { return Ok(()) };
+        session.stored.writing = false;
+        match result {
+            CommitResult::Done { .. } => {
+                session.stored.reached = session.stored.reached.max(version);
+                cursor_reached(cx, id, version);
+                // Retained messages may have waited for a reserved one.
+                cx.plane.pump(id);
+                if cx.plane.session(id).is_some_and(|s| s.stored.wanted) {
+                    store_cursor(cx, id);
+                }
+            }
+            // The record moved on since, by a reconnect: what waits is written with what it has now.
+            CommitResult::Refused(Refusal::Conflict { current, .. })
+                if session.busy || session.stored.unsure || *current == session.stored.revision =>
+            {
+                session.stored.wanted = true;
+                store_cursor(cx, id);
+            }
+            CommitResult::Refused(Refusal::Conflict { .. }) => return Err(Fenced),
+            CommitResult::Refused(_) | CommitResult::Unknown => {
+                session.stored.wanted = true;
+                session.stored.retry_at = Some(retry_at);
+                if !session.stored.moved {
+                    session.stored.moved = true;
+                    cx.plane.followups.push(Followup::Moved(id));
+                }
+                cx.at(retry_at, Timer::Retry(id));
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins to write the cursors that moved; once they are stored, the watermark that speaks for all idle live
+    /// sessions. It may pass no session whose record does not tell what it has not finished. One message may have moved those of
+    /// very many, so they have their turns in several steps.
+    /// `on_start` runs when a new flush begins.
+    pub(crate) fn flush(&mut self, cx: &mut Context, on_start: impl FnOnce(&mut Context)) {
+        if self.flushing.pending > 0 || self.flushing.has_todo() {
+            // The store, or this shard, is slower than our flushes.
+            cx.arm_flush();
+            return;
+        }
+        let deferred = core::mem::take(&mut self.flushing.deferred);
+        if deferred.is_empty() {
+            self.flushing = Flushing { position: cx.plane.head.clone(), ..Flushing::default() };
+            for id in core::mem::take(&mut self.moved) {
+                let version = cx.plane.session(id).map_or(0, |s| s.stored.version);
+                self.flushing.todo.push((id, version));
+            }
+            on_start(cx);
+        } else {
+            self.flushing.todo = deferred;
+            // The turn of groups comes with the next one, and nobody else may ask for it.
+            cx.arm_flush();
+        }
+        self.step_flush(cx, &mut 0);
+    }
+
+    /// Goes on with a flush.
+    pub(crate) fn step_flush(&mut self, cx: &mut Context, budget: &mut u32) {
+        let from = self.flushing.todo.len().saturating_sub(FLUSH_STEP as usize);
+        for (id, version) in self.flushing.todo.split_off(from) {
+            self.flush_session(cx, id, version);
+        }
+        *budget = budget.saturating_sub(FLUSH_STEP);
+        if self.flushing.has_todo() {
+            return;
+        }
+        self.write_watermark(cx);
+        if !self.moved.is_empty() || !self.flushing.deferred.is_empty() {
+            cx.arm_flush();
+        }
+    }
+
+    /// Sees to it that the store holds a session as it was when the flush began, or later; `version` =
+    /// cursor writes issued by then.
+    fn flush_session(&mut self, cx: &mut Context, id: SessionId, version: u64) {
+        let attached = cx.plane.is_attached(id);
+        let Some(session) = cx.plane.session(id) else { return };
+        let busy = session.busy;
+        let stored = &mut session.stored;
+        if !stored.moved {
+            return;
+        }
+        if stored.revision.is_none() {
+            stored.moved = false;
+            return;
+        }
+        if stored.reached > version {
+            // Written since, though it may have moved again.
+            self.moved.push(id);
+            return;
+        }
+        if busy || stored.writing || stored.retry_at.is_some() {
+            // Not now: the watermark waits with it.
+            self.flushing.deferred.push((id, version));
+            return;
+        }
+        if attached {
+            self.flushing.pending += 1;
+            write_cursor(cx, id, true);
+        } else if stored.leaving {
+            // Going away could not be stored.
+            self.flushing.deferred.push((id, version));
+            self.store_offline(cx, id);
+        } else {
+            // Going away wrote its cursor, and as one that is behind.
+            stored.moved = false;
+        }
+    }
+
+    /// Writes the watermark of the flush under way, if all that it waits for is stored.
+    fn write_watermark(&mut self, cx: &mut Context) {
+        let Flushing { pending, deferred, failed, todo, .. } = &self.flushing;
+        let waits = *pending > 0 || *failed || !deferred.is_empty() || !todo.is_empty();
+        if waits || self.watermark.as_ref() == Some(&self.flushing.position) {
+            return;
+        }
+        if is_planted(Planted::CursorPastWatermark) {
+            self.flushing.position = cx.plane.head.clone();
+        }
+        self.watermark = Some(self.flushing.position.clone());
+        let value = encode_watermark(cx.hash_seed | 1, &self.flushing.position);
+        if cx.is_clustered() {
+            // One for all tenants: every node is told of it.
+            let run = (cx.hash_seed | 1).to_be_bytes();
+            let key = crate::store::key::Key::new(Space::Watermark, OWN, &[&run]);
+            let put = Write::Put { key, value, expect: Expect::Any };
+            cx.commit(Op::Watermark, alloc::vec![put], Durability::Stored);
+            return;
+        }
+        let me = cx.me.0.to_be_bytes();
+        let writes: Vec<Write> = cx
+            .tenants
+            .iter()
+            .filter(|t| t.counters.sessions > 0)
+            .map(|t| Write::Put {
+                key: crate::store::key::Key::new(Space::Watermark, &t.name, &[&me]),
+                value: value.clone(),
+                expect: Expect::Any,
+            })
+            .collect();
+        if !writes.is_empty() {
+            cx.commit(Op::Watermark, writes, Durability::Stored);
+        }
+    }
+
+    /// Writes cursor and record of a session that went away. Until the store has them, a restart would
+    /// take it for one at the live edge, so no watermark passes it (`leaving`).
+    pub(super) fn store_offline(&mut self, cx: &mut Context, id: SessionId) {
+        let listed = cx.plane.session(id).is_some_and(|s| s.stored.moved);
+        let mut writes = cursor_writes(cx, id);
+        // Last, so that the commit's sequence is the record's revision.
+        writes.push(session_write(cx, id));
+        let class = cx.class();
+        // The record's revision moves with this write; until it is answered, writes of the session's
+        // next connection hang on the old one, so the next CONNECT waits (`busy`).
+        if let Some(session) = cx.plane.session(id) {
+            session.busy = true;
+            session.stored.leaving = true;
+            session.stored.moved = true;
+            if !listed {
+                self.cursor_moved(cx, id);
+            }
+        }
+        cx.commit(Op::Away { session: id, cursor: true }, writes, class);
+    }
+
+    /// Stores a cursor that the sweep has advanced, unless the session's record is being written.
+    pub(super) fn store_swept(&mut self, cx: &mut Context, id: SessionId) {
+        let idle =
+            cx.plane.session(id).filter(|s| s.conn.is_none() && !s.busy && s.stored.revision.is_some());
+        if idle.is_some_and(|session| core::mem::take(&mut session.stored.swept)) {
+            self.store_offline(cx, id);
+        }
+    }
+}
+
+/// The writes of a session's cursor as it is now; none if nothing of the session is stored.
+fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
+    let head = cx.plane.head.clone();
+    let run = cx.hash_seed | 1;
+    let Some(session) = cx.plane.session(id) else { return Vec::new() };
+    let Some(revision) = session.stored.revision else { return Vec::new() };
+    session.stored.moved = false;
+    let names = session.replays.as_ref().map(|r| &r.names);
+    let name_of = |entry: &Inflight| {
+        let retained = matches!(entry.source, Source::Retained { .. });
+        if !retained || matches!(entry.stage, Stage::Releasing | Stage::Released) {
+            return None;
+        }
+        let known = names.and_then(|names| names.get(&entry.packet_id)).cloned();
+        entry.message.as_ref().map(|m| Box::from(m.topic())).or(known)
+    };
+    let inflight = session
+        .out
+        .inflight
+        .iter()
+        .filter_map(|entry| {
+            // The client may know the id of a QoS 2 message that is in no log: it may not be used anew.
+            let nowhere = (entry.qos == QoS::ExactlyOnce).then_some((EMBEDDED, Seq(0)));
+            Some(StoredInflight {
+                packet_id: entry.packet_id,
+                pos: entry.pos.or(nowhere)?,
+                qos: entry.qos,
+                retain: entry.retain,
+                released: matches!(entry.stage, Stage::Releasing | Stage::Released),
+                apart: entry.source != Source::Log,
+                sub_ids: entry.sub_ids.to_vec(),
+                name: name_of(entry),
+            })
+        })
+        .collect();
+    let live = if session.feed.is_idle() { run } else { 0 };
+    let (replays_upto, replays) = session.stored_replays();
+    let base = session.feed.floor(&head);
+    let record = CursorRecord { owner: session.uid, base, live, inflight, replays_upto, replays };
+    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    let client = client_id.as_bytes();
+    let careless = is_planted(Planted::EpochUnchecked);
+    let expect = if careless { Expect::Any } else { Expect::Revision(revision) };
+    alloc::vec![
+        Write::Check { key: cx.key(tenant, Space::Session, &[client]), expect },
+        Write::Put {
+            key: cx.key(tenant, Space::Cursor, &[client]),
+            value: record.encode(),
+            expect: Expect::Any
+        },
+    ]
+}
+
+/// A packet of the session waits for its cursor: write it now, or right after the write under way.
+pub(crate) fn store_cursor(cx: &mut Context, id: SessionId) {
+    write_cursor(cx, id, false);
+}
+
+fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
+    let class = cx.class();
+    if !cx.plane.is_attached(id) {
+        // Its revision may be on the move; what waits is written once it is back.
+        return;
+    }
+    let Some(session) = cx.plane.session(id) else { return };
+    if session.stored.writing || session.stored.retry_at.is_some() {
+        return;
+    }
+    session.stored.wanted = false;
+    session.stored.version += 1;
+    let version = session.stored.version;
+    if session.stored.revision.is_none() {
+        // Nothing of this session is durable, so nothing has to wait.
+        cursor_reached(cx, id, version);
+        return;
+    }
+    session.stored.writing = true;
+    let moved_before = session.stored.moved;
+    let writes = cursor_writes(cx, id);
+    if !flush && let Some(session) = cx.plane.session(id) {
+        // This write may fail, and a flush that began meanwhile would not know: until a flush has seen
+        // the session stored, it counts as moved, and the watermark passes it not.
+        session.stored.moved = true;
+        if !moved_before {
+            cx.plane.followups.push(Followup::Moved(id));
+        }
+    }
+    cx.commit(Op::Cursor { session: id, version, flush }, writes, class);
+}
+
+pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.plane.session(id) else { return };
+    if session.stored.retry_at.take().is_some() && session.stored.wanted {
+        store_cursor(cx, id);
+    }
+}
+
+/// After a reconnect: what waited for a write that was never made, or never answered.
+pub(super) fn store_pending(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.plane.session(id) else { return };
+    let waits = |e: &Inflight| matches!(e.stage, Stage::Reserving | Stage::Releasing);
+    if session.stored.wanted || session.out.inflight.iter().any(waits) {
+        session.stored.wanted = true;
+        store_cursor(cx, id);
+    }
+}
+
+/// Everything up to `version` is durable: what waited for it leaves.
+fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
+    let mut index = 0;
+    let mut made_room = false;
+    // A connection that waits for its CONNACK gets nothing yet: what becomes due meanwhile is sent
+    // with all that is unfinished, once it is online.
+    let conn = cx.plane.session(id).and_then(|s| s.conn).filter(|c| cx.plane.is_online(*c));
+    while let Some(session) = cx.plane.session(id) {
+        let Some(entry) = session.out.inflight.get_mut(index) else { break };
+        if entry.needs <= version {
+            match entry.stage {
+                Stage::Reserving => {
+                    entry.stage = Stage::Sent;
+                    if conn.is_some() {
+                        entry.sent = true;
+                        let before = session.out.inflight.len();
+                        cx.plane.send_inflight(id, index, false);
+                        if cx.plane.session(id).is_some_and(|s| s.out.inflight.len() < before) {
+                            made_room = true;
+                            continue;
+                        }
+                    }
+                }
+                Stage::Releasing => {
+                    entry.stage = Stage::Released;
+                    // PUBLISH is never sent again: the body is not needed.
+                    entry.message = None;
+                    entry.sent = conn.is_some();
+                    let packet_id = entry.packet_id;
+                    if let Some(conn) = conn {
+                        cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
+                    }
+                }
+                Stage::Sent | Stage::Released => {}
+            }
+        }
+        index += 1;
+    }
+    if made_room {
+        cx.plane.pump(id);
+    }
+}
+
+/// Makes a session's writes depend on its record, so that whoever lost the session can write nothing more of it.
+pub(super) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
+    if !cx.is_clustered() || is_planted(Planted::EpochUnchecked) {
+        return;
+    }
+    // Nor can it replace a retained message that is newer. Other messages go without: most commits are one of these.
+    let lasts = |write: &Write| !matches!(write, Write::Append(append) if !append.retain);
+    if !writes.iter().any(lasts) {
+        return;
+    }
+    let Some(revision) = cx.plane.session(id).and_then(|s| s.stored.revision) else { return };
+    let Some((tenant, client)) = cx.client_of(id) else { return };
+    let key = cx.key(tenant, Space::Session, &[client.as_bytes()]);
+    if !writes.iter().any(|w| key_of(w) == Some(&key)) {
+        writes.insert(0, Write::Check { key, expect: Expect::Revision(revision) });
+    }
+}
+
+/// Commits writes of a session. In a cluster they are conditional on the session's record.
+pub(crate) fn commit_for(cx: &mut Context, session: SessionId, op: Op, mut writes: Vec<Write>) {
+    guard(cx, session, &mut writes);
+    cx.commit(op, writes, cx.class());
+}
+
+/// The write of a session's record as it is now.
+pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
+    let (owner, node) = (cx.me.0, cx.node().unwrap_or_default());
+    let absent = if cx.is_clustered() { Expect::Absent } else { Expect::Any };
+    let Some(session) = cx.plane.session(id) else {
+        return Write::Check { key: Key::new(Space::Session, "-", &[]), expect: Expect::Any };
+    };
+    let record = SessionRecord {
+        uid: session.uid,
+        epoch: session.epoch,
+        owner,
+        node,
+        persistent: session.persistent,
+        expiry_secs: session.expiry_secs,
+        away_since: session.away.map(|away| away.since),
+        moved: session.moved,
+        principal: session.principal.clone(),
+        claims: session.claims.clone(),
+        will: session.will.as_deref().cloned(),
+        kind: 0,
+    };
+    let expect = session.stored.revision.map_or(absent, Expect::Revision);
+    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    let key = cx.key(tenant, Space::Session, &[client_id.as_bytes()]);
+    Write::Put { key, value: record.encode(), expect }
+}
+
+fn key_of(write: &Write) -> Option<&Key> {
+    match write {
+        Write::Append(_) => None,
+        Write::Put { key, .. } | Write::Delete { key, .. } | Write::Check { key, .. } => Some(key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::fixture::*;
+    use crate::shard::input::Effect;
+
+    /// The key spaces written since the last call.
+    fn written(cx: &mut Context) -> Vec<Space> {
+        let writes = cx.effects.drain(..).flat_map(|effect| match effect {
+            Effect::Commit { writes, .. } => writes,
+            _ => Vec::new(),
+        });
+        writes
+            .filter(|write| matches!(write, Write::Put { .. }))
+            .filter_map(|put| key_of(&put)?.space())
+            .collect()
+    }
+
+    #[test]
+    fn the_watermark_follows_only_cursors_that_are_stored() {
+        let conflict = CommitResult::Refused(Refusal::Conflict { part: 0, current: Some(Seq(7)) });
+        for (result, outcome, watermark) in [
+            (CommitResult::Done { last: Seq(9) }, Ok(()), Some(Space::Watermark)),
+            (CommitResult::Unknown, Ok(()), None),
+            (conflict, Err(Fenced), None),
+        ] {
+            let (mut persistence, mut cx) = (Persistence::default(), context(1));
+            let (busy, _idle) = (connect(&mut cx, "busy"), connect(&mut cx, "idle"));
+            cx.tenants[0].counters.sessions = 2;
+            cx.plane.session(busy).unwrap().stored.moved = true;
+            persistence.cursor_moved(&mut cx, busy);
+            persistence.flush(&mut cx, |_| {});
+            assert_eq!(written(&mut cx), [Space::Cursor]);
+            assert_eq!(persistence.cursor_stored(&mut cx, busy, 1, true, &result), outcome);
+            assert_eq!(written(&mut cx), watermark.as_slice());
+        }
+    }
+}

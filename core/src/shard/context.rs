@@ -1,0 +1,321 @@
+//! The context that a shard lends to its components: sessions, connections and tenants, and the means to send messages,
+//! use the store and set timers. It calls no component.
+
+use super::ShardConfig;
+use super::input::Effect;
+use crate::cluster::links;
+use crate::cluster::links::Links;
+use crate::cluster::membership::Membership;
+use crate::codec;
+use crate::codec::AckKind;
+use crate::codec::Reason;
+use crate::conn::handshake::Admission;
+use crate::field::put_none;
+use crate::field::take_new;
+use crate::ids::NodeId;
+use crate::publish::batch::BATCHED_MAX;
+use crate::publish::batch::RouteBatch;
+use crate::session::ClientKey;
+use crate::session::outgoing::Outgoing;
+use crate::session::plane::Plane;
+use crate::shard::ConnId;
+use crate::shard::LogEvent;
+use crate::shard::Op;
+use crate::shard::Ops;
+use crate::shard::PeerMsg;
+use crate::shard::Rng;
+use crate::shard::ShardIx;
+use crate::shard::Slab;
+use crate::shard::TenantState;
+use crate::shard::Timer;
+use crate::store::port::Durability;
+use crate::store::port::Read;
+use crate::store::port::Write;
+use crate::store::position::Position;
+use crate::sys::Counters;
+use crate::sys::drops::DropLedger;
+use crate::tenant::Tenancy;
+use crate::time::Mono;
+use crate::time::Now;
+use crate::timer::Wheel;
+use crate::topic::ListId;
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// The interval at which operations are checked for timeouts.
+const SWEEP_MS: u64 = 500;
+const RETRY_MS: u64 = 200;
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub me: ShardIx,
+    pub shards: u16,
+    pub rng: Rng,
+    pub hash_seed: u64,
+    pub interest_seed: u64,
+    pub plane: Plane,
+    pub tenants: Vec<TenantState>,
+    pub tenancy: Tenancy,
+    /// Counts changes of settings and rules, starting at 1.
+    pub rules_version: u64,
+    /// `None` on a single node.
+    pub membership: Option<Membership>,
+    pub links: Links,
+    pub restoring: bool,
+    /// Shards that have not reported their restored interest yet. Until they have, every message counts as wanted.
+    pub unheard: BTreeSet<ShardIx>,
+    pub draining: bool,
+    /// Connections whose buffered input can be processed again.
+    pub unheld: Vec<ConnId>,
+    /// Admitted connections whose session is no longer busy.
+    pub readmit: Vec<(ConnId, Box<Admission>)>,
+    pub effects: Vec<Effect>,
+    /// Scratch space for topic matching.
+    pub lists: Vec<ListId>,
+    pub(super) ops: Ops,
+    pub(super) wheel: Wheel<Timer>,
+    /// Messages from this shard to itself.
+    pub(super) own_mail: VecDeque<PeerMsg>,
+    /// Small unlogged messages for each other shard, collected until the next poll.
+    batches: Vec<RouteBatch>,
+    /// The pending timers that were set by [`Context::arm_once`].
+    armed: Vec<Timer>,
+    next_token: u64,
+}
+
+crate::field::fields! {
+    Context {
+        me, shards, rng, hash_seed, interest_seed, plane, tenants, tenancy, rules_version, membership, links, restoring,
+        unheard, draining, unheld, readmit, ops, wheel, own_mail, batches, armed, next_token;
+        effects(put_none, take_new), lists(put_none, take_new)
+    }
+}
+
+impl Context {
+    pub fn new(config: ShardConfig, now: Now) -> Context {
+        // Drivers derive shard seeds by addition, and the generator steps by a constant. Without mixing, neighbouring shards
+        // would draw the same session identities.
+        let mut rng = Rng::new(Rng::new(config.seed ^ u64::from(config.shard.0) << 48).next_u64());
+        let hash_seed = rng.next_u64();
+        let mut cx = Context {
+            me: config.shard,
+            shards: config.shards.max(1),
+            rng,
+            hash_seed,
+            interest_seed: config.interest_seed,
+            plane: Plane {
+                now,
+                settings: Box::new(config.settings),
+                sessions: Slab::default(),
+                conns: Vec::new(),
+                dirty: Vec::new(),
+                head: Position::start(),
+                counters: Counters::default(),
+                followups: Vec::new(),
+                sent: Vec::new(),
+                rates: Vec::new(),
+                drops: DropLedger::new(hash_seed),
+            },
+            tenants: Vec::new(),
+            tenancy: Tenancy::default(),
+            rules_version: 1,
+            membership: config.cluster.map(Membership::new),
+            links: Links::new(config.cluster.map(|cluster| cluster.node)),
+            restoring: true,
+            unheard: (0..config.shards).map(ShardIx).filter(|s| *s != config.shard).collect(),
+            draining: false,
+            unheld: Vec::new(),
+            readmit: Vec::new(),
+            effects: Vec::new(),
+            lists: Vec::new(),
+            ops: Ops::default(),
+            wheel: Wheel::new(now.mono),
+            own_mail: VecDeque::new(),
+            batches: (0..config.shards).map(|_| RouteBatch::default()).collect(),
+            armed: Vec::new(),
+            next_token: 1,
+        };
+        cx.set_tenancy(config.tenancy);
+        cx
+    }
+
+    /// Begins a commit.
+    pub(crate) fn commit(&mut self, op: Op, writes: Vec<Write>, class: Durability) -> crate::ids::OpId {
+        let id = self.begin(op);
+        self.effects.push(Effect::Commit { op: id, writes, class });
+        id
+    }
+
+    /// Begins a read.
+    pub(crate) fn read(&mut self, op: Op, read: Read) -> crate::ids::OpId {
+        let id = self.begin(op);
+        self.effects.push(Effect::Read { op: id, read });
+        id
+    }
+
+    pub(crate) fn begin(&mut self, op: Op) -> crate::ids::OpId {
+        let deadline = self.plane.now.mono.after_millis(self.plane.settings.gate_deadline_ms);
+        self.arm_sweep();
+        self.ops.begin(deadline, op)
+    }
+
+    /// Sends to a shard, which may be this one.
+    pub(crate) fn send(&mut self, to: ShardIx, msg: PeerMsg) {
+        if to == self.me {
+            self.own_mail.push_back(msg);
+        } else if links::is_remote(to) {
+            self.send_remote(to, Some(Box::new(msg)));
+        } else {
+            self.send_batch(to);
+            self.effects.push(Effect::Peer { to, msg });
+        }
+    }
+
+    pub(crate) fn send_remote(&mut self, to: ShardIx, msg: Option<Box<PeerMsg>>) {
+        if self.links.send(to, msg, &mut self.effects) {
+            self.arm_once(Timer::Letters, links::RESEND_MS);
+        }
+    }
+
+    /// The local number of any node's shard.
+    pub(crate) fn number_of(&mut self, node: NodeId, shard: ShardIx) -> ShardIx {
+        self.links.number_of(node, shard, self.plane.now.mono)
+    }
+
+    pub(crate) fn peers(&self) -> impl Iterator<Item = ShardIx> + use<> {
+        let me = self.me;
+        (0..self.shards).map(ShardIx).filter(move |s| *s != me)
+    }
+
+    pub(crate) fn log(&mut self, event: LogEvent) {
+        self.effects.push(Effect::Log(event));
+    }
+
+    /// The class that acknowledgements wait for.
+    pub(crate) fn class(&self) -> Durability {
+        self.plane.settings.durability
+    }
+
+    /// Schedules a retry of failed session loads and group elections.
+    pub(crate) fn arm_retry(&mut self) {
+        self.arm_once(Timer::Bring, RETRY_MS);
+    }
+
+    /// Whether this node has lost contact with the store, which may still serve other nodes.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let (now, timeout_ms) = (self.plane.now.mono, self.plane.settings.gate_deadline_ms);
+        self.membership.as_ref().is_some_and(|membership| membership.is_cut_off(now, timeout_ms))
+    }
+
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        self.membership.as_ref().is_some_and(|membership| membership.is_live(node))
+    }
+
+    #[inline]
+    pub(crate) const fn is_clustered(&self) -> bool {
+        self.membership.is_some()
+    }
+
+    /// The node that takes over a client's session.
+    pub(crate) fn heir_of(&self, (tenant, client): &ClientKey) -> Option<NodeId> {
+        self.membership.as_ref()?.heir(&self.tenants.get(tenant.0 as usize)?.name, client)
+    }
+
+    /// This node, if it shares its store with others.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        self.membership.as_ref().map(|membership| membership.config().node)
+    }
+
+    /// Whether other nodes are there to be told of unlogged messages.
+    pub(crate) fn has_other_nodes(&self) -> bool {
+        self.membership.as_ref().is_some_and(|all| all.nodes().any(|node| node != all.config().node))
+    }
+
+    /// Whether a node is known to send its clients away.
+    pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
+        self.membership.as_ref().is_some_and(|membership| membership.is_leaving(node))
+    }
+
+    /// Seconds for which the will of a client that was moved waits for it: as long as for the clients of a node that is
+    /// gone.
+    pub(crate) fn will_hold_secs(&self) -> u32 {
+        let millis = self.membership.as_ref().map(Membership::config).map_or(0, |c| c.lease_ms + c.grace_ms);
+        u32::try_from(millis.div_ceil(1000)).unwrap_or(u32::MAX)
+    }
+
+    /// Writes an acknowledgement.
+    pub(crate) fn put_ack(&mut self, id: ConnId, kind: codec::AckKind, packet_id: u16, reason: Reason) {
+        let ends = match kind {
+            AckKind::PubAck | AckKind::PubComp => true,
+            AckKind::PubRec => reason.is_error(),
+            AckKind::PubRel => false,
+        };
+        if let (true, Some(conn)) = (ends, self.plane.conn(id)) {
+            // A PUBCOMP may end an exchange of an earlier connection, which does not count on this one.
+            conn.open_publishes = conn.open_publishes.saturating_sub(1);
+        }
+        self.plane.write(id, |conn| codec::put_ack(kind, packet_id, reason, conn.version, conn.out.tail()));
+    }
+
+    /// Marks a connection whose held bytes may be processable again.
+    pub(crate) fn unhold(&mut self, id: ConnId) {
+        let Some(conn) = self.plane.conn(id) else { return };
+        conn.pipeline.unblock();
+        if conn.paused || conn.ended || !conn.hold.is_empty() {
+            self.unheld.push(id);
+        }
+    }
+
+    /// A message for another shard: with others if it is small, else alone.
+    pub(crate) fn route_to(&mut self, to: ShardIx, item: &mut Outgoing<'_>) {
+        if item.parts.payload.len() + item.parts.props.len() > BATCHED_MAX {
+            let message = item.message();
+            self.send(to, PeerMsg::Route { message });
+            return;
+        }
+        let Some(batch) = self.batches.get_mut(to.0 as usize) else { return };
+        batch.push(&item.parts);
+        if batch.is_full() {
+            self.send_batch(to);
+        }
+    }
+
+    /// Sends what is collected for a shard. It goes before anything else that is sent to it.
+    pub(super) fn send_batch(&mut self, to: ShardIx) {
+        let Some(batch) = self.batches.get_mut(to.0 as usize).filter(|b| !b.is_empty()) else { return };
+        let batch = alloc::boxed::Box::new(core::mem::take(batch));
+        self.effects.push(Effect::Peer { to, msg: PeerMsg::Routes(batch) });
+    }
+
+    pub(crate) fn new_token(&mut self) -> u64 {
+        self.next_token += 1;
+        self.next_token
+    }
+
+    pub(super) fn arm_sweep(&mut self) {
+        self.arm_once(Timer::Sweep, SWEEP_MS);
+    }
+
+    pub(crate) fn arm_flush(&mut self) {
+        self.arm_once(Timer::Flush, self.plane.settings.cursor_flush_ms);
+    }
+
+    /// Sets a timer unless it is already pending.
+    pub(crate) fn arm_once(&mut self, timer: Timer, delay_ms: u64) {
+        if !self.armed.contains(&timer) {
+            self.armed.push(timer);
+            self.at(self.plane.now.mono.after_millis(delay_ms), timer);
+        }
+    }
+
+    /// Allows a timer that has fired to be set again.
+    pub(super) fn disarm(&mut self, timer: Timer) {
+        self.armed.retain(|armed| *armed != timer);
+    }
+
+    pub(crate) fn at(&mut self, at: Mono, timer: Timer) {
+        self.wheel.insert(at, timer);
+    }
+}

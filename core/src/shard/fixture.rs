@@ -1,0 +1,81 @@
+//! A context for the unit tests of components.
+
+use super::ShardConfig;
+use super::context::Context;
+use crate::codec::Version;
+use crate::conn::{Conn, Phase};
+use crate::ids::SessionId;
+use crate::ids::SessionUid;
+use crate::ids::TenantId;
+use crate::message::Message;
+use crate::message::MessageParts;
+use crate::message::QoS;
+use crate::session::Session;
+use crate::shard::ConnId;
+use crate::shard::PeerMsg;
+use crate::shard::Settings;
+use crate::store::position::Seq;
+use crate::tenant::Tenancy;
+use crate::tenant::mount::Mount;
+use crate::tenant::registry::Registry;
+use crate::time::Mono;
+use crate::time::Now;
+use crate::time::Wall;
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+pub const TENANT: TenantId = TenantId(0);
+
+/// The restored home shard of one tenant, on a node with `shards` shards.
+pub fn context(shards: u16) -> Context {
+    let tenancy = Tenancy {
+        registry: Registry::placed(&[("acme", true)]).expect("a valid name"),
+        ..Tenancy::default()
+    };
+    let shard = crate::conn::handshake::shard_of(TENANT, "", shards, false);
+    let config = ShardConfig {
+        shard,
+        shards,
+        seed: 1,
+        interest_seed: 1,
+        settings: Settings::default(),
+        tenancy,
+        cluster: None,
+    };
+    let mut cx = Context::new(config, Now { mono: Mono(1), wall: Wall(1) });
+    cx.restoring = false;
+    cx.unheard.clear();
+    cx
+}
+
+/// Adds a persistent, stored session with an online connection.
+pub fn connect(cx: &mut Context, client: &str) -> SessionId {
+    let id = ConnId { idx: cx.plane.conns.len() as u32, generation: 0 };
+    let mut session =
+        Session::new(Mount::new(TENANT), SessionUid(u64::from(id.idx) + 1), client.into(), None);
+    (session.conn, session.persistent, session.stored.revision) = (Some(id), true, Some(Seq(1)));
+    let (idx, generation) = cx.plane.sessions.insert(session);
+    let session = SessionId { idx, generation };
+    let conn = Conn::new(id, Version::V5, Mount::new(TENANT), session, cx.plane.now);
+    cx.plane.conns.push(Some(Box::new(Conn { phase: Phase::Online, ..conn })));
+    session
+}
+
+pub fn message(topic: &str) -> Arc<Message> {
+    Message::new(&MessageParts {
+        tenant: TENANT,
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        expires: None,
+        publisher: SessionUid(0),
+        topic,
+        props: &[],
+        payload: b"x",
+    })
+}
+
+/// Takes the messages that the shard has sent to itself.
+pub fn sent(cx: &mut Context) -> Vec<PeerMsg> {
+    cx.own_mail.drain(..).collect()
+}

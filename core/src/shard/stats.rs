@@ -1,0 +1,185 @@
+//! Read-only views of a shard, for metrics and for the simulator's checks.
+
+use super::Shard;
+use crate::authz::Denials;
+use crate::conn::Phase;
+use crate::group::places::Place;
+use crate::sys::Counters;
+use crate::sys::drops::TenantDrops;
+use crate::topic;
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+
+/// What a shard holds, by kind. Timers of the wheel are not counted: they are lazy and run out by themselves, soon.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each is named for what it counts")]
+pub struct Census {
+    pub connections: usize,
+    pub sessions: usize,
+    pub operations: usize,
+    pub gates: usize,
+    pub tokens: usize,
+    pub scans: usize,
+    pub groups: usize,
+    pub work: usize,
+    pub absences: usize,
+    pub clients: usize,
+    pub filters: usize,
+    pub connected: u64,
+    pub counted_sessions: u64,
+    pub subscriptions: u64,
+    pub own_interest: usize,
+    pub remote_interest: usize,
+}
+
+impl Shard {
+    /// Counters so far.
+    #[must_use]
+    pub fn counters(&self) -> &Counters {
+        &self.cx.plane.counters
+    }
+
+    /// Name and counters of every tenant that was not removed.
+    pub fn tenant_counters(&self) -> impl Iterator<Item = (&str, &crate::sys::TenantCounters)> {
+        let served = self.cx.tenancy.registry.ids().filter_map(|id| self.cx.tenants.get(id.0 as usize));
+        served.map(|t| (&*t.name, &t.counters))
+    }
+
+    /// Name and lost messages of every tenant that was not removed and has lost some.
+    pub fn dropped(&self) -> impl Iterator<Item = (&str, &TenantDrops)> {
+        let ids = self.cx.tenancy.registry.ids();
+        ids.filter_map(|id| Some((&*self.cx.tenants.get(id.0 as usize)?.name, self.cx.plane.drops.of(id)?)))
+    }
+
+    /// Name, limits and use of every tenant that was not removed, as this shard counts them.
+    pub fn tenant_usage(&self) -> impl Iterator<Item = (&str, crate::sys::TenantUsage)> {
+        let named = |id: crate::ids::TenantId| self.cx.tenants.get(id.0 as usize).map(|t| &*t.name);
+        self.cx
+            .tenancy
+            .registry
+            .ids()
+            .filter_map(move |id| Some((named(id)?, self.quotas.usage_of(&self.cx, id)?)))
+    }
+
+    /// What a tenant's clients have here, counted anew from connections, sessions, groups and the retained index:
+    /// what [`Shard::tenant_usage`] must say whenever nothing is on its way.
+    #[must_use]
+    pub fn recount(&self, name: &str) -> crate::sys::Usage {
+        let mut usage = crate::sys::Usage::default();
+        let Some(id) = self.cx.tenancy.registry.id(name) else { return usage };
+        let Some(tenant) = self.cx.tenants.get(id.0 as usize) else { return usage };
+        let online = |c: &&crate::conn::Conn| c.mount.tenant() == id && c.phase == crate::conn::Phase::Online;
+        usage.connections =
+            self.cx.plane.conns.iter().filter_map(Option::as_deref).filter(online).count() as u64;
+        for (_, _, session) in self.cx.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == id) {
+            usage.persistent_sessions += u64::from(session.persistent);
+            usage.subscriptions += session.subscriptions.len() as u64;
+        }
+        usage.shared_groups = self.groups.count(id) as u64;
+        for (_, retained) in tenant.retained.iter().filter(|(topic, _)| !topic.starts_with("$SYS")) {
+            usage.retained_messages += 1;
+            usage.retained_bytes += retained.message.size() as u64;
+        }
+        usage
+    }
+
+    /// A tenant's connections whose clients brought their place along from another node: by as many it may be above its
+    /// limit.
+    #[must_use]
+    pub fn movers(&self, name: &str) -> u64 {
+        let id = self.cx.tenancy.registry.id(name);
+        let conns = self.cx.plane.conns.iter().filter_map(Option::as_deref);
+        conns.filter(|c| Some(c.mount.tenant()) == id && c.quota.moved).count() as u64
+    }
+
+    /// On the home shard of a tenant with limits that is spread: what the ledger says that all shards have of
+    /// connections, persistent sessions, subscriptions and groups; `None` for a row without a limit.
+    #[must_use]
+    pub fn ledger(&self, tenant: crate::ids::TenantId) -> Option<[Option<u64>; 4]> {
+        if !self.cx.is_spread(tenant) || self.cx.home(tenant) != self.cx.me {
+            return None;
+        }
+        self.quotas.totals(tenant)
+    }
+
+    /// How much of everything there is: at the end of all sessions it must be all zeroes.
+    #[must_use]
+    pub fn census(&self) -> Census {
+        let (groups, joins) = self.groups.census();
+        Census {
+            connections: self.cx.plane.conns.iter().flatten().count(),
+            sessions: self.cx.plane.sessions.len(),
+            operations: self.cx.ops.len(),
+            gates: self.gates.len(),
+            tokens: self.tokens.len()
+                + joins
+                + self.quotas.pending_requests()
+                + self.cluster.as_ref().map_or(0, |c| c.loading().count()),
+            scans: self.scans.len(),
+            groups,
+            work: self.work.len(),
+            absences: self.absences.len(),
+            clients: self.cx.tenants.iter().map(|t| t.clients.len()).sum(),
+            filters: self
+                .cx
+                .tenants
+                .iter()
+                .map(|t| {
+                    t.index.subscriber_count()
+                        + t.durable.subscriber_count()
+                        + t.away.subscriber_count()
+                        + t.full.subscriber_count()
+                })
+                .sum(),
+            connected: self.cx.tenants.iter().map(|t| t.counters.connected).sum(),
+            counted_sessions: self.cx.tenants.iter().map(|t| t.counters.sessions).sum(),
+            subscriptions: self.cx.tenants.iter().map(|t| t.counters.subscriptions).sum(),
+            own_interest: self
+                .cx
+                .tenants
+                .iter()
+                .filter(|t| !t.own_live.is_empty() || !t.own_durable.is_empty())
+                .count(),
+            remote_interest: self
+                .cx
+                .tenants
+                .iter()
+                .flat_map(|t| &t.remote)
+                .filter(|r| !r.live.is_empty() || !r.durable.is_empty())
+                .count(),
+        }
+    }
+
+    /// The places that this shard's sessions have subscribed to, each with whether its session can take messages now.
+    #[must_use]
+    pub fn places_wanted(&self) -> BTreeSet<(Place, bool)> {
+        let mut places = BTreeSet::new();
+        for (_, _, session) in self.cx.plane.sessions.iter() {
+            let conn = session.conn.and_then(|id| self.cx.plane.conns.get(id.idx as usize)?.as_deref());
+            let online = conn.is_some_and(|conn| conn.phase == Phase::Online);
+            for (filter, subscription) in &session.subscriptions {
+                let Ok(Some(shared)) = topic::split_share(filter) else { continue };
+                let reads = session.may_share(shared.filter, subscription.options.qos);
+                let place = Place {
+                    tenant: session.mount.tenant(),
+                    group: Box::from(shared.group),
+                    filter: Box::from(shared.filter),
+                    session: session.uid,
+                };
+                places.insert((place, online && reads));
+            }
+        }
+        places
+    }
+
+    /// The places in groups that this shard leads, each with whether its session gets messages.
+    #[must_use]
+    pub fn places_given(&self) -> BTreeSet<(Place, bool)> {
+        self.groups.members()
+    }
+
+    /// What clients were denied, by tenant.
+    pub fn denials(&self) -> impl Iterator<Item = (&str, &Denials)> {
+        self.cx.tenants.iter().filter_map(|t| Some((&*t.name, t.denials.as_deref()?)))
+    }
+}
