@@ -29,7 +29,7 @@ RESULTS = ROOT / f"tests/mutants-{SEED}.tsv"
 EQUAL = ROOT / "tests/mutants-equal.tsv"
 # The simulator as CI runs it, beside its tests: for whom these do not notice.
 SIMULATED = [["--seeds", "300", "--jobs", "1"], ["--seeds", "100", "--nodes", "3", "--jobs", "1"]]
-SCOPE = ["session/**", "publish/**", "tenant/**", "topic/**", "store/**", "group/log.rs"]
+SCOPE = ["session/**", "publish/**", "tenant/**", "topic/**", "store/**", "group/log.rs", "shard/context.rs"]
 # So many are judged, of as many drawn that enough of them compile.
 SAMPLE, DRAWN = 300, 350
 SWITCH = """
