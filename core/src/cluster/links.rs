@@ -15,43 +15,43 @@ use alloc::collections::BTreeSet;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Numbers from here on are shards of other nodes.
+/// The lowest shard number that refers to another node.
 const FIRST_REMOTE: u16 = 0x8000;
-/// How long an answer is waited for before letters are sent again, ms.
+/// Acknowledgement timeout before retransmission, in ms.
 pub(crate) const RESEND_MS: u64 = 200;
-/// Letters that are sent again at a time.
+/// Maximum number of messages in one retransmission.
 const RESEND_MAX: usize = 64;
 
-/// The correspondence with one shard of another node.
+/// The link to one shard of another node.
 #[derive(Debug)]
 struct Link {
     node: NodeId,
     shard: ShardIx,
     run: u64,
-    /// Sent and not confirmed.
+    /// Messages sent but not yet acknowledged.
     out: VecDeque<Letter>,
-    /// The last that was sent again while more waited behind it; 0 = none.
+    /// The last retransmitted sequence number if more messages were queued after it; otherwise 0.
     repeated: u64,
     sent: u64,
     heard: (u64, u64),
-    /// Something came since this side last wrote.
+    /// A message has arrived since this side last sent an acknowledgement.
     ack_due: bool,
-    /// The other node is gone, or was taken for it: whatever comes later goes by another link.
+    /// The peer is dead or was declared dead. Later traffic uses a new link.
     closed: bool,
 }
 
 crate::field::fields! { Link { node, shard, run, out, repeated, sent, heard, ack_due, closed } }
 
 impl Link {
-    /// The other side took this one for gone and knows nothing of what was said, if a letter of a new run of its does not
-    /// go on from there.
+    /// Whether `letter` starts a new epoch that does not continue from the acknowledged sequence. If so, the peer has
+    /// declared this node dead and discarded its link state.
     fn is_reset_by(&self, letter: &Letter) -> bool {
         let confirmed = self.sent - self.out.len() as u64;
         let is_new = self.heard.0 > 0 && letter.run > self.heard.0;
         is_new && (letter.heard.0 != self.run || letter.heard.1 < confirmed)
     }
 
-    /// The oldest that are not confirmed, to be sent again.
+    /// Returns the oldest unacknowledged messages for retransmission.
     fn retransmission(&mut self) -> Vec<Letter> {
         let (heard, more) = (self.heard, self.out.len() > RESEND_MAX);
         let letters = self.out.iter_mut().take(RESEND_MAX).map(|letter| {
@@ -63,8 +63,8 @@ impl Link {
         letters
     }
 
-    /// The other side has heard all up to `upto`. If that is just what was sent again, something had been lost, and it has taken
-    /// nothing behind that: the next are due at once, or a busy link would never catch up.
+    /// Handles a cumulative acknowledgement. If `upto` is exactly the end of the last retransmission, a message was lost and
+    /// the peer discarded all later ones. The next batch is then returned immediately, or a busy link would never catch up.
     fn confirm(&mut self, upto: u64) -> Vec<Letter> {
         while self.out.front().is_some_and(|letter| letter.number <= upto) {
             self.out.pop_front();
@@ -82,8 +82,8 @@ impl Link {
         self.ack_due = false;
     }
 
-    /// Letters about a tenant that has ended could not be read any more. Their places are kept, or the receiver would wait
-    /// for them before it reads on.
+    /// Voids the messages of a deleted tenant, which could no longer be decoded. Their sequence numbers remain, or the
+    /// receiver would stall at the gap.
     pub fn forget_tenant(&mut self, tenant: TenantId) {
         for letter in &mut self.out {
             let is_void = match letter.msg.as_deref() {
@@ -99,7 +99,7 @@ impl Link {
     }
 }
 
-/// Calls `f` with each number of a shard that a message holds.
+/// Calls `f` with each shard number in a message.
 fn each_shard(msg: &mut PeerMsg, mut f: impl FnMut(&mut ShardIx)) {
     match msg {
         PeerMsg::GroupJoin(join) => f(&mut join.member.shard),
@@ -358,7 +358,7 @@ mod tests {
         while let Some(last) = again.last() {
             assert_eq!(again[0].number, taken + 1);
             taken = last.number;
-            // The confirmation may come in parts.
+            // The batch may be acknowledged in parts.
             assert!(link.confirm(taken - 1).is_empty());
             again = link.confirm(taken);
         }
@@ -369,7 +369,7 @@ mod tests {
     fn where_nothing_was_lost_nothing_more_is_sent_again() {
         let mut link = link(300);
         assert_eq!(link.retransmission().len(), RESEND_MAX);
-        // It had them, and those behind them.
+        // The peer already had this batch and later messages.
         assert!(link.confirm(200).is_empty());
         assert!(link.confirm(300).is_empty());
     }

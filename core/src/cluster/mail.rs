@@ -5,17 +5,17 @@ use crate::shard::peer::PeerMsg;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// One letter. The driver sends it at most once, to one shard of one node.
+/// A sequenced message. The driver sends it at most once, to one shard of one node.
 #[derive(Clone, Debug)]
 pub struct Letter {
-    /// Names the correspondence: a later one begins anew, after one side took the other for gone.
+    /// Link epoch. Increases after either node declares the other dead; sequence numbers then restart at 1.
     pub run: u64,
-    /// Counts letters of the run from 1, those whose message has become void too; 0 = it only says what was heard.
+    /// Sequence number within the epoch, starting at 1. Voided messages count too. 0 marks a bare acknowledgement.
     pub number: u64,
-    /// The latest run of the receiver's that is known, and up to where its letters were taken in.
+    /// The receiver's latest known epoch, and the acknowledged sequence number in that epoch.
     pub heard: (u64, u64),
-    /// Which shards the message is about: its numbers of shards are places in this list.
+    /// The shards that the message refers to. The shard numbers in `msg` are indexes into this list.
     pub places: Vec<(NodeId, ShardIx)>,
-    /// The message.
+    /// The payload. `None` in a bare acknowledgement, an epoch announcement or a voided message.
     pub msg: Option<Box<PeerMsg>>,
 }

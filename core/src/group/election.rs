@@ -1,7 +1,6 @@
-//! Shared subscriptions over several nodes. A group has one leader, and its record says who: the node that wrote it. It
-//! does what a leader does within a node ([`crate::group`]); members are wherever their sessions are. When the leader's
-//! node is gone, or another has written the record since, the members join anew, and the next leader goes on from the
-//! cursor in the record.
+//! Leader election for shared subscriptions in a cluster. A group's record names its one leader: the node that wrote it. The
+//! leader works as on a single node ([`crate::group`]); members stay on their sessions' nodes. If the leader's node dies or
+//! another node overwrites the record, the members rejoin and the new leader resumes from the record's cursor.
 
 use crate::group::GroupName;
 use crate::group::Groups;
@@ -21,17 +20,17 @@ use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Pause before a group's record is removed again, ms.
+/// Delay before retrying the deletion of a group's record, in ms.
 const RETRY_MS: u64 = 1000;
 
-/// What a group's record says.
+/// The last known state of a group's record.
 #[derive(Clone, Debug)]
 pub(crate) struct Led {
     pub leader: NodeId,
     pub shard: ShardIx,
     pub revision: Seq,
     pub cursor: CursorRecord,
-    /// A write of the record by this shard is under way.
+    /// This shard has a write of the record in flight.
     pub writing: bool,
 }
 
@@ -51,11 +50,11 @@ impl Groups {
         cx.is_live(led.leader).then_some((led.leader, led.shard))
     }
 
-    /// A session of this node wants to be in a group that this shard does not lead: to whoever does, or this one does
-    /// from now on.
+    /// Handles a local session's join for a group that this shard does not lead: forwards it to the live leader, or starts
+    /// an election.
     pub(super) fn forward_or_elect(&mut self, cx: &mut Context, join: GroupJoin) {
         if !cx.serves(join.tenant) {
-            // Its session ends too, if it has not already.
+            // The tenant's sessions are ending too, or have already ended.
             return;
         }
         let name = (join.tenant, join.group.clone(), join.filter.clone());
@@ -72,7 +71,7 @@ impl Groups {
         self.campaign(cx, name);
     }
 
-    /// Asks the store to make this shard a group's leader.
+    /// Tries to become a group's leader with a conditional write of its record.
     fn campaign(&mut self, cx: &mut Context, name: GroupName) {
         let shard = cx.me;
         let Some(candidacy) = self.candidacies.get_mut(&name).filter(|c| !c.asked) else { return };
@@ -118,17 +117,17 @@ impl Groups {
         if let Some(candidacy) = self.candidacies.get_mut(&name) {
             candidacy.asked = false;
         }
-        // If another node won, join there now, or its members get the whole backlog.
+        // If another node won, join it now; otherwise its members would get the whole backlog.
         if self.live_leader(cx, &name).is_some_and(|(node, _)| node != own) {
             for join in self.candidacies.remove(&name).map(|c| c.joins).unwrap_or_default() {
                 self.forward_or_elect(cx, join);
             }
         }
-        // By then the record that was in the way has been seen.
+        // The conflicting record will have arrived by the time of the retry.
         cx.arm_retry();
     }
 
-    /// Those who wait for a leader try again.
+    /// Retries the joins that are waiting for a leader.
     pub(crate) fn retry_elections(&mut self, cx: &mut Context) {
         let idle: Vec<GroupName> =
             self.candidacies.iter().filter(|(_, c)| !c.asked).map(|(name, _)| name.clone()).collect();
@@ -140,7 +139,8 @@ impl Groups {
         }
     }
 
-    /// The write of a group's cursor as its leader. `None`: one is under way, or the group is led by another.
+    /// Builds the leader's write of a group's cursor. Returns `None` if a write is in flight or another node leads the
+    /// group.
     pub(super) fn led_cursor(
         &mut self,
         cx: &mut Context,
@@ -156,13 +156,13 @@ impl Groups {
         Some(Write::Put { key, value, expect: Expect::Revision(led.revision) })
     }
 
-    /// A cursor as its leader wrote it is stored. False if another leads the group by now.
+    /// Handles the result of the leader's cursor write. Returns false if the group now has another leader.
     pub(crate) fn led_cursor_stored(&mut self, name: &GroupName, result: &CommitResult) -> bool {
         let Some(led) = self.led.get_mut(name) else { return true };
         led.writing = false;
         match result {
             CommitResult::Done { last } => led.revision = led.revision.max(*last),
-            // An earlier write without an answer was applied after all.
+            // An earlier write with an unknown outcome was applied.
             CommitResult::Refused(Refusal::Conflict { current: Some(current), .. })
                 if *current == led.revision => {}
             CommitResult::Refused(Refusal::Conflict { .. }) => return false,
@@ -171,7 +171,7 @@ impl Groups {
         true
     }
 
-    /// The last member left a group that is led here: its record goes.
+    /// Deletes a group's record after its last member has left.
     pub(super) fn resign(&mut self, cx: &mut Context, name: GroupName) {
         let key = cx.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
         let Some(led) = self.led.get(&name) else { return };
@@ -184,11 +184,11 @@ impl Groups {
         let (own, here) = (cx.node(), self.by_name.contains_key(&name));
         let Some(led) = self.led.get_mut(&name) else { return };
         if matches!(result, CommitResult::Done { .. }) || here || Some(led.leader) != own {
-            // Gone, or another's by now.
+            // The record is deleted, in use again or owned by another node.
             return;
         }
         if let CommitResult::Refused(Refusal::Conflict { current: Some(current), .. }) = result {
-            // Its last cursor was still on its way.
+            // The last cursor write was still in flight.
             led.revision = led.revision.max(*current);
             self.resign(cx, name);
             return;
@@ -199,7 +199,7 @@ impl Groups {
         }
     }
 
-    /// The store was in trouble a while ago.
+    /// Retries record deletions that failed because of a store error.
     pub(crate) fn retry_resignations(&mut self, cx: &mut Context) {
         let names = core::mem::take(&mut self.unleading);
         for name in names {
@@ -209,7 +209,7 @@ impl Groups {
         }
     }
 
-    /// A group's record was written, or removed.
+    /// Handles a write or deletion of a group's record.
     pub(crate) fn record_seen(
         &mut self,
         cx: &mut Context,
@@ -254,8 +254,8 @@ impl Groups {
         self.rejoin_one(cx, &name, leader);
     }
 
-    /// Another leads a group: what is held of it here goes, its members join there. Some may have heard of that before this
-    /// shard did, and joined here once more: they are asked.
+    /// Drops the local state of a group that has a new leader, which its members then join. Probes the members, because some
+    /// may have seen the change before this shard did and rejoined here.
     pub(crate) fn step_down(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32)) {
         let at = leader::group_ref(cx, id);
         let Some(group) = self.get(id) else { return };
@@ -266,7 +266,8 @@ impl Groups {
         }
     }
 
-    /// A node is gone, whose last sign of life is `last_sign`, and with it groups that it led and members of those led here.
+    /// Handles the loss of a node, of the groups it led and of its members in groups led here. `last_sign` is the sequence
+    /// of its last heartbeat.
     pub(crate) fn forget_node(
         &mut self,
         cx: &mut Context,
@@ -276,7 +277,7 @@ impl Groups {
     ) {
         let numbers: Vec<ShardIx> = cx.links.numbers_of(node);
         for id in self.suspend_members(cx, &numbers) {
-            // A persistent member's session comes back on another node, and joins from there.
+            // A persistent member's session is taken over by another node and rejoins from there.
             self.remove_members(cx, quotas, id, |m| !m.persistent && numbers.contains(&m.at.shard));
         }
         quotas.forget_node(node);
@@ -285,12 +286,12 @@ impl Groups {
         self.resend_joins(cx);
     }
 
-    /// Groups whose leader is gone, and whom nobody has joined since: their records go. One node removes each, but which,
-    /// they may see differently when one of them was away or leaves, so all look again until the record is gone.
+    /// Deletes the records of groups that no member has joined since their leader died. One node is responsible for each
+    /// record, but nodes may disagree on which after one was disconnected or leaves, so all recheck until it is deleted.
     pub(crate) fn delete_abandoned(&mut self, cx: &mut Context, quotas: &Quotas) {
         let Some(membership) = &cx.membership else { return };
         let (now, grace) = (cx.plane.now.mono, membership.config().grace_ms);
-        // After an outage members that go on from the record come first.
+        // After an outage, give members time to resume from the record first.
         let settled = membership.is_stable(now, cx.plane.settings.gate_deadline_ms);
         let last = membership.first_grace_end().is_none();
 
@@ -308,7 +309,7 @@ impl Groups {
         }
     }
 
-    /// Members whose node is gone, and whose session nobody has taken over: it had ended.
+    /// Removes members of dead nodes whose sessions no node has taken over: those sessions had ended.
     fn drop_lost_members(&mut self, cx: &mut Context, quotas: &Quotas) {
         let Some(membership) = &cx.membership else { return };
         let there = |at: &MemberRef| {
@@ -329,12 +330,12 @@ impl Groups {
     }
 }
 
-/// Until when members of a group that is led here `since` then may come from other leaders; `None` = all are here.
+/// The deadline for members to arrive from former leaders, for a group taken over at `since`. `None` once all have arrived.
 pub(super) fn members_come_until(cx: &Context, since: Mono) -> Option<Mono> {
     let membership = cx.membership.as_ref()?;
     let (now, soon) = (cx.plane.now.mono, cx.plane.now.mono.after_millis(RETRY_MS));
     let heard = since.after_millis(membership.config().grace_ms);
-    // Sessions of nodes that are gone join when somebody has taken them over.
+    // Sessions of dead nodes join only after another node has taken them over.
     let until = if membership.first_grace_end().is_none() { heard } else { heard.max(soon) };
     (until > now).then_some(until)
 }

@@ -1,6 +1,6 @@
-//! Places in shared subscriptions whose session went to another node. They are the other node's to take or to leave, but if
-//! the session had ended there before this node's join was heard, nobody there knows of it, and the member would stay for
-//! ever.
+//! Group memberships whose session moved to another node. That node normally takes them over or leaves the group. If the
+//! session ended there before this node's join reached the leader, that node does not know of the membership, which would
+//! otherwise remain forever.
 
 use crate::group::Groups;
 use crate::ids::{SessionId, SessionUid, TenantId};
@@ -11,29 +11,29 @@ use crate::time::Mono;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// Long after that the other node has taken the place, ms.
+/// How long an orphan is tracked, in ms. Much longer than the other node needs to take over the membership.
 const KEPT_MS: u64 = 60_000;
 
-/// One such place, or a join that asks for it.
+/// An orphaned membership, or a pending join for one.
 #[derive(Debug)]
 struct Orphan {
     token: u64,
     uid: SessionUid,
     session: SessionId,
-    /// The group, once it has answered.
+    /// The group, once its leader has responded.
     group: Option<GroupRef>,
     left: Mono,
 }
 
 crate::field::fields! { Orphan { token, uid, session, group, left } }
 
-/// All of a shard. Looked up for each session that moves, and when many move there are many.
+/// All orphans of a shard. Indexed because every session move looks them up, and a mass move creates many.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
     of: BTreeMap<ClientKey, Vec<Orphan>>,
-    /// Whose the joins are that have no answer, by token.
+    /// The client of each pending join, by token.
     joins: BTreeMap<u64, ClientKey>,
-    /// In the order in which they came.
+    /// Expiry queue, oldest first.
     left: VecDeque<(Mono, ClientKey)>,
 }
 
@@ -45,7 +45,7 @@ impl Orphans {
         self.joins.retain(|_, client| client.0 != tenant);
     }
 
-    /// Takes out those that are old.
+    /// Removes and returns the expired orphans.
     fn prune(&mut self, now: Mono) -> Vec<Orphan> {
         let mut gone = Vec::new();
         let is_old = |left: Mono| now.micros_since(left) >= KEPT_MS * 1000;
@@ -66,7 +66,7 @@ impl Orphans {
 }
 
 impl Groups {
-    /// The session goes from here: a join of it that is on its way is a orphan from now on.
+    /// Marks a pending join as orphaned because its session is leaving this node.
     pub(crate) fn add_orphan(
         &mut self,
         cx: &mut Context,
@@ -95,7 +95,7 @@ impl Groups {
         Some(client)
     }
 
-    /// A client's session is `uid`, or there is none: orphans of others leave their groups.
+    /// Removes a client's orphans from their groups, except those of its current session `uid`, if it has one.
     pub(crate) fn settle_orphans(&mut self, cx: &mut Context, client: &ClientKey, uid: Option<SessionUid>) {
         let orphans = &mut self.orphans;
         let Some(of) = orphans.of.get_mut(client) else { return };
@@ -107,8 +107,8 @@ impl Groups {
         remove_orphans(cx, leaving);
     }
 
-    /// Places that nobody has taken for so long are nobody's: the other node's session had left the group before this node's
-    /// join was heard.
+    /// Removes memberships that were not taken over in time: the session on the other node had left the group before this
+    /// node's join reached the leader.
     pub(crate) fn expire_orphans(&mut self, cx: &mut Context) {
         let now = cx.plane.now.mono;
         let old = self.orphans.prune(now);
@@ -120,7 +120,7 @@ fn remove_orphans(cx: &mut Context, orphans: Vec<Orphan>) {
     let me = cx.me;
     for Orphan { group, session, .. } in orphans {
         let Some(group) = group else { continue };
-        // Only the place that this join took: a session of that name that came later has its own.
+        // Remove only the membership that this join created: a later session of the same client has its own.
         let member = MemberRef { shard: me, session, uid: SessionUid(0) };
         cx.send(group.leader, PeerMsg::GroupLeave { group, member });
     }

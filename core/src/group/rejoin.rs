@@ -1,6 +1,6 @@
-//! Members of shared subscriptions join again, when their leader is another from now on, or when mail between the two began
-//! anew ([`crate::cluster::mail`]) and whatever was on its way is lost. Either side may be the only one to know of that: so
-//! sessions join by themselves, and a leader asks members whom it can no longer reach.
+//! Members of shared subscriptions rejoin when the leader changes, or when the link to it restarts
+//! ([`crate::cluster::links`]) and loses the messages in flight. Only one side may notice, so sessions rejoin on their own
+//! and a leader probes the members it can no longer reach.
 
 use crate::group::Groups;
 use crate::group::{Group, GroupName};
@@ -18,10 +18,10 @@ use crate::topic::Shared;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Pause before a join without an answer is sent again, ms: whoever passed it on may have taken a node for alive.
+/// Delay before resending a pending join, in ms. It may have been forwarded to a dead node that still appeared live.
 const JOIN_MS: u64 = 2000;
 
-/// A session of this shard in a group.
+/// A group membership of a session on this shard.
 pub(crate) struct LocalMember {
     session: SessionId,
     filter: Box<str>,
@@ -32,7 +32,7 @@ pub(crate) struct LocalMember {
 }
 
 impl Groups {
-    /// The others took this node for gone: what they knew of its members they have forgotten.
+    /// Rejoins groups after the other nodes have declared this node dead and discarded its memberships.
     pub(crate) fn lease_lost(&mut self, cx: &mut Context, quotas: &Quotas) {
         let own = cx.node();
         cx.links.close(None);
@@ -41,7 +41,7 @@ impl Groups {
         self.probe_members(cx, quotas);
     }
 
-    /// As [`Groups::lease_lost`], by one shard of another node, whose number here was `shard` until now.
+    /// Like [`Groups::lease_lost`], for one remote shard. `shard` is the local number of the replaced link.
     pub(crate) fn link_reset(&mut self, cx: &mut Context, quotas: &Quotas, shard: ShardIx) {
         self.rejoin(cx, None, |m| m.group.leader == shard);
         for id in self.suspend_members(cx, &[shard]) {
@@ -51,8 +51,8 @@ impl Groups {
         self.probe_members(cx, quotas);
     }
 
-    /// Nobody reads any more what is sent to members by these numbers of their shards. What they had comes back, and they
-    /// get nothing until they have joined again. Returns the groups that it concerns.
+    /// Suspends members whose shard numbers are no longer reachable. Their deliveries are reclaimed, and they receive
+    /// nothing until they rejoin. Returns the affected groups.
     pub(super) fn suspend_members(&mut self, cx: &mut Context, numbers: &[ShardIx]) -> Vec<(u32, u32)> {
         let now = cx.plane.now.mono;
         let gone = |at: &MemberRef| numbers.contains(&at.shard);
@@ -72,10 +72,11 @@ impl Groups {
         found
     }
 
-    /// A node is back before anybody had to take over what it left: its members have as long as they would after a failure.
+    /// Handles a node that returned before its sessions were taken over. Its members get the same grace period as after a
+    /// failure.
     pub(crate) fn node_returned(&mut self, cx: &mut Context, quotas: &Quotas, node: NodeId) {
         let mut numbers = cx.links.numbers_of(node);
-        // Some may have joined again already.
+        // Some members may have rejoined already.
         numbers.retain(|number| cx.links.closed_at(*number).is_some());
         for id in self.suspend_members(cx, &numbers) {
             self.assign(cx, id);
@@ -83,8 +84,8 @@ impl Groups {
         self.probe_members(cx, quotas);
     }
 
-    /// Asks members that cannot be reached by the number that is known of their shard whether they are still there. Who is
-    /// joins again. A session that has ended says nothing, and is in the group no more after some time.
+    /// Probes members whose link is closed. A session that still exists rejoins. One that has ended does not respond and is
+    /// removed after the grace period.
     fn probe_members(&mut self, cx: &mut Context, quotas: &Quotas) {
         let members = self.slab.iter().flat_map(|(_, _, group)| &group.members);
         let cut = members.filter(|m| m.away_since.is_none() && cx.links.closed_at(m.at.shard).is_some());
@@ -100,7 +101,7 @@ impl Groups {
         let mut asked: Vec<(NodeId, ShardIx, PeerMsg)> = Vec::new();
         for (idx, generation, group) in self.slab.iter() {
             for member in &group.members {
-                // Of nodes that are gone others take over the sessions, and join for them.
+                // Skip dead nodes: other nodes take over their sessions and rejoin for them.
                 let Some((node, shard)) =
                     cx.links.closed_at(member.at.shard).filter(|at| membership.is_live(at.0))
                 else {
@@ -126,7 +127,8 @@ impl Groups {
         }
     }
 
-    /// A leader could not reach one of our sessions. Many may be asked about at once, so only this one is looked at.
+    /// Handles a probe from a leader that could not reach a local session. Many probes may arrive at once, so only that
+    /// session is examined.
     pub(crate) fn join_if_member(&mut self, cx: &mut Context, group: GroupRef, member: MemberRef) {
         let Some(session) = cx.plane.session(member.session).filter(|s| s.uid == member.uid) else {
             return;
@@ -139,13 +141,13 @@ impl Groups {
         }
     }
 
-    /// Joins may still be without an answer, and members too.
+    /// Handles the join timer: repeats the joins and probes that have no response yet.
     pub(crate) fn joins_due(&mut self, cx: &mut Context, quotas: &Quotas) {
         self.resend_joins(cx);
         self.probe_members(cx, quotas);
     }
 
-    /// Joins that were on their way go there again.
+    /// Resends all pending joins.
     pub(super) fn resend_joins(&mut self, cx: &mut Context) {
         let waiting: Vec<GroupJoin> = self.joins.values().cloned().collect();
         for join in waiting {
@@ -153,7 +155,7 @@ impl Groups {
         }
     }
 
-    /// Sends a join to the shard that speaks for the group on this node.
+    /// Sends a join to the shard responsible for the group on this node.
     pub(crate) fn send_join(&mut self, cx: &mut Context, join: GroupJoin) {
         let to = cx.leader_of(join.tenant, &join.group, &join.filter);
         if cx.is_clustered() {
@@ -163,9 +165,8 @@ impl Groups {
         cx.send(to, PeerMsg::GroupJoin(Box::new(join)));
     }
 
-    /// Sessions of which `again` is true join once more, wherever their group is led now. A group whose record has no cursor
-    /// goes on above `from`, or with what comes now: nobody is known to have handed out what came after a leader's last sign of
-    /// life.
+    /// Rejoins the members selected by `again` at their groups' current leaders. A group whose record has no cursor resumes
+    /// after `from`, or at the log head: messages after a leader's last heartbeat are not known to have been delivered.
     pub(super) fn rejoin(
         &mut self,
         cx: &mut Context,
@@ -194,8 +195,8 @@ impl Groups {
         }
     }
 
-    /// The same for one group, which is led by `leader` now. Records of groups come with each new one of all tenants, so only
-    /// this filter is looked for.
+    /// Like [`Groups::rejoin`], for one group that `leader` now leads. This runs for every new group of every tenant, so it
+    /// looks up only that group's filter.
     pub(super) fn rejoin_one(
         &mut self,
         cx: &mut Context,
@@ -234,8 +235,8 @@ impl Groups {
         self.rejoining.insert(token, filter);
     }
 
-    /// Asks the leader of a shared subscription to take the session in; returns the token of its answer. `again`: it was
-    /// in it, under another leader.
+    /// Asks a group's leader to add the session, and returns the response's token. `start` is set when the session rejoins,
+    /// for example after a change of leader.
     pub(crate) fn request_join(
         &mut self,
         cx: &mut Context,
@@ -250,7 +251,7 @@ impl Groups {
         let (holds, since) = (sharing::held_of_groups(cx, id), sharing::revision_of(cx, id));
         let Some(session) = cx.plane.session(id) else { return token };
         let tenant = session.mount.tenant();
-        // Who could read nothing of it gets nothing to lose.
+        // A member that may read nothing under the filter gets no deliveries, because it would drop them.
         let takes = attached && session.may_share(shared.filter, qos);
         let join = GroupJoin {
             tenant,

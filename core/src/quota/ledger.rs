@@ -1,8 +1,8 @@
-//! The ledger of a tenant that is spread over the shards: its home shard knows how much each shard holds, answers
-//! those who ask for more, and leases them parts of its rates.
+//! Quota accounting for a tenant spread over several shards. Its home shard tracks each shard's usage, responds to requests
+//! for more and leases out portions of the tenant's rates.
 //!
-//! Shards tell their use whole at every change of what holds for tenants (`era`), so an answer of an earlier era
-//! counts for nothing and its question is asked again.
+//! Each shard reports its full usage whenever the tenant rules change (`era`). A response from an earlier era is therefore
+//! discarded, and its request repeated.
 
 use crate::ids::{ShardIx, TenantId};
 use crate::quota::Quotas;
@@ -18,10 +18,10 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-/// Rows that the ledger counts.
+/// The limits whose usage the home shard counts.
 pub(crate) const COUNTED: [Row; 4] =
     [Row::Connections, Row::PersistentSessions, Row::Subscriptions, Row::SharedGroups];
-/// Rows that it leases.
+/// The rates that the home shard leases out.
 pub(crate) const LEASED: [Row; 4] = [
     Row::PublishesPerSecond,
     Row::PublishBytesPerSecond,
@@ -33,7 +33,7 @@ fn counted(row: Row) -> Option<usize> {
     COUNTED.iter().position(|r| *r == row)
 }
 
-/// Rows of which something is wanted: one of each.
+/// The requested rows, one unit of each.
 #[derive(Clone, Debug, Default)]
 pub struct Wants(SmallVec<[Row; 3]>);
 
@@ -57,137 +57,137 @@ impl Wants {
     }
 }
 
-/// A question to a home shard.
+/// A quota request to a home shard.
 #[derive(Clone, Debug)]
 pub struct Ask {
-    /// Whose.
+    /// The tenant that owns the quota.
     pub tenant: TenantId,
-    /// To match the answer.
+    /// Matches the response to this request.
     pub token: u64,
-    /// Of the asker.
+    /// The requester's rules version.
     pub era: u64,
-    /// All or nothing.
+    /// Rows that are granted together or not at all.
     pub wants: Wants,
-    /// Instead: as much of the subscriptions as there is, up to this.
+    /// Alternative to `wants`: requests as many subscriptions as are available, up to this number.
     pub partial: u32,
-    /// The client comes from another node, and takes its own place there.
+    /// The client is moving from another node and reuses the slot it holds there.
     pub moved: bool,
 }
 
-/// Its answer.
+/// The response to an [`Ask`].
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Whose.
+    /// The tenant that owns the quota.
     pub tenant: TenantId,
-    /// From the question.
+    /// The request's token.
     pub token: u64,
-    /// From the question.
+    /// The request's rules version.
     pub era: u64,
-    /// What was asked for.
+    /// The requested rows.
     pub wants: Wants,
-    /// How much of `partial` there was.
+    /// The number of subscriptions granted, out of [`Ask::partial`].
     pub granted: u32,
-    /// The row that refused.
+    /// The limit that refused the request, if any.
     pub refused: Option<Row>,
 }
 
-/// Between a shard and the home shard of a tenant.
+/// A message between a shard and a tenant's home shard.
 #[derive(Clone, Debug)]
 pub enum QuotaMsg {
-    /// May a client have more?
+    /// Requests quota for a client.
     Ask(Ask),
-    /// It may, or not.
+    /// Grants or refuses a request.
     Answer(Answer),
-    /// What a client had is free.
+    /// Releases quota that a client held.
     Give {
-        /// Whose.
+        /// The tenant that owns the quota.
         tenant: TenantId,
-        /// Of this row.
+        /// The limit to credit.
         row: Row,
-        /// So much.
+        /// The number of units released.
         n: u64,
     },
-    /// A client has more, without asking: what it had in another form, on another node, or before a restart.
+    /// Charges quota without a request: the client already held it in another form, on another node or before a restart.
     Took {
-        /// Whose.
+        /// The tenant that owns the quota.
         tenant: TenantId,
-        /// Of this row.
+        /// The limit to charge.
         row: Row,
-        /// So much.
+        /// The number of units charged.
         n: u64,
     },
-    /// All that the sender's clients have of the counted rows.
+    /// Reports the sender's full usage of the counted rows.
     Use {
-        /// Whose.
+        /// The tenant that owns the quota.
         tenant: TenantId,
-        /// In the order of the rows of the ledger.
+        /// Usage per row, in the order of `COUNTED`.
         used: [u64; 4],
     },
-    /// So many tokens of a rate.
+    /// Requests rate tokens.
     LeaseAsk {
-        /// Whose.
+        /// The tenant that owns the quota.
         tenant: TenantId,
-        /// Number of the rate.
+        /// The rate's index in `LEASED`.
         rate: u8,
-        /// How many.
+        /// The number of tokens requested.
         want: u64,
     },
-    /// Here they are.
+    /// Grants rate tokens.
     Lease {
-        /// Whose.
+        /// The tenant that owns the quota.
         tenant: TenantId,
-        /// Number of the rate.
+        /// The rate's index in `LEASED`.
         rate: u8,
-        /// How many.
+        /// The number of tokens granted.
         tokens: u64,
-        /// So many of them are over a rate that only counts.
+        /// How many of the tokens exceed a rate that is observed but not enforced.
         over: u64,
     },
-    /// May this topic be retained?
+    /// Requests quota for a retained message.
     RetainAsk {
-        /// Whose.
+        /// The tenant that owns the quota.
         tenant: TenantId,
-        /// To match the answer.
+        /// Matches the response to this request.
         token: u64,
-        /// The topic.
+        /// The message's topic.
         topic: Box<str>,
-        /// Of the message.
+        /// The message's size in bytes.
         size: u64,
     },
-    /// It may, or not.
+    /// Grants or refuses quota for a retained message.
     RetainAnswer {
-        /// From the question.
+        /// The request's token.
         token: u64,
-        /// Room was made; it has to be given back.
+        /// Quota was reserved and must be released.
         held: bool,
-        /// It may not.
+        /// The message must not be retained.
         refused: bool,
     },
-    /// The message was not stored.
+    /// Releases the reservation of a retained message that was not stored.
     RetainGive {
-        /// Whose.
+        /// The tenant that owns the quota.
         tenant: TenantId,
-        /// Its topic.
+        /// The message's topic.
         topic: Box<str>,
     },
 }
 
-/// See the module.
+/// The home shard's accounting for one spread tenant.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     held: BTreeMap<ShardIx, [u64; 4]>,
     /// The rates that are leased.
     pub masters: [Option<Rate>; 4],
-    /// Leases that wait for tokens: to whom, of which rate, how many.
+    /// Lease requests waiting for tokens: requester, rate index and token count.
     leases: VecDeque<(ShardIx, u8, u64)>,
-    /// What was asked before all shards had told what they restored.
+    /// Requests received before all shards had reported their restored state.
     early: Vec<(ShardIx, QuotaMsg)>,
 }
 
 crate::field::fields! { Ledger { held, masters, leases, early } }
 
 impl Ledger {
-    /// What all shards have.
+    /// Usage summed over all shards.
     pub fn totals(&self) -> [u64; 4] {
         [0, 1, 2, 3].map(|index| self.held(index))
     }
@@ -198,7 +198,7 @@ impl Ledger {
 }
 
 impl Quotas {
-    /// Tells the home shard what this one's clients have, if somebody keeps account.
+    /// Reports this shard's usage to the home shard, if the tenant is spread and has a counted limit.
     pub(crate) fn report_usage(&self, cx: &mut Context, tenant: TenantId) {
         let limited = COUNTED.into_iter().any(|row| self.limit(tenant, row).is_some());
         if limited && cx.is_spread(tenant) {
@@ -208,14 +208,14 @@ impl Quotas {
         }
     }
 
-    /// What a client had is free again.
+    /// Releases quota that a client held.
     pub(crate) fn release(&self, cx: &mut Context, tenant: TenantId, row: Row, n: u64) {
         if n > 0 && self.limit(tenant, row).is_some() && cx.is_spread(tenant) {
             super::send_home(cx, tenant, QuotaMsg::Give { tenant, row, n });
         }
     }
 
-    /// A client has more that was not asked for.
+    /// Charges quota that a client acquired without a request.
     pub(crate) fn charge(&self, cx: &mut Context, tenant: TenantId, row: Row, n: u64) {
         if n > 0 && self.limit(tenant, row).is_some() && cx.is_spread(tenant) {
             super::send_home(cx, tenant, QuotaMsg::Took { tenant, row, n });
@@ -249,7 +249,7 @@ impl Quotas {
                 }
             }
             QuotaMsg::Use { tenant, used } => {
-                // Its limits may come to this shard a little later.
+                // The tenant's limits may reach this shard slightly later.
                 let quota = self
                     .tenants
                     .get_mut(tenant.0 as usize)?
@@ -267,7 +267,7 @@ impl Quotas {
         None
     }
 
-    /// All shards have told what they restored.
+    /// Responds to deferred requests once all shards have reported their restored state.
     pub(crate) fn answer_early_requests(&mut self, cx: &mut Context) {
         if cx.restoring || !cx.unheard.is_empty() {
             return;
@@ -281,8 +281,8 @@ impl Quotas {
         }
     }
 
-    /// A shard tells its use whole because the rules are others. What it asked before that, and still waits for, it asks
-    /// again once it hears an answer of the former rules: nothing may be in the ledger for that.
+    /// Expires a shard's deferred requests when it reports its full usage after a rule change. The shard repeats each
+    /// request on receiving a response from the old era, so these responses must not charge any quota.
     fn expire_early_requests(&mut self, cx: &mut Context, from: ShardIx, tenant: TenantId) {
         let Some(early) = self.quota(tenant).map(|q| &mut q.ledger.early) else { return };
         let of_shard =
@@ -336,7 +336,7 @@ impl Quotas {
                     break;
                 }
             }
-            // Each of the others is refused as well.
+            // Count a hit for each remaining refused filter too.
             for _ in answer.granted + 1..partial {
                 quota.over(Row::Subscriptions, u64::MAX);
             }
@@ -350,7 +350,7 @@ impl Quotas {
 
     fn answered(&mut self, cx: &mut Context, answer: &Answer) -> Option<Unblocked> {
         let asking = self.pending.remove(&answer.token)?;
-        // What an earlier era granted is no more in the ledger.
+        // Grants from an earlier era are no longer accounted for.
         let current = answer.era == cx.rules_version;
         let granted = answer.refused.is_none() && current;
         match asking {
@@ -389,7 +389,7 @@ impl Quotas {
         None
     }
 
-    /// Asks for one place of a group, before it is made.
+    /// Requests quota for one shared group before it is created.
     pub(crate) fn request_group(
         &mut self,
         cx: &mut Context,
@@ -418,7 +418,7 @@ impl Quotas {
         self.serve_leases(cx, tenant);
     }
 
-    /// Leases what there is, to those who asked first.
+    /// Leases the available tokens in request order.
     pub(super) fn serve_leases(&mut self, cx: &mut Context, tenant: TenantId) {
         let now = cx.plane.now.mono;
         let Some(quota) = self.quota(tenant) else { return };
@@ -484,7 +484,7 @@ impl Quotas {
         None
     }
 
-    /// Asks for the tokens that are missing.
+    /// Requests missing rate tokens from the home shard.
     pub(crate) fn request_leases(&mut self, cx: &mut Context, tenant: TenantId) {
         for (number, row) in (0u8..).zip(LEASED) {
             let deliveries = number > 1;
@@ -502,7 +502,7 @@ impl Quotas {
         if row == Row::PublishesPerSecond { quota.publishes.as_mut() } else { quota.publish_bytes.as_mut() }
     }
 
-    /// The home shard answered about a retained publish.
+    /// Handles the home shard's response for a retained publish.
     fn retain_answered(&mut self, cx: &mut Context, token: u64, held: bool, refused: bool) {
         let Some(Asking::Retain { conn, tenant, topic, size }) = self.pending.remove(&token) else {
             return;

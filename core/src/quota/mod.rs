@@ -1,5 +1,5 @@
-//! Limits of tenants in force: what a tenant uses, and what happens where that is all it may. A tenant on one shard
-//! is counted here alone; of one that is spread over the shards its home shard keeps the ledger.
+//! Tracks tenant usage and enforces the active limits. A tenant on one shard is counted locally. For a tenant spread over
+//! several shards, its home shard does the accounting.
 
 pub(crate) mod caps;
 pub(crate) mod connect;
@@ -25,28 +25,28 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// The limits of one tenant on one shard. A tenant that has none, and never had, has no such thing.
+/// The limits of one tenant on one shard. Not allocated for a tenant that has never had a limit.
 #[derive(Debug)]
 pub(crate) struct Quota {
     pub limits: TenantLimits,
     pub hits: Hits,
-    /// CONNECTs; counted at home.
+    /// The CONNECT rate, counted on the home shard.
     pub connects: Option<Rate>,
     pub publishes: Option<Rate>,
     pub publish_bytes: Option<Rate>,
-    /// Connections that are not read until there are tokens for their next packet, of so many bytes; in order.
+    /// Connections paused until there are tokens for their next packet, with its size in bytes, in arrival order.
     pub waiting: VecDeque<(ConnId, u64)>,
-    /// When the timer for what waits fires.
+    /// When the rate timer fires.
     pub armed: Option<Mono>,
-    /// On the home shard of a spread tenant.
+    /// Usage per shard. Used on the home shard of a spread tenant.
     pub ledger: Ledger,
-    /// On the home shard, in a cluster.
+    /// Usage on other nodes. Used on the home shard in a cluster.
     pub nodes: nodes::Nodes,
-    /// Retained messages on their way to the store, by topic.
+    /// Retained messages that are being committed, by topic.
     pub retaining: BTreeMap<Box<str>, retained::Retaining>,
-    /// Topics and bytes that they add.
+    /// The number of topics and bytes that `retaining` adds.
     pub retaining_total: (u64, u64),
-    /// Some limit concerns single packets from clients.
+    /// At least one limit applies to individual client packets.
     pub packets: bool,
 }
 
@@ -68,7 +68,7 @@ impl Quota {
         }
     }
 
-    /// Whether `value` is over the limit of a row. Counts it if so; true only where the limit is enforced.
+    /// Counts a hit if `value` exceeds a row's limit. Returns true only if it does and the limit is enforced.
     pub fn over(&mut self, row: Row, value: u64) -> bool {
         match self.limits.get(row) {
             Some(limit) if value > limit.value => self.hit(row, limit.observe),
@@ -76,7 +76,7 @@ impl Quota {
         }
     }
 
-    /// What the ledger says, of rows with a limit.
+    /// The totals over all shards of the counted rows that have a limit.
     pub fn held(&self) -> [Option<u64>; 4] {
         let mut held = self.ledger.totals().map(Some);
         for (held, row) in held.iter_mut().zip(ledger::COUNTED) {
@@ -85,7 +85,7 @@ impl Quota {
         held
     }
 
-    /// Counts; true where the limit is enforced.
+    /// Counts a limit hit. Returns true if the limit is enforced.
     pub fn hit(&mut self, row: Row, observe: bool) -> bool {
         self.hits.count(row, observe);
         !observe
@@ -134,44 +134,44 @@ impl Quota {
     }
 }
 
-/// Why a connection is not read.
+/// Why reading from a connection is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// Its tenant's rate of publishes.
+    /// The tenant's publish rate is exhausted.
     Rate,
-    /// The home shard is asked for room.
+    /// A quota request to the home shard is pending.
     Home,
 }
 
-/// What a connection has of its tenant's limits.
+/// The quota state of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct ConnQuota {
-    /// Its tenant has limits on packets.
+    /// The tenant has packet limits.
     pub limited: bool,
-    /// Its tenant has limits on deliveries.
+    /// The tenant has delivery limits.
     pub out_limited: bool,
-    /// It counts as a connection.
+    /// The connection counts towards the connection limit.
     pub slot: bool,
-    /// It has room for a persistent session that is not made yet.
+    /// Quota is reserved for a persistent session that has not been created yet.
     pub session_slot: bool,
-    /// Its session came from another node, where it has a place that is free in a moment.
+    /// The session came from another node, which is about to release its slot.
     pub moved: bool,
-    /// Its CONNECT was looked at, and counted for the rate.
+    /// The CONNECT has been checked and counted towards the rate.
     pub checked: bool,
     pub wait: Option<Wait>,
-    /// Publishes that it may still handle while others wait.
+    /// Publishes left in this connection's turn while others wait.
     pub turn: u32,
-    /// Its session waits for delivery tokens.
+    /// The session is waiting for delivery tokens.
     pub out_waiting: bool,
-    /// Deliveries that its session may still send while others wait.
+    /// Deliveries left in the session's turn while others wait.
     pub out_turn: u32,
-    /// Room for new filters that the home shard gave it.
+    /// The number of new filters granted by the home shard.
     pub filters: Option<u32>,
-    /// What the home shard said about its next retained publish.
+    /// The home shard's response for the next retained publish.
     pub retain: Option<Box<retained::Answered>>,
 }
 
-/// Who waits for an answer of a home shard.
+/// An operation that is waiting for a home shard's response.
 #[derive(Debug)]
 pub(crate) enum Asking {
     Connect { conn: ConnId, admission: Box<Admission> },
@@ -227,7 +227,7 @@ impl Quotas {
         }
     }
 
-    /// Puts the limits of all tenants in force.
+    /// Applies the limits of all tenants.
     pub(crate) fn apply_limits(&mut self, cx: &mut Context) {
         let now = cx.plane.now.mono;
         self.tenants.resize_with(cx.tenants.len(), || None);
@@ -243,14 +243,14 @@ impl Quotas {
             let quota = quota.get_or_insert_with(|| Box::new(Quota::new()));
             quota.take_limits(limits, leased, now);
             self.report_usage(cx, id);
-            // What waited looks again: the limit may be another now, or none.
+            // Recheck waiting work: the limit may have been changed or removed.
             self.arm_rates(cx, id, 1);
         }
         for conn in cx.plane.conns.iter_mut().flatten() {
             let at = conn.mount.tenant().0 as usize;
             conn.quota.limited = self.limits_packets(conn.mount.tenant());
             conn.quota.out_limited = cx.plane.rates.get(at).is_some_and(Option::is_some);
-            // What a SUBSCRIBE that waits was granted is not in what the home shard was told just now: it asks again.
+            // The usage just reported excludes the grant of a waiting SUBSCRIBE, which must therefore request it again.
             conn.quota.filters = None;
         }
     }
@@ -269,16 +269,16 @@ impl Quotas {
         self.quota(tenant).is_some_and(|q| q.over(row, value))
     }
 
-    /// Takes one of a counted row on a shard that counts for itself; false if there is none.
+    /// Checks locally whether one more unit of a counted row is allowed. Returns false if the limit refuses it.
     pub(crate) fn acquire_local(&mut self, cx: &Context, tenant: TenantId, row: Row) -> bool {
         let used = cx.usage(tenant).of(row).unwrap_or(0);
         let elsewhere = self.quota(tenant).map_or(0, |q| q.elsewhere(row));
         !self.over(tenant, row, used + elsewhere + 1)
     }
 
-    /// Sees to it that what waits for tokens is looked at after so many microseconds.
+    /// Schedules a recheck of work that is waiting for tokens, after `micros` microseconds.
     fn arm_rates(&mut self, cx: &mut Context, tenant: TenantId, micros: u64) {
-        // Waking for each single token would cost more than the little burst does.
+        // Waking for every token would cost more than allowing a small burst.
         let at = cx.plane.now.mono.after_micros(micros.clamp(5_000, 1_000_000));
         let Some(quota) = self.quota(tenant) else { return };
         if quota.armed.is_none_or(|armed| at < armed) {
@@ -297,7 +297,7 @@ impl Quotas {
         due
     }
 
-    /// The same of one tenant.
+    /// The limits, usage and limit hits of one tenant on this shard.
     pub(crate) fn usage_of(&self, cx: &Context, id: crate::ids::TenantId) -> Option<crate::sys::TenantUsage> {
         let quota = self.tenants.get(id.0 as usize)?;
         let mut hits = quota.as_ref().map(|q| q.hits.clone()).unwrap_or_default();
@@ -310,7 +310,7 @@ impl Quotas {
     }
 }
 
-/// Sends to the home shard of a tenant.
+/// Sends a message to a tenant's home shard.
 fn send_home(cx: &mut Context, tenant: TenantId, msg: QuotaMsg) {
     let home = cx.home(tenant);
     cx.send(home, PeerMsg::Quota(Box::new(msg)));

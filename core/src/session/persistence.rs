@@ -1,5 +1,5 @@
-//! Writing a session's cursor and window: at once where a packet waits for it, in batches otherwise; and
-//! telling the store what nobody needs any more.
+//! Stores session cursors and in-flight windows: immediately if a packet depends on the write, otherwise in batches. Also
+//! writes the watermark, below which idle sessions no longer need the log.
 
 use crate::codec::{AckKind, Reason};
 use crate::ids::SessionId;
@@ -22,30 +22,30 @@ use crate::tenant::registry::OWN;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Pause before a failed cursor write is tried again, ms.
+/// Delay before retrying a failed cursor write, in ms.
 const RETRY_MS: u64 = 1000;
-/// Cursors that are written in one step.
+/// Maximum number of cursors written in one step.
 const FLUSH_STEP: u32 = 256;
 
-/// A flush of cursors under way.
+/// A cursor flush in progress.
 #[derive(Debug, Default)]
 struct Flushing {
-    /// The head when it began.
+    /// The log head when the flush began.
     position: Position,
-    /// Cursor writes that are not answered.
+    /// Number of cursor writes in flight.
     pending: u32,
-    /// One of them failed.
+    /// At least one cursor write failed.
     failed: bool,
-    /// Sessions with another write under way, and how many cursor writes they had issued.
+    /// Sessions with another write in flight, each with the number of cursor writes it had issued.
     deferred: Vec<(SessionId, u64)>,
-    /// Sessions whose turn has not come, with the same.
+    /// Sessions not yet processed, each with the number of cursor writes it had issued.
     todo: Vec<(SessionId, u64)>,
 }
 
 crate::field::fields! { Flushing { position, pending, failed, deferred, todo } }
 
 impl Flushing {
-    /// True while sessions wait for their turn.
+    /// Whether any sessions remain to be processed.
     pub fn has_todo(&self) -> bool {
         !self.todo.is_empty()
     }
@@ -100,13 +100,13 @@ impl Persistence {
             CommitResult::Done { .. } => {
                 session.stored.reached = session.stored.reached.max(version);
                 cursor_reached(cx, id, version);
-                // Retained messages may have waited for a reserved one.
+                // Retained messages may have been blocked by a reserved message.
                 cx.plane.pump(id);
                 if cx.plane.session(id).is_some_and(|s| s.stored.wanted) {
                     store_cursor(cx, id);
                 }
             }
-            // The record moved on since, by a reconnect: what waits is written with what it has now.
+            // A reconnect has updated the record: repeat the write with the current revision.
             CommitResult::Refused(Refusal::Conflict { current, .. })
                 if session.busy || session.stored.unsure || *current == session.stored.revision =>
             {
@@ -127,13 +127,12 @@ impl Persistence {
         Ok(())
     }
 
-    /// Begins to write the cursors that moved; once they are stored, the watermark that speaks for all idle live
-    /// sessions. It may pass no session whose record does not tell what it has not finished. One message may have moved those of
-    /// very many, so they have their turns in several steps.
-    /// `on_start` runs when a new flush begins.
+    /// Starts writing the cursors that moved. Once they are stored, writes the watermark that covers all idle live sessions.
+    /// The watermark must not pass a session whose unfinished deliveries are not stored. One message can move many cursors,
+    /// so the flush takes several steps. `on_start` runs when a new flush begins.
     pub(crate) fn flush(&mut self, cx: &mut Context, on_start: impl FnOnce(&mut Context)) {
         if self.flushing.pending > 0 || self.flushing.has_todo() {
-            // The store, or this shard, is slower than our flushes.
+            // The store or this shard cannot keep up with the flush interval.
             cx.arm_flush();
             return;
         }
@@ -147,13 +146,13 @@ impl Persistence {
             on_start(cx);
         } else {
             self.flushing.todo = deferred;
-            // The turn of groups comes with the next one, and nobody else may ask for it.
+            // Groups are written by the next flush, and there may be no other trigger for it.
             cx.arm_flush();
         }
         self.step_flush(cx, &mut 0);
     }
 
-    /// Goes on with a flush.
+    /// Runs one step of the current flush.
     pub(crate) fn step_flush(&mut self, cx: &mut Context, budget: &mut u32) {
         let from = self.flushing.todo.len().saturating_sub(FLUSH_STEP as usize);
         for (id, version) in self.flushing.todo.split_off(from) {
@@ -169,8 +168,8 @@ impl Persistence {
         }
     }
 
-    /// Sees to it that the store holds a session as it was when the flush began, or later; `version` =
-    /// cursor writes issued by then.
+    /// Ensures that a session's stored state is no older than the start of the flush. `version` is the number of cursor
+    /// writes it had issued by then.
     fn flush_session(&mut self, cx: &mut Context, id: SessionId, version: u64) {
         let attached = cx.plane.is_attached(id);
         let Some(session) = cx.plane.session(id) else { return };
@@ -184,12 +183,12 @@ impl Persistence {
             return;
         }
         if stored.reached > version {
-            // Written since, though it may have moved again.
+            // Stored since the flush began, but the cursor may have moved again.
             self.moved.push(id);
             return;
         }
         if busy || stored.writing || stored.retry_at.is_some() {
-            // Not now: the watermark waits with it.
+            // Defer the session, which also delays the watermark.
             self.flushing.deferred.push((id, version));
             return;
         }
@@ -197,16 +196,16 @@ impl Persistence {
             self.flushing.pending += 1;
             write_cursor(cx, id, true);
         } else if stored.leaving {
-            // Going away could not be stored.
+            // The write at disconnect failed.
             self.flushing.deferred.push((id, version));
             self.store_offline(cx, id);
         } else {
-            // Going away wrote its cursor, and as one that is behind.
+            // The disconnect already stored the cursor, marked as lagging.
             stored.moved = false;
         }
     }
 
-    /// Writes the watermark of the flush under way, if all that it waits for is stored.
+    /// Writes the current flush's watermark once all writes it depends on are stored.
     fn write_watermark(&mut self, cx: &mut Context) {
         let Flushing { pending, deferred, failed, todo, .. } = &self.flushing;
         let waits = *pending > 0 || *failed || !deferred.is_empty() || !todo.is_empty();
@@ -219,7 +218,7 @@ impl Persistence {
         self.watermark = Some(self.flushing.position.clone());
         let value = encode_watermark(cx.hash_seed | 1, &self.flushing.position);
         if cx.is_clustered() {
-            // One for all tenants: every node is told of it.
+            // One watermark covers all tenants, because every node receives the write.
             let run = (cx.hash_seed | 1).to_be_bytes();
             let key = crate::store::key::Key::new(Space::Watermark, OWN, &[&run]);
             let put = Write::Put { key, value, expect: Expect::Any };
@@ -242,16 +241,16 @@ impl Persistence {
         }
     }
 
-    /// Writes cursor and record of a session that went away. Until the store has them, a restart would
-    /// take it for one at the live edge, so no watermark passes it (`leaving`).
+    /// Writes the cursor and record of a session that went offline. Until they are stored, a restart would treat the session
+    /// as caught up, so `leaving` keeps the watermark from passing it.
     pub(super) fn store_offline(&mut self, cx: &mut Context, id: SessionId) {
         let listed = cx.plane.session(id).is_some_and(|s| s.stored.moved);
         let mut writes = cursor_writes(cx, id);
         // Last, so that the commit's sequence is the record's revision.
         writes.push(session_write(cx, id));
         let class = cx.class();
-        // The record's revision moves with this write; until it is answered, writes of the session's
-        // next connection hang on the old one, so the next CONNECT waits (`busy`).
+        // This write changes the record's revision. Until it completes, a new connection's writes would be conditional on
+        // the old revision, so `busy` delays the next CONNECT.
         if let Some(session) = cx.plane.session(id) {
             session.busy = true;
             session.stored.leaving = true;
@@ -273,7 +272,7 @@ impl Persistence {
     }
 }
 
-/// The writes of a session's cursor as it is now; none if nothing of the session is stored.
+/// Builds the writes for a session's current cursor. Empty if the session is not stored.
 fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
     let head = cx.plane.head.clone();
     let run = cx.hash_seed | 1;
@@ -294,7 +293,7 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
         .inflight
         .iter()
         .filter_map(|entry| {
-            // The client may know the id of a QoS 2 message that is in no log: it may not be used anew.
+            // The client may know the packet ID of an unlogged QoS 2 message, so the ID must not be reused.
             let nowhere = (entry.qos == QoS::ExactlyOnce).then_some((EMBEDDED, Seq(0)));
             Some(StoredInflight {
                 packet_id: entry.packet_id,
@@ -326,7 +325,7 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
     ]
 }
 
-/// A packet of the session waits for its cursor: write it now, or right after the write under way.
+/// Writes a cursor that a packet is waiting for: now, or directly after the write in flight.
 pub(crate) fn store_cursor(cx: &mut Context, id: SessionId) {
     write_cursor(cx, id, false);
 }
@@ -334,7 +333,7 @@ pub(crate) fn store_cursor(cx: &mut Context, id: SessionId) {
 fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
     let class = cx.class();
     if !cx.plane.is_attached(id) {
-        // Its revision may be on the move; what waits is written once it is back.
+        // The revision may be changing. Pending state is written once the session is attached again.
         return;
     }
     let Some(session) = cx.plane.session(id) else { return };
@@ -353,8 +352,8 @@ fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
     let moved_before = session.stored.moved;
     let writes = cursor_writes(cx, id);
     if !flush && let Some(session) = cx.plane.session(id) {
-        // This write may fail, and a flush that began meanwhile would not know: until a flush has seen
-        // the session stored, it counts as moved, and the watermark passes it not.
+        // This write may fail unnoticed by a flush that starts meanwhile. The session counts as moved until a flush has seen
+        // it stored, so that the watermark cannot pass it.
         session.stored.moved = true;
         if !moved_before {
             cx.plane.followups.push(Followup::Moved(id));
@@ -370,7 +369,7 @@ pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
     }
 }
 
-/// After a reconnect: what waited for a write that was never made, or never answered.
+/// After a reconnect, stores the cursor if packets are waiting for a write that was never issued or never completed.
 pub(super) fn store_pending(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
     let waits = |e: &Inflight| matches!(e.stage, Stage::Reserving | Stage::Releasing);
@@ -380,12 +379,12 @@ pub(super) fn store_pending(cx: &mut Context, id: SessionId) {
     }
 }
 
-/// Everything up to `version` is durable: what waited for it leaves.
+/// Sends the packets that were waiting for cursor writes up to `version` to become durable.
 fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
     let mut index = 0;
     let mut made_room = false;
-    // A connection that waits for its CONNACK gets nothing yet: what becomes due meanwhile is sent
-    // with all that is unfinished, once it is online.
+    // Send nothing before the CONNACK. Packets that become due meanwhile are sent with the other unfinished deliveries once
+    // the connection is online.
     let conn = cx.plane.session(id).and_then(|s| s.conn).filter(|c| cx.plane.is_online(*c));
     while let Some(session) = cx.plane.session(id) {
         let Some(entry) = session.out.inflight.get_mut(index) else { break };
@@ -423,12 +422,13 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
     }
 }
 
-/// Makes a session's writes depend on its record, so that whoever lost the session can write nothing more of it.
+/// Makes a session's writes conditional on its record, so that a former owner's writes fail.
 pub(super) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
     if !cx.is_clustered() || is_planted(Planted::EpochUnchecked) {
         return;
     }
-    // Nor can it replace a retained message that is newer. Other messages go without: most commits are one of these.
+    // A former owner must not replace a newer retained message either. Other messages, which make up most commits, are not
+    // guarded.
     let lasts = |write: &Write| !matches!(write, Write::Append(append) if !append.retain);
     if !writes.iter().any(lasts) {
         return;
@@ -447,7 +447,7 @@ pub(crate) fn commit_for(cx: &mut Context, session: SessionId, op: Op, mut write
     cx.commit(op, writes, cx.class());
 }
 
-/// The write of a session's record as it is now.
+/// Builds the write of a session's current record.
 pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
     let (owner, node) = (cx.me.0, cx.node().unwrap_or_default());
     let absent = if cx.is_clustered() { Expect::Absent } else { Expect::Any };

@@ -1,4 +1,4 @@
-//! The member's side: deliveries from a leader into a session, and handing them back.
+//! The member side of shared subscriptions: accepts a leader's deliveries into a session and returns them.
 
 use crate::ids::SessionId;
 use crate::message::{Message, QoS};
@@ -14,7 +14,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-/// A leader chose one of our sessions.
+/// Handles a delivery that a leader assigned to a local session.
 pub(crate) fn deliver(
     cx: &mut Context,
     group: GroupRef,
@@ -47,12 +47,13 @@ pub(crate) fn deliver(
     cx.plane.pump(id);
 }
 
-/// Hands back what a session has not begun; and at its end also what it has not acknowledged of QoS 1.
+/// Returns a session's queued deliveries to their leaders. When it ends, [`return_inflight`] also returns its unacknowledged
+/// QoS 1 messages.
 pub(super) fn return_queued(cx: &mut Context, id: SessionId) {
     return_queued_of(cx, id, None);
 }
 
-/// The same for one group; `None` = all.
+/// Like [`return_queued`], for one group, or for all if `only` is `None`.
 pub(crate) fn return_queued_of(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
     let me = cx.me;
     let Some(session) = cx.plane.session(id) else { return };
@@ -66,20 +67,20 @@ pub(crate) fn return_queued_of(cx: &mut Context, id: SessionId, only: Option<Gro
         Source::Group { .. } | Source::Log | Source::Live | Source::Retained { .. } => true,
     });
     session.feed.recount();
-    // At once, and not as follow-ups: what comes after a member's leaving is not heard any more.
+    // Send now rather than as follow-ups: the leader ignores messages that arrive after the member has left.
     for (group, delivery) in returned {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
     }
 }
 
-/// Hands back the QoS 1 messages in flight: the session ends, or was away for too long.
+/// Returns in-flight QoS 1 messages to their leaders when the session ends or has been offline too long.
 pub(super) fn return_inflight(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
     hand_back(cx, id, Settled::Returned, |entry, group| {
         entry.qos == QoS::AtLeastOnce && only.is_none_or(|o| o == group)
     });
 }
 
-/// Hands back QoS 2 messages whose PUBLISH was never sent. `outcome`: whether the store may know them as begun.
+/// Returns QoS 2 messages whose PUBLISH was never sent. `outcome` indicates whether they may be stored as started.
 pub(crate) fn return_unsent(cx: &mut Context, id: SessionId, outcome: Settled) {
     hand_back(cx, id, outcome, |entry, _| entry.stage == Stage::Reserving);
 }
@@ -106,17 +107,17 @@ pub(crate) fn revision_of(cx: &mut Context, id: SessionId) -> Seq {
     cx.plane.session(id).and_then(|s| s.stored.revision).unwrap_or_default()
 }
 
-/// QoS 2 messages of groups that a session has begun: they stay with it, wherever it goes.
+/// The QoS 2 group messages that a session has started. They stay with the session, even if it moves.
 pub(crate) fn held_of_groups(cx: &mut Context, id: SessionId) -> Vec<(Partition, Seq)> {
     let inflight = cx.plane.session(id).into_iter().flat_map(|s| &s.out.inflight);
-    // What came from a group is a live copy after a restart.
+    // After a restart, a group delivery is restored as a live copy.
     let of_group = |e: &&Inflight| matches!(e.source, Source::Group { .. } | Source::Live);
     inflight.filter(|e| e.qos == QoS::ExactlyOnce).filter(of_group).filter_map(|e| e.pos).collect()
 }
 
-/// Tells the leader to forget what is still in flight: it stays with this session. QoS 2 that was begun goes to
-/// nobody else, also if the session ends. Whatever the leader keeps of a member that left is on its way
-/// here, and comes back from here.
+/// Settles in-flight deliveries with the leader, so that they stay with this session. A started QoS 2 delivery is never
+/// reassigned, even if the session ends. Any other delivery that the leader tracks for a departed member is in transit to
+/// this shard, which will return it.
 pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
     let me = cx.me;
     let Some(session) = cx.plane.session(id) else { return };
@@ -135,7 +136,7 @@ pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId, only: Option<GroupR
     }
 }
 
-/// The leader wants back what an absent member holds.
+/// Handles a leader's request to return an offline member's deliveries.
 pub(crate) fn recall(cx: &mut Context, group: GroupRef, member: MemberRef) {
     let away = cx.plane.session(member.session).is_some_and(|s| s.uid == member.uid && s.conn.is_none());
     if away {
@@ -143,8 +144,8 @@ pub(crate) fn recall(cx: &mut Context, group: GroupRef, member: MemberRef) {
     }
 }
 
-/// A join was answered that had been answered before: it was sent to two leaders, or twice to one. If the session left
-/// in between, it has to leave again. If not, the leader has just taken it for connected, or not, as it was when it asked.
+/// Handles a duplicate response to a join that was sent to two leaders, or twice to one. If the session has left since, it
+/// leaves again. Otherwise it reports its presence, which the leader has just reset to the state in the join.
 pub(crate) fn joined_again(cx: &mut Context, id: SessionId, group: GroupRef) {
     let session = cx.plane.session(id);
     if session.is_some_and(|s| s.subscriptions.values().any(|s| s.group == Some(group))) {
@@ -155,15 +156,15 @@ pub(crate) fn joined_again(cx: &mut Context, id: SessionId, group: GroupRef) {
     }
 }
 
-/// Tells the groups of a session how much it takes.
+/// Reports a session's delivery window to its groups.
 pub(crate) fn report_presence(cx: &mut Context, id: SessionId) {
     let me = cx.me;
-    // A connection that waits for its CONNACK takes nothing yet.
+    // A connection that is waiting for its CONNACK accepts no deliveries yet.
     let attached = cx.plane.is_attached(id);
     let Some(session) = cx.plane.session(id) else { return };
     let window = if attached { session.out.quota } else { 0 };
     let member = MemberRef { shard: me, session: id, uid: session.uid };
-    // Who may read nothing of a group's filter (any more) takes nothing from those who may.
+    // A member that currently may read nothing under a group's filter must not take messages from members that may.
     let reads = |filter: &str, qos| {
         let inner = topic::split_share(filter).ok().flatten().map_or(filter, |s| s.filter);
         session.may_share(inner, qos)
