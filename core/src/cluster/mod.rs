@@ -12,6 +12,7 @@ pub mod moving;
 pub mod wire;
 
 pub(crate) mod bring;
+pub(crate) mod demand;
 pub(crate) mod lease;
 pub(crate) mod links;
 pub(crate) mod membership;

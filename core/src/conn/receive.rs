@@ -143,7 +143,7 @@ impl Shard {
             if limited && self.quotas.must_wait(&mut self.cx, id, session, &frame) {
                 return at;
             }
-            if frame.first >> 4 == PacketType::Subscribe as u8 && !self.may_subscribe(id) {
+            if frame.first >> 4 == PacketType::Subscribe as u8 && !self.may_subscribe(id, &frame) {
                 return at;
             }
             if frame.first >> 4 == PacketType::Unsubscribe as u8 && !self.is_fanned_out(id) {

@@ -111,6 +111,7 @@ impl Groups {
             };
             tenant.index.insert(&join.filter, Sub::new(SubKey::group(id.0, id.1), options, 0));
             changes.extend(tenant.add_live(&join.filter));
+            cx.want(join.tenant, &join.filter);
         }
         // It waited here until this shard led the group, and mail to its own began anew meanwhile.
         let cut_off = cx.links.closed_at(join.member.shard).is_some();

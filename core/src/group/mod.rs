@@ -240,6 +240,11 @@ impl Groups {
         self.led.values().map(|led| led.leader)
     }
 
+    /// The filters of the groups led here.
+    pub fn filters(&self) -> impl Iterator<Item = (TenantId, &str)> {
+        self.by_name.keys().map(|(tenant, _, filter)| (*tenant, &**filter))
+    }
+
     pub fn restore_cursor(&mut self, name: GroupName, cursor: CursorRecord) {
         self.restored.insert(name, cursor);
     }

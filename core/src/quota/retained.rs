@@ -113,6 +113,8 @@ impl Quotas {
             retaining.count += 1;
             retaining.size = retaining.size.max(size);
         }
+        // Each reservation ends when its message is announced, so none may be skipped.
+        cx.want(tenant, topic);
         self.recount_retaining(cx, tenant, topic);
         (true, false)
     }

@@ -378,6 +378,7 @@ impl Shard {
                 if persistent && durable {
                     changes.extend(tenant.add_durable(&filter));
                 }
+                self.cx.want(tenant_id, &filter);
             }
             Some(shared) => {
                 let (token, holds) = (self.cx.new_token(), sharing::held_of_groups(&mut self.cx, id));

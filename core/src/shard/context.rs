@@ -3,6 +3,7 @@
 
 use super::ShardConfig;
 use super::input::Effect;
+use crate::cluster::demand::Demand;
 use crate::cluster::links;
 use crate::cluster::links::Links;
 use crate::cluster::membership::Membership;
@@ -13,6 +14,7 @@ use crate::conn::handshake::Admission;
 use crate::field::put_none;
 use crate::field::take_new;
 use crate::ids::NodeId;
+use crate::ids::TenantId;
 use crate::publish::batch::BATCHED_MAX;
 use crate::publish::batch::RouteBatch;
 use crate::session::ClientKey;
@@ -63,6 +65,7 @@ pub(crate) struct Context {
     /// `None` on a single node.
     pub membership: Option<Membership>,
     pub links: Links,
+    pub(super) demand: Demand,
     pub restoring: bool,
     /// Shards that have not reported their restored interest yet. Until they have, every message counts as wanted.
     pub unheard: BTreeSet<ShardIx>,
@@ -87,7 +90,7 @@ pub(crate) struct Context {
 
 crate::field::fields! {
     Context {
-        me, shards, rng, hash_seed, interest_seed, plane, tenants, tenancy, rules_version, membership, links, restoring,
+        me, shards, rng, hash_seed, interest_seed, plane, tenants, tenancy, rules_version, membership, links, demand, restoring,
         unheard, draining, unheld, readmit, ops, wheel, own_mail, batches, armed, next_token;
         effects(put_none, take_new), lists(put_none, take_new)
     }
@@ -124,6 +127,7 @@ impl Context {
             membership: config.cluster.map(Membership::new),
             links: Links::new(config.cluster.map(|cluster| cluster.node)),
             restoring: true,
+            demand: Demand::default(),
             unheard: (0..config.shards).map(ShardIx).filter(|s| *s != config.shard).collect(),
             draining: false,
             unheld: Vec::new(),
@@ -182,6 +186,13 @@ impl Context {
     /// The local number of any node's shard.
     pub(crate) fn number_of(&mut self, node: NodeId, shard: ShardIx) -> ShardIx {
         self.links.number_of(node, shard, self.plane.now.mono)
+    }
+
+    /// Requests a filter's messages from the cluster.
+    pub(crate) fn want(&mut self, tenant: TenantId, filter: &str) {
+        if self.is_clustered() {
+            self.demand.add(tenant, filter);
+        }
     }
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = ShardIx> + use<> {

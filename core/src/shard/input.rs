@@ -13,6 +13,7 @@ use crate::store::port::{CommitResult, Committed, Durability, Read, ReadResult, 
 use crate::store::position::Position;
 use crate::tenant::Tenancy;
 use crate::time::Mono;
+use crate::topic::Shapes;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -260,6 +261,9 @@ pub struct Outbox {
     pub dirty: Vec<ConnId>,
     /// In order.
     pub effects: Vec<Effect>,
+    /// In a cluster, the tenants whose shapes changed in this poll. The driver applies them before `effects`. From then on
+    /// it may withhold other topics, except for retained updates.
+    pub interest: Vec<(TenantId, Shapes)>,
     /// A drain is complete: nothing waits for the store and no client is left.
     pub drained: bool,
 }

@@ -215,6 +215,7 @@ impl Shard {
             self.cx.send_batch(peer);
         }
         self.cx.links.acknowledge(&mut self.cx.effects);
+        self.cx.demand.take_changes(&mut out.interest);
         out.effects.append(&mut self.cx.effects);
         out.drained = self.cx.draining && self.is_quiet();
         if self.has_work() { Step::More } else { Step::Idle { wake: self.next_timer() } }

@@ -102,6 +102,14 @@ impl Shard {
         self.fired = fired;
     }
 
+    fn narrow_demand(&mut self) {
+        let subscribed = self.cx.plane.sessions.iter().flat_map(|(_, _, session)| {
+            let own = session.subscriptions.keys().filter(|filter| !filter.starts_with("$share/"));
+            own.map(|filter| (session.mount.tenant(), &**filter))
+        });
+        self.cx.demand.narrow(self.cx.plane.now.mono, subscribed.chain(self.groups.filters()));
+    }
+
     fn fire(&mut self, timer: Timer) {
         let now = self.cx.plane.now.mono;
         match timer {
@@ -123,6 +131,7 @@ impl Shard {
             }
             Timer::Floor => {
                 self.tell_floors();
+                self.narrow_demand();
                 self.groups.expire_orphans(&mut self.cx);
                 self.scans.sweep_expired(&mut self.cx);
                 self.expiry.sweep_expired(&mut self.cx);

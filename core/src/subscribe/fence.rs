@@ -6,6 +6,7 @@
 //! until its shard has read the mail that was there when it came, and has delivered the commits in it. In a cluster a CONNECT
 //! waits in the same way for the records of sessions.
 
+use crate::authz::Request;
 use crate::conn::handshake::Admission;
 use crate::ids::{ConnId, TenantId};
 use crate::publish::fanout::Work;
@@ -15,6 +16,7 @@ use crate::shard::ops::Op;
 use crate::shard::peer::PeerMsg;
 use crate::store::port::Read;
 use crate::store::position::Seq;
+use crate::{codec, topic};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -71,7 +73,7 @@ crate::field::fields! { Arrival { until, conn, admission, at } }
 
 impl Shard {
     /// True if a SUBSCRIBE may be handled now. Otherwise it is asked for again later.
-    pub(crate) fn may_subscribe(&mut self, id: ConnId) -> bool {
+    pub(crate) fn may_subscribe(&mut self, id: ConnId, frame: &codec::Frame<'_>) -> bool {
         let (me, alone) = (self.cx.me, self.cx.shards == 1);
         let shared = self.cx.is_clustered();
         // Such a node can't hear what was acknowledged on others, however long it waits. It may also have stood still.
@@ -82,6 +84,9 @@ impl Shard {
             return self.is_fanned_out(id);
         }
         conn.fence = if cut_off { Fence::Alone } else { Fence::Waiting };
+        if shared {
+            self.want_filters(id, frame);
+        }
         if shared && !cut_off {
             // What was acknowledged on other nodes counts too.
             self.cx.read(Op::Fence { conn: id }, Read::Barrier);
@@ -92,6 +97,29 @@ impl Shard {
             self.cx.effects.push(Effect::Peer { to: me, msg: PeerMsg::Fence { conn: id } });
         }
         false
+    }
+
+    /// Requests the filters of a SUBSCRIBE from the cluster, so that they are in effect after its barrier.
+    fn want_filters(&mut self, id: ConnId, frame: &codec::Frame<'_>) {
+        let Some((session, version)) = self.cx.plane.conn(id).map(|conn| (conn.session, conn.version)) else {
+            return;
+        };
+        let Ok(codec::Packet::Subscribe(packet)) = codec::decode(frame, version) else { return };
+        for (filter, options) in
+            packet.filters.iter().take(self.cx.plane.settings.max_filters_per_subscribe as usize)
+        {
+            let filter = topic::split_share(filter).ok().flatten().map_or(filter, |shared| shared.filter);
+            let valid = topic::check_filter(filter, &self.cx.plane.settings.topic_limits).is_ok();
+            let Some(session) = self.cx.plane.session(session).filter(|_| valid) else { continue };
+            if session
+                .rights
+                .as_ref()
+                .is_none_or(|rights| rights.check(&Request::subscribe(filter, options.qos)).allowed)
+            {
+                let tenant = session.mount.tenant();
+                self.cx.want(tenant, filter);
+            }
+        }
     }
 
     /// True if no message accepted earlier still waits for its fan-out. Otherwise the connection resumes later.

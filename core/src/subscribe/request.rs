@@ -273,6 +273,7 @@ impl Shard {
         let Some(session) = self.cx.plane.session(id) else { return };
         let (persistent, mount) = (session.persistent, session.mount);
         let was_durable = existing.is_some_and(Subscription::is_durable);
+        self.cx.want(mount.tenant(), filter);
         let mounted = mount.mount(filter);
         let Some(tenant) = self.cx.of_topic(&mounted) else { return };
         tenant

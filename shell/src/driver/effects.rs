@@ -15,6 +15,9 @@ impl Driver {
             self.mark(id);
         }
         self.drained |= self.outbox.drained;
+        while let Some((tenant, shapes)) = self.outbox.interest.pop() {
+            self.store.set_interest(self.setup.shard, tenant, shapes);
+        }
         if self.outbox.effects.is_empty() {
             return;
         }

@@ -2,6 +2,10 @@
 //! and nothing else.
 
 use super::NatsClient;
+use super::interest::Interest;
+use super::packs::{Pack, Packs, unpack};
+use super::peers::Notice;
+use super::shared::{Shared, lock};
 use crate::driver::mailbox::{Mail, Mailbox};
 use crate::obs::memory::Pressure;
 use arc_swap::ArcSwap;
@@ -12,7 +16,9 @@ use mast_core::ids::NodeId;
 use mast_core::tenant::registry::Registry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::time::Instant;
 
 /// Pieces of mail that may wait for the connection.
 const WAITING: usize = 65_536;
@@ -24,13 +30,17 @@ const ON_THE_WAY: usize = 1 << 20;
 const PIECE_OVERHEAD: usize = 64;
 /// Pieces that are taken in before the shards are told.
 const TAKEN: usize = 256;
+/// Outgoing messages that are routed and packed together.
+const ROUTED: usize = 1024;
+/// The interval at which unacknowledged interest is repeated.
+const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The way from this node's shards to other nodes.
 pub struct Bus {
     node: NodeId,
     root: String,
     registry: Arc<ArcSwap<Registry>>,
-    out: Sender<(String, Vec<u8>)>,
+    out: Sender<(Option<NodeId>, wire::Mail)>,
     /// The cores do not answer: mail is lost, and holds nobody up.
     is_cut_off: AtomicBool,
     shards: Vec<Arc<Mailbox>>,
@@ -84,8 +94,13 @@ impl Bus {
                 subscribed.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
             tokio::spawn(hear(Arc::clone(&bus), subscription));
         }
+        let notices = connection.subscribe(notice_subject(&bus.root, node)).await;
+        let notices = notices.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
         // Whoever is told of this node from now on reaches it.
         connection.flush().await.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
+        lock(&client.shared.peers).start(node);
+        client.shared.change_interest(Interest::select);
+        tokio::spawn(exchange_interest(Arc::clone(&client.shared), notices));
         tokio::spawn(send_all(Arc::clone(&bus), client, connection, waiting));
         Ok(bus)
     }
@@ -97,11 +112,9 @@ impl Bus {
         }
     }
 
-    /// Sends to one node, or to all others.
+    /// Sends to one node, or to all others. A QoS 0 message goes only to the nodes that want its topic.
     pub fn send(&self, to: Option<NodeId>, mail: &wire::Mail) {
-        let bytes = encode(self.node, mail, &self.registry.load());
-        let sent = bytes.is_some_and(|bytes| self.out.try_send((self.subject(to), bytes)).is_ok());
-        if !sent {
+        if self.out.try_send((to, mail.clone())).is_err() {
             self.lose();
         }
     }
@@ -125,18 +138,48 @@ async fn send_all(
     bus: Arc<Bus>,
     client: NatsClient,
     connection: async_nats::Client,
-    mut waiting: Receiver<(String, Vec<u8>)>,
+    mut waiting: Receiver<(Option<NodeId>, wire::Mail)>,
 ) {
-    let mut on_the_way = 0;
-    while let Some((subject, bytes)) = waiting.recv().await {
-        on_the_way += bytes.len() + PIECE_OVERHEAD;
-        if on_the_way > ON_THE_WAY {
-            bus.is_cut_off.store(!client.has_crossed().await, Ordering::Relaxed);
-            on_the_way = 0;
+    let (mut on_the_way, mut outgoing) = (0, Vec::new());
+    while waiting.recv_many(&mut outgoing, ROUTED).await > 0 {
+        for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.drain(..)) {
+            on_the_way += bytes.len() + PIECE_OVERHEAD;
+            if on_the_way > ON_THE_WAY {
+                bus.is_cut_off.store(!client.has_crossed().await, Ordering::Relaxed);
+                on_the_way = 0;
+            }
+            if let Err(error) = connection.publish(bus.subject(to), bytes.into()).await {
+                bus.lost.fetch_add(messages, Ordering::Relaxed);
+                tracing::debug!(%error, "failed to send inter-node messages");
+            }
         }
-        if let Err(error) = connection.publish(subject, bytes.into()).await {
-            bus.lose();
-            tracing::debug!(%error, "failed to send inter-node messages");
+    }
+}
+
+fn notice_subject(root: &str, node: NodeId) -> String {
+    format!("{root}.interest.{:016x}", node.0)
+}
+
+/// Sends this edge's interest to its peers and applies theirs.
+async fn exchange_interest(shared: Arc<Shared>, mut incoming: async_nats::Subscriber) {
+    let mut repeat = tokio::time::interval(NOTICE_INTERVAL);
+    repeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let due = tokio::select! {
+            _ = repeat.tick() => lock(&shared.peers).due(Instant::now()),
+            () = shared.notices_due.notified() => lock(&shared.peers).due(Instant::now()),
+            Some(message) = incoming.next() => {
+                let Ok(notice) = serde_json::from_slice::<Notice>(&message.payload) else { continue };
+                Vec::from_iter(lock(&shared.peers).receive(notice, Instant::now()))
+            }
+        };
+        for (to, notice) in due {
+            let body = serde_json::to_vec(&notice).unwrap_or_default();
+            if let Err(error) =
+                shared.api.client.publish(notice_subject(&shared.options.root, to), body.into()).await
+            {
+                tracing::debug!(%error, "failed to send this edge's interest; will retry");
+            }
         }
     }
 }
@@ -144,13 +187,17 @@ async fn send_all(
 async fn hear(bus: Arc<Bus>, mut subscription: async_nats::Subscriber) {
     let mut post: Vec<Vec<Mail>> = bus.shards.iter().map(|_| Vec::new()).collect();
     while let Some(message) = subscription.next().await {
-        bus.sort(&message.payload, &mut post);
+        unpack(&message.payload).for_each(|message| bus.sort(message, &mut post));
         for _ in 1..TAKEN {
+            if post.iter().any(|mail| mail.len() >= TAKEN) {
+                break;
+            }
+
             // What is there already crosses to the shards with it.
             let Some(Some(message)) = futures_util::FutureExt::now_or_never(subscription.next()) else {
                 break;
             };
-            bus.sort(&message.payload, &mut post);
+            unpack(&message.payload).for_each(|message| bus.sort(message, &mut post));
         }
         for (mail, shard) in post.iter_mut().zip(&bus.shards).filter(|(mail, _)| !mail.is_empty()) {
             shard.push_all(mail.drain(..));
@@ -159,6 +206,34 @@ async fn hear(bus: Arc<Bus>, mut subscription: async_nats::Subscriber) {
 }
 
 impl Bus {
+    fn pack(
+        &self,
+        shared: &Shared,
+        outgoing: impl Iterator<Item = (Option<NodeId>, wire::Mail)>,
+    ) -> Vec<Pack> {
+        let (registry, mut peers) = (self.registry.load(), lock(&shared.peers));
+        let (mut packs, mut nodes) = (Packs::default(), Vec::new());
+        let packs_fit = shared.api.client.max_payload() >= 2 * super::packs::MAX_BYTES;
+        for (to, mail) in outgoing {
+            nodes.clear();
+            nodes.extend(to);
+            if let (None, wire::Mail::Cast(Cast::Route(message))) = (to, &mail) {
+                peers.route(registry.name(message.tenant).unwrap_or_default(), message.topic(), &mut nodes);
+                if nodes.is_empty() {
+                    continue;
+                }
+            }
+            match encode(self.node, &mail, &registry) {
+                None => self.lose(),
+                Some(bytes) if nodes.is_empty() => packs.push(None, &bytes, false),
+                Some(bytes) => nodes
+                    .iter()
+                    .for_each(|node| packs.push(Some(*node), &bytes, packs_fit && peers.reads_packs(*node))),
+            }
+        }
+        packs.finish()
+    }
+
     fn sort(&self, payload: &[u8], post: &mut [Vec<Mail>]) {
         let Some((from, mail)) = decode(payload, &self.registry.load()) else {
             // Of a tenant that this node does not know yet, or of a later version.

@@ -11,6 +11,7 @@ use mast_core::store::port::{Durability, Read, Refusal, Write};
 use mast_core::store::position::Seq;
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
+use mast_core::topic::Shapes;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,6 +65,11 @@ impl NatsClient {
         }
         self.runtime.spawn(reader::serve(self.shared.clone(), shard, op, read));
         Ok(())
+    }
+
+    pub(crate) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
+        let registry = self.shared.registry.load();
+        self.shared.change_interest(|interest| interest.set(shard, tenant, registry.name(tenant), shapes));
     }
 
     /// Takes in the node's tenants from now on. A commit with a message of a tenant that is not among them is refused,

@@ -8,6 +8,7 @@ use super::shared::{Shared, lock, nothing_upto};
 use super::subjects::{Kind, Subjects};
 use super::wire::{Entry, Stored, read};
 use crate::model::records::{TenantObject, decode, tenant_of};
+use crate::nats::retained_copies::RetainedCopies;
 use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::ids::TenantId;
@@ -16,9 +17,12 @@ use mast_core::store::position::Seq;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Messages that are told at once, at most.
 const AT_ONCE: usize = 500;
+/// How long a retained update of an unfollowed topic waits for a later message before a fence is written.
+const RETAINED_DELAY: Duration = Duration::from_millis(100);
 /// How long a message of an unknown tenant waits for that tenant: its record came just before, and whoever reads it
 /// tells the store.
 const ACQUAINTANCE: Duration = Duration::from_secs(2);
@@ -58,22 +62,55 @@ impl Births {
     }
 }
 
-/// Tells all shards what comes, for ever.
+/// Announces the selected part of the stream to all shards until the store closes.
 pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
     let fence = shared.subjects.fence(&shared.options.node);
-    let subjects = followed(&shared.subjects, &shared.options.node);
-    let mut ordered = Ordered::new(shared.feed.clone(), subjects, next);
-    let mut strangers = BTreeSet::new();
+    let mut ordered = Ordered::new(shared.feed.clone(), Vec::new(), next);
+    let (mut strangers, mut copies, mut following) = (BTreeSet::new(), RetainedCopies::default(), 0);
     let kept = shared.options.max_age.min(LONG_TOMBSTONE);
+    let trouble = |what| shared.trouble("feed", what);
     loop {
-        let some = ordered.next(AT_ONCE, &|what| shared.trouble("feed", what)).await;
+        let (version, selection, since) = lock(&shared.interest).current();
+        if std::mem::replace(&mut following, version) != version {
+            let filters = selection.filters();
+            let fits = serde_json::json!(filters).to_string().len() < shared.api.client.max_payload() / 2;
+            lock(&shared.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
+            shared.notices_due.notify_one();
+            ordered.follow(selection.subjects(&shared.subjects, &shared.options.node), since + 1).await;
+            // SUBACK and CONNACK wait for the feed, so QoS 0 messages are routed here by the time they are sent.
+            while !lock(&shared.peers).is_settled(Instant::now()) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }
+        let interrupted = async {
+            if !copies.is_empty() {
+                if tokio::time::timeout(RETAINED_DELAY, outdated(&shared, version)).await.is_ok() {
+                    return;
+                }
+                shared.request_fence();
+            }
+            outdated(&shared, version).await;
+        };
+        let some = tokio::select! {
+            some = ordered.next(AT_ONCE, &trouble) => some,
+            () = interrupted => continue,
+        };
         if ordered.longest_silence() > kept {
             let what = "was disconnected for longer than the message retention period: restart this node";
             shared.trouble("feed, former messages", Some(what.to_owned()));
         }
-        // The server sends no more meanwhile. No shard misses anything by it: this would stand behind what it has not taken yet.
+        // Flow control pauses the consumer meanwhile.
         shared.room().await;
-        tell(&shared, &fence, some, (&mut strangers, &mut births)).await;
+        if some.last().is_some_and(|last| lock(&shared.interest).advance(version, last.seq)) {
+            tell(&shared, &fence, some, (&mut strangers, &mut births), &mut copies).await;
+        }
+    }
+}
+
+/// Waits until the selection is newer than `version`.
+async fn outdated(shared: &Shared, version: u64) {
+    while lock(&shared.interest).current().0 == version {
+        shared.interest_changed.notified().await;
     }
 }
 
@@ -82,13 +119,20 @@ async fn tell(
     fence: &str,
     some: Vec<Stored>,
     (strangers, births): (&mut BTreeSet<String>, &mut Births),
+    copies: &mut RetainedCopies,
 ) {
     let Some(last) = some.last().map(|s| s.seq) else { return };
     let mut committed = nothing_upto(last);
     let mut held = Vec::new();
     let mut passed = None;
+    let reports = shared.subjects.usage_reports();
     for stored in some {
         let seq = Seq(stored.seq);
+        copies.pass(stored.seq, &mut committed.entries);
+        if stored.subject == reports {
+            super::usage::reported(shared, &stored.body);
+            continue;
+        }
         if stored.subject == fence {
             let text = std::str::from_utf8(&stored.body).unwrap_or_default();
             let number = text.split_once(' ').filter(|(life, _)| *life == shared.life);
@@ -106,8 +150,9 @@ async fn tell(
             hold(shared, std::mem::take(&mut held));
             shared.announce(mast_core::store::port::Committed { upto: Seq(stored.seq - 1), ..before });
             acquaint(shared, tenant).await;
-            entry = read(named, &stored, &shared.registry.load());
+            entry = read(named.clone(), &stored, &shared.registry.load());
         }
+        copies.hold(named.as_ref(), &stored, &entry, &shared.registry.load());
         match entry {
             Entry::Message(append, Kind::Log | Kind::Spill) => {
                 held.extend(Held::new(stored.seq, &append));
@@ -152,17 +197,8 @@ async fn tell(
     }
 }
 
-/// What is told can be read from memory, and counts for its tenants.
+/// Keeps announced messages in memory for readers.
 fn hold(shared: &Shared, held: Vec<Held>) {
-    {
-        let (registry, now) = (shared.registry.load(), (shared.options.clock)());
-        let mut usage = lock(&shared.usage);
-        for held in &held {
-            if let Some(tenant) = registry.name(held.message.tenant) {
-                usage.add(tenant, held.seq, held.message.size() as u64, now);
-            }
-        }
-    }
     let mut ring = lock(&shared.ring);
     held.into_iter().for_each(|h| ring.push(h));
 }

@@ -369,15 +369,14 @@ impl Lane {
     fn done(&mut self, group: &mut Group, last: u64, behind: usize) {
         self.marker.last = last;
         self.shared.learn(last);
-        // The feed accounts for the others, whichever edge wrote them.
-        let bytes: usize = group
-            .commits
-            .iter()
-            .filter(|c| c.told.is_none())
-            .map(|c| c.asker.bytes + MESSAGE_OVERHEAD * c.count())
-            .sum();
+        let bytes: usize =
+            group.commits.iter().map(|c| c.asker.bytes + MESSAGE_OVERHEAD * c.parts.len()).sum();
         self.shared.spend(bytes as u64);
         let mut next = last + 1 - behind as u64;
+        super::usage::written(
+            &self.shared,
+            (next..).zip(group.commits.iter().flat_map(|commit| &commit.parts)),
+        );
         let mut answers = Vec::with_capacity(group.commits.len());
         for commit in std::mem::take(&mut group.commits) {
             let behind = commit.told.map_or(0, |part| next + part as u64);

@@ -20,16 +20,20 @@ pub mod client;
 pub(crate) mod cluster_record;
 pub mod error;
 pub mod feed;
+mod interest;
 pub mod lane;
 pub mod open;
 pub mod options;
 pub mod ordered;
 pub mod pace;
+mod packs;
 pub mod patience;
+mod peers;
 pub mod plan;
 pub mod reader;
 pub mod records;
 mod refusal;
+mod retained_copies;
 pub mod ring;
 pub mod scan;
 pub mod shared;
@@ -104,6 +108,11 @@ impl NatsStore {
             }
         };
         let shared = Arc::new(Shared::new(options, found.api, registry, sinks, (found.head, &found.usage)));
+        for record in &restored {
+            if let Restored::Key { key, .. } = record {
+                shared::lock(&shared.peers).record_seen(key, true);
+            }
+        }
         let begin = |(ix, last)| {
             let shared = shared.clone();
             runtime.spawn(async move {
@@ -117,6 +126,7 @@ impl NatsStore {
         runtime.spawn(feed::run(shared.clone(), found.head + 1, feed::Births::read(&restored)));
         runtime.spawn(feed::fences(shared.clone()));
         runtime.spawn(stream::watch(shared.clone()));
+        runtime.spawn(usage::report(shared.clone()));
         Ok((NatsStore { shared, runtime: Some(runtime), lanes }, restored))
     }
 

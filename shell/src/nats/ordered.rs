@@ -3,8 +3,10 @@
 
 use super::api::{Api, ApiError, Pause, header, number};
 use super::wire::{HEAD, OFFSET, Stored};
+use async_nats::jetstream::consumer::{AckPolicy, Config, DeliverPolicy};
 use async_nats::{Message, Subscriber};
 use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
 use futures_util::stream::{SelectAll, select_all};
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
@@ -90,31 +92,47 @@ impl Ordered {
         Ordered { latest: true, ..Ordered::new(api, subjects, 1) }
     }
 
+    /// Replaces the consumer with one for other subjects, starting at `next`. If that fails, [`Ordered::next`] retries.
+    pub(super) async fn follow(&mut self, subjects: Vec<String>, next: u64) {
+        self.end();
+        (self.subjects, self.next) = (subjects, next);
+        self.running = self.begin_hedged().await.ok();
+    }
+
+    /// JetStream may place a consumer on a server that has just failed, so further attempts start before the first times out.
+    async fn begin_hedged(&self) -> Result<Running, ApiError> {
+        let attempt = async |eighths: u32| {
+            if eighths > 0 {
+                tokio::time::sleep(self.api.patience().now() * eighths / 8).await;
+            }
+            self.begin().await
+        };
+        FuturesUnordered::from_iter([0, 1, 2, 4].map(attempt)).next().await.unwrap_or(Err(ApiError::Silence))
+    }
+
     async fn begin(&self) -> Result<Running, ApiError> {
         let inbox = self.api.client.new_inbox();
         let name = inbox.rsplit('.').next().unwrap_or_default().to_owned();
         let messages = self.api.client.subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
-        let mut request = json!({
-            "stream_name": self.api.stream(),
-            "config": {
-                "name": name,
-                "deliver_subject": inbox,
-                "deliver_policy": "last_per_subject",
-                "ack_policy": "none",
-                "replay_policy": "instant",
-                "max_deliver": 1,
-                "filter_subjects": self.subjects,
-                "idle_heartbeat": HEARTBEAT.as_nanos() as u64,
-                "flow_control": true,
-                "inactive_threshold": Duration::from_secs(10).as_nanos() as u64,
-                "num_replicas": 1,
-                "mem_storage": true,
+        let config = Config {
+            name: Some(name.clone()),
+            deliver_subject: Some(inbox),
+            deliver_policy: if self.latest {
+                DeliverPolicy::LastPerSubject
+            } else {
+                DeliverPolicy::ByStartSequence { start_sequence: self.next }
             },
-        });
-        if !self.latest {
-            request["config"]["deliver_policy"] = json!("by_start_sequence");
-            request["config"]["opt_start_seq"] = json!(self.next);
-        }
+            ack_policy: AckPolicy::None,
+            max_deliver: 1,
+            filter_subjects: self.subjects.clone(),
+            idle_heartbeat: HEARTBEAT,
+            flow_control: true,
+            inactive_threshold: Duration::from_secs(10),
+            num_replicas: 1,
+            memory_storage: true,
+            ..Config::default()
+        };
+        let request = json!({ "stream_name": self.api.stream(), "config": config });
         let created =
             self.api.ask(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
         let mut messages = select_all([messages]);
@@ -161,7 +179,7 @@ impl Ordered {
         let mut pause = Pause::default();
         loop {
             let Some(running) = &mut self.running else {
-                match self.begin().await {
+                match self.begin_hedged().await {
                     Ok(running) => {
                         self.running = Some(running);
                         trouble(None);

@@ -13,6 +13,7 @@ use super::subjects::{Kind, Subjects};
 use super::wire::{HEAD, HEADER_PROPS_MAX, OFFSET, REMOVED, body_of, head_of};
 use async_nats::HeaderMap;
 use bytes::Bytes;
+use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::port::{Append, Expect, Refusal, Write};
 use mast_core::tenant::registry::Registry;
@@ -55,6 +56,8 @@ pub struct Part {
     /// It replaces the subject's former one.
     rollup: bool,
     ttl: Option<Duration>,
+    /// The tenant and size of a message that counts towards a tenant's log.
+    pub(super) logged: Option<(TenantId, usize)>,
 }
 
 impl Part {
@@ -199,6 +202,7 @@ impl Commit {
             head: Some(head_of(append)),
             body: body_of(message),
             rollup: false,
+            logged: (append.log || append.spill.is_some()).then(|| (message.tenant, message.size())),
             ttl: Some(left.map_or(context.max_age, |left| (left + EXPIRED_GRACE).min(context.max_age))),
         };
         if append.retain {
@@ -208,6 +212,7 @@ impl Commit {
                 head: if empty { Some(REMOVED.to_owned()) } else { part.head.clone() },
                 body: part.body.clone(),
                 rollup: true,
+                logged: None,
                 ttl: if empty { Some(LONG_TOMBSTONE) } else { left },
             };
             self.copies.push((self.parts.len(), copy));
@@ -257,6 +262,7 @@ impl Commit {
             head: value.is_none().then(|| REMOVED.to_owned()),
             body: value.cloned().unwrap_or_default(),
             rollup: true,
+            logged: None,
             ttl: value.is_none().then_some(tombstone),
         });
     }
@@ -313,7 +319,8 @@ impl Marker {
     #[must_use]
     pub fn publish(&self) -> Publish {
         let body = Bytes::from(self.id.clone());
-        let part = Part { subject: self.subject.clone(), head: None, body, rollup: true, ttl: None };
+        let part =
+            Part { subject: self.subject.clone(), head: None, body, rollup: true, logged: None, ttl: None };
         let mut publish = part.publish();
         publish.require(&self.subject, self.last);
         publish
@@ -426,7 +433,8 @@ impl Group {
             }
             if free == batch.len() {
                 let subject = format!("{}.{carrier}", marker.subject);
-                let part = Part { subject, head: None, body: Bytes::new(), rollup: true, ttl: None };
+                let part =
+                    Part { subject, head: None, body: Bytes::new(), rollup: true, logged: None, ttl: None };
                 batch.push(part.publish());
             }
             batch[free].require(subject, seq);

@@ -4,6 +4,7 @@ use super::bound::bound;
 use super::records;
 use super::scan::{Scan, entry_of, one};
 use super::shared::{Shared, lock};
+use crate::nats::api::Pause;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Messages that are looked at while nobody else may use the ring.
-const SLICE: usize = 4096;
+const SLICE: usize = 512;
 /// Messages that are asked for by their numbers at the same time.
 const AT_ONCE: usize = 16;
 
@@ -87,10 +88,25 @@ pub async fn walk(
     Ok(after)
 }
 
+/// Whether the feed has carried all that `read` wants after `after`.
+pub(super) fn is_followed(shared: &Shared, read: &LogRead, after: u64) -> bool {
+    let (registry, interest) = (shared.registry.load(), lock(&shared.interest));
+    let tenant = registry.name(read.tenant).unwrap_or_default();
+    read.filters.iter().all(|f| {
+        f.filter.starts_with("$SYS/")
+            || interest.has_followed(tenant, &f.filter, after.max(f.start.get(read.partition).0))
+    })
+}
+
 fn from_ring(shared: &Shared, read: &LogRead, after: u64, upto: u64) -> Option<(Vec<LogEntry>, u64)> {
+    if !is_followed(shared, read, after) {
+        return None;
+    }
     let ring = lock(&shared.ring);
+    let scan = ring.slice(after, SLICE)?;
+    let candidates = ring.select(read, after, SLICE).unwrap_or_else(|| scan.collect());
     let (mut entries, mut seen, mut last) = (Vec::new(), 0, after);
-    for held in ring.slice(after, SLICE)?.take_while(|held| held.seq <= upto) {
+    for held in candidates.into_iter().take_while(|held| held.seq <= upto) {
         entries.extend(held.wanted(read));
         seen += 1;
         last = held.seq;
@@ -99,6 +115,12 @@ fn from_ring(shared: &Shared, read: &LogRead, after: u64, upto: u64) -> Option<(
 }
 
 async fn log(shared: &Shared, read: &LogRead) -> Result<ReadResult, Refusal> {
+    // The reader continues live after this page, so the page must reach the point from which the feed has its filters.
+    let (_, _, since) = lock(&shared.interest).current();
+    let mut pause = Pause::default();
+    while shared.told() < since {
+        pause.wait().await;
+    }
     let announced = shared.told();
     let (mut entries, mut bytes) = (Vec::new(), 0u64);
     let max_entries = read.max_entries.max(1) as usize;

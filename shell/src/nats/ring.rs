@@ -1,15 +1,20 @@
 //! The latest messages of the log in memory, for readers that are a little behind.
 
 use mast_core::ids::SessionUid;
+use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::store::port::{Append, LogEntry, LogRead};
 use mast_core::store::position::{Partition, Seq};
 use mast_core::topic::filter::matches;
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// What an entry costs beside its message, about.
 const OVERHEAD: usize = 128;
+/// A read whose filters' literal prefixes span more topics than this scans the ring instead of using the index.
+const INDEXED_TOPICS: usize = 64;
 
 /// A message of the log.
 #[derive(Clone, Debug)]
@@ -28,6 +33,10 @@ impl Held {
     pub fn new(seq: u64, append: &Append) -> Option<Held> {
         let kept = append.log || append.spill.is_some();
         kept.then(|| Held { seq, message: append.message.clone(), spill: append.spill.clone() })
+    }
+
+    fn index_key(&self) -> &str {
+        if self.spill.is_some() { "" } else { self.message.topic() }
     }
 
     /// As an entry of a page, if `read` wants it.
@@ -58,6 +67,8 @@ pub struct Ring {
     max: usize,
     /// Every message of the log above this is here.
     from: u64,
+    /// The sequences of each topic. Spilled messages are listed under the empty topic.
+    topics: BTreeMap<TenantId, BTreeMap<Box<str>, VecDeque<u64>>>,
 }
 
 impl Ring {
@@ -70,11 +81,25 @@ impl Ring {
     /// Adds the latest message.
     pub fn push(&mut self, held: Held) {
         self.bytes += held.message.size() + OVERHEAD;
+        let topics = self.topics.entry(held.message.tenant).or_default();
+        if let Some(seqs) = topics.get_mut(held.index_key()) {
+            seqs.push_back(held.seq);
+        } else {
+            topics.insert(held.index_key().into(), [held.seq].into());
+        }
         self.held.push_back(held);
         while self.bytes > self.max {
             let Some(gone) = self.held.pop_front() else { break };
             self.bytes -= gone.message.size() + OVERHEAD;
             self.from = gone.seq;
+            let topics = self.topics.entry(gone.message.tenant).or_default();
+            let Some(seqs) = topics.get_mut(gone.index_key()) else { continue };
+            seqs.pop_front();
+            if seqs.is_empty() {
+                topics.remove(gone.index_key());
+            } else if seqs.len() < seqs.capacity() / 4 {
+                seqs.shrink_to_fit();
+            }
         }
     }
 
@@ -82,6 +107,39 @@ impl Ring {
     #[must_use]
     pub fn reaches(&self, after: u64) -> bool {
         after >= self.from
+    }
+
+    /// The first `count` messages after `after` that `read` may want, or `None` if a scan is cheaper.
+    pub(super) fn select(&self, read: &LogRead, after: u64, count: usize) -> Option<Vec<&Held>> {
+        let Some(topics) = self.topics.get(&read.tenant) else { return Some(Vec::new()) };
+        let (mut lists, mut visits) = (Vec::from_iter(topics.get("")), 0);
+        for filter in read.filters.iter().map(|filter| &*filter.filter) {
+            let prefix = filter.find(['+', '#']).map(|at| &filter[..at]);
+            lists.extend(topics.get(filter.strip_suffix("/#").unwrap_or(filter)));
+            let Some(prefix) = prefix else { continue };
+            for (topic, seqs) in topics
+                .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
+                .take_while(|(topic, _)| topic.starts_with(prefix))
+            {
+                visits += 1;
+                if visits > INDEXED_TOPICS {
+                    return None;
+                }
+                if matches(filter, topic) {
+                    lists.push(seqs);
+                }
+            }
+        }
+        let mut seqs: Vec<u64> = Vec::new();
+        for list in &lists {
+            seqs.extend(list.range(list.partition_point(|seq| *seq <= after)..).take(count));
+            if seqs.len() > 16 * count {
+                return None;
+            }
+        }
+        seqs.sort_unstable();
+        seqs.dedup();
+        Some(seqs.into_iter().take(count).filter_map(|seq| self.get(seq)).collect())
     }
 
     /// The message of a sequence.

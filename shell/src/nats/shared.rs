@@ -1,9 +1,11 @@
 //! What the tasks of the store and its clients share: the queues, the sinks, how far all was told, the health.
 
 use super::api::Api;
+use super::interest::Interest;
 use super::lane::MESSAGE_OVERHEAD;
 use super::options::NatsOptions;
 use super::pace::Pace;
+use super::peers::Peers;
 use super::ring::Ring;
 use super::shelf::Shelf;
 use super::subjects::Subjects;
@@ -12,6 +14,7 @@ use crate::store::{Event, Sink, StoreHealth};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use mast_core::ids::{OpId, ShardIx};
+use mast_core::store::key::Space;
 use mast_core::store::port::{CommitResult, Committed, ReadResult, Refusal, Write};
 use mast_core::store::position::{Partition, Seq};
 use mast_core::tenant::registry::Registry;
@@ -125,6 +128,10 @@ pub struct Shared {
     pub fence: watch::Sender<(u64, u64)>,
     /// Ends the tasks.
     pub closed: watch::Sender<bool>,
+    pub(super) interest: Mutex<Interest>,
+    pub(super) interest_changed: Notify,
+    pub(super) peers: Mutex<Peers>,
+    pub(super) notices_due: Notify,
     fences: Mutex<Fences>,
     fences_bell: Notify,
     sinks: Vec<Mutex<Box<dyn Sink>>>,
@@ -152,6 +159,10 @@ impl Shared {
     ) -> Shared {
         let life = api.client.new_inbox().rsplit('.').next().unwrap_or_default().to_owned();
         Shared {
+            interest: Mutex::new(Interest::new(head)),
+            interest_changed: Notify::new(),
+            peers: Mutex::new(Peers::new(crc32fast::hash(life.as_bytes()).into())),
+            notices_due: Notify::new(),
             life,
             subjects: Subjects::new(&options.root, 0, options.max_subject),
             api,
@@ -179,6 +190,19 @@ impl Shared {
             trouble: Mutex::default(),
             options,
         }
+    }
+
+    /// Applies `change`, and restarts the feed if it returns true.
+    pub(super) fn change_interest(&self, change: impl FnOnce(&mut Interest) -> bool) {
+        if change(&mut lock(&self.interest)) {
+            self.interest_changed.notify_one();
+        }
+    }
+
+    /// Makes the feed pass everything that is stored now, without waiting for it.
+    pub(super) fn request_fence(&self) {
+        lock(&self.fences).push(oneshot::channel().0);
+        self.fences_bell.notify_one();
     }
 
     /// Takes a commit.
@@ -279,9 +303,11 @@ impl Shared {
     pub fn announce(&self, committed: Committed) {
         let upto = committed.upto.0;
         self.learn(upto);
-        let messages = committed.entries.iter().map(|entry| entry.append.message.size());
         let records = committed.records.iter().map(|record| record.value.as_ref().map_or(0, Bytes::len));
-        self.spend(messages.chain(records).map(|size| (size + MESSAGE_OVERHEAD) as u64).sum());
+        self.spend(records.map(|size| (size + MESSAGE_OVERHEAD) as u64).sum());
+        for record in committed.records.iter().filter(|record| record.key.space() == Some(Space::Node)) {
+            lock(&self.peers).record_seen(&record.key, record.value.is_some());
+        }
         let committed = Arc::new(committed);
         for sink in &self.sinks {
             lock(sink).deliver(vec![Event::Committed(committed.clone())]);

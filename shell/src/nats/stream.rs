@@ -8,6 +8,7 @@ use super::shared::{Shared, lock};
 use super::subjects::Subjects;
 use super::usage;
 use crate::timestamp::rfc3339;
+use async_nats::jetstream::stream::{Config, DiscardPolicy, RetentionPolicy};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,28 +41,29 @@ pub fn check_version(found: &str) -> Result<(), NatsError> {
     Err(NatsError::Version { found: found.to_owned(), wanted: OLDEST })
 }
 
-/// What the store relies on.
+/// The settings that the store relies on. They are merged as JSON, so that an update keeps all others.
 fn settings(options: &NatsOptions, subjects: &Subjects) -> Map<String, Value> {
-    let wanted = json!({
-        "subjects": subjects.all(),
-        "retention": "limits",
-        "discard": "new",
-        "max_age": 0,
-        "max_msgs": -1,
-        "max_msgs_per_subject": -1,
-        "max_bytes": -1,
-        "num_replicas": options.replicas,
-        "duplicate_window": Duration::from_secs(1).as_nanos() as u64,
-        "allow_atomic": true,
-        "allow_direct": true,
-        "allow_msg_ttl": true,
-        "allow_rollup_hdrs": true,
-        "deny_purge": false,
-    });
-    match wanted {
-        Value::Object(map) => map,
-        _ => Map::new(),
-    }
+    let config = Config {
+        subjects: subjects.all(),
+        retention: RetentionPolicy::Limits,
+        discard: DiscardPolicy::New,
+        max_age: Duration::ZERO,
+        max_messages: -1,
+        max_messages_per_subject: -1,
+        max_bytes: -1,
+        num_replicas: options.replicas.into(),
+        duplicate_window: Duration::from_secs(1),
+        allow_atomic_publish: true,
+        allow_direct: true,
+        allow_message_ttl: true,
+        allow_rollup: true,
+        ..Config::default()
+    };
+    let mut settings = json!(config).as_object().cloned().unwrap_or_default();
+    settings.retain(|name, _| !matches!(&**name, "name" | "storage" | "max_consumers" | "consumer_limits"));
+    // Serialization omits a flag that is off.
+    settings.insert("deny_purge".to_owned(), json!(false));
+    settings
 }
 
 /// Makes the stream, or gives it the settings that the store relies on.

@@ -261,6 +261,16 @@ impl Subjects {
         format!("{}.{lane}", self.begin("lane", &[node]))
     }
 
+    /// The markers of all lanes of a node.
+    pub(super) fn lanes(&self, node: &str) -> String {
+        self.begin("lane", &[node]) + ".*"
+    }
+
+    /// The subject on which each edge reports how much it has logged.
+    pub(super) fn usage_reports(&self) -> String {
+        self.begin("usage", &["report"])
+    }
+
     /// A record of what tenants have in the log.
     #[must_use]
     pub fn usage(&self, record: u32) -> String {

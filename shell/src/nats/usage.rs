@@ -1,10 +1,11 @@
-//! What each tenant has in the log. JetStream doesn't count by tenant, so every node keeps the account from what it is told of,
-//! and writes it to the stream now and then, for nodes that start.
+//! Each tenant's share of the log. JetStream does not count by tenant, so each edge reports what it has written and adds up
+//! the reports of the others. The totals are saved periodically, for edges that start later.
 //!
 //! A tenant's messages are counted in spans: runs of the log of which the bytes are known, and the last number. They go by age,
 //! as the messages do, or because the tenant is over its limit, and then its messages up to there are removed.
 
 use super::api::{Api, ApiError};
+use super::plan::Part;
 use super::shared::{Shared, lock};
 use super::subjects::{Kind, Subjects};
 use crate::store::LogUse;
@@ -16,6 +17,7 @@ use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Spans of a tenant in the time, or the bytes, that the log may have of it.
@@ -24,6 +26,9 @@ const SPANS: u64 = 32;
 const OVERHEAD: u64 = 200;
 /// Records that hold the accounts: each is well below what a server takes as one message.
 pub const RECORDS: u32 = 16;
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// Spans in one report, which must fit into a NATS message.
+const REPORT_SPANS: usize = 256;
 
 /// Messages of a tenant that follow each other in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +80,16 @@ pub struct Usage {
     most: u64,
     /// What the stream has, by record.
     written: BTreeMap<u32, Bytes>,
+    /// This edge's writes since its last report.
+    unreported: BTreeMap<String, VecDeque<Span>>,
+}
+
+/// Like `entry().or_default()`, but allocates only for a new name.
+fn entry<'a, T: Default>(map: &'a mut BTreeMap<String, T>, name: &str) -> &'a mut T {
+    if !map.contains_key(name) {
+        map.insert(name.to_owned(), T::default());
+    }
+    map.get_mut(name).expect("it was just inserted")
 }
 
 fn record_of(tenant: &str) -> u32 {
@@ -101,33 +116,41 @@ impl Usage {
         usage
     }
 
-    /// Counts a message of `bytes` bytes.
+    /// Counts a message of `bytes` bytes that this edge has written.
     pub fn add(&mut self, tenant: &str, seq: u64, bytes: u64, now: Wall) {
-        if !self.accounts.contains_key(tenant) {
-            self.accounts.insert(tenant.to_owned(), Account::default());
-        }
-        let Some(account) = self.accounts.get_mut(tenant) else { return };
-        // As in `due`: one that only observes cuts nothing, and needs no spans to cut at.
+        self.count(tenant, Span { last: seq, since: now.0, until: now.0, bytes, count: 1 }, true);
+    }
+
+    fn count(&mut self, tenant: &str, new: Span, own: bool) {
+        let account = entry(&mut self.accounts, tenant);
+        // A limit that only observes removes nothing, so it needs no small spans.
         let limit = account.limit.filter(|l| !l.observe).map_or(self.limit, |l| l.value);
-        account.bytes += bytes;
-        account.count += 1;
+        account.bytes += new.bytes;
+        account.count += new.count;
         let fits = |s: &&mut Span| {
-            now.0.saturating_sub(s.since) <= self.max_age / SPANS
-                && s.bytes + bytes <= limit / SPANS
+            new.until.saturating_sub(s.since) <= self.max_age / SPANS
+                && s.bytes + new.bytes <= limit / SPANS
                 && s.room() <= self.most / SPANS
         };
-        if let Some(span) = account.spans.back_mut().filter(fits) {
-            (span.last, span.until) = (seq, now.0);
-            span.bytes += bytes;
-            span.count += 1;
-        } else {
-            account.spans.push_back(Span { last: seq, since: now.0, until: now.0, bytes, count: 1 });
+        for spans in
+            std::iter::once(&mut account.spans).chain(own.then(|| entry(&mut self.unreported, tenant)))
+        {
+            let at = spans.partition_point(|span| span.last < new.last);
+            match spans.range_mut(at.min(spans.len().saturating_sub(1))..).next().filter(fits) {
+                Some(span) => {
+                    (span.last, span.until) = (span.last.max(new.last), span.until.max(new.until));
+                    span.bytes += new.bytes;
+                    span.count += new.count;
+                }
+                None => spans.insert(at, new),
+            }
         }
     }
 
     /// A tenant of this name is no more.
     pub fn forget(&mut self, tenant: &str) {
         self.accounts.remove(tenant);
+        self.unreported.remove(tenant);
     }
 
     /// Puts tenants' own limits in force.
@@ -235,6 +258,54 @@ impl Usage {
             }
         }
         changed
+    }
+}
+
+/// Counts the messages of a stored batch.
+pub(super) fn written<'a>(shared: &Shared, parts: impl Iterator<Item = (u64, &'a Part)>) {
+    let (registry, now, mut usage) = (shared.registry.load(), (shared.options.clock)(), lock(&shared.usage));
+    for (seq, (tenant, size)) in parts.filter_map(|(seq, part)| Some((seq, part.logged?))) {
+        if let Some(tenant) = registry.name(tenant) {
+            usage.add(tenant, seq, size as u64, now);
+        }
+    }
+}
+
+/// Reports this edge's writes to the others. A report is not repeated: counting it twice would trim a log too early.
+pub(super) async fn report(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(REPORT_INTERVAL).await;
+        let unreported = std::mem::take(&mut lock(&shared.usage).unreported);
+        let spans: Vec<_> = unreported
+            .iter()
+            .flat_map(|(tenant, spans)| spans.iter().map(move |span| (tenant, span)))
+            .collect();
+        for spans in spans.chunks(REPORT_SPANS) {
+            let mut headers = HeaderMap::new();
+            headers.insert("Nats-TTL", "120");
+            if let Err(error) = shared
+                .api
+                .publish(
+                    shared.subjects.usage_reports(),
+                    headers,
+                    json!([shared.life, spans]).to_string().into(),
+                )
+                .await
+            {
+                tracing::debug!(%error, "store: failed to report log usage");
+            }
+        }
+    }
+}
+
+/// Counts another edge's report.
+pub(super) fn reported(shared: &Shared, body: &[u8]) {
+    let report = serde_json::from_slice::<(String, Vec<(String, Span)>)>(body).ok();
+    let Some((_, spans)) = report.filter(|(life, _)| *life != shared.life) else { return };
+    let (registry, mut usage) = (shared.registry.load(), lock(&shared.usage));
+    for (tenant, span) in spans.into_iter().filter(|(tenant, _)| registry.id(tenant).is_some()) {
+        shared.spend(span.room());
+        usage.count(&tenant, span, false);
     }
 }
 

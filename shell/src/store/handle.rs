@@ -8,6 +8,7 @@ use mast_core::store::port::{Durability, Read, Refusal, Write};
 use mast_core::store::position::Position;
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
+use mast_core::topic::Shapes;
 use std::collections::BTreeMap;
 
 /// A handle to either. No call waits for disk or network.
@@ -53,6 +54,13 @@ impl StoreHandle {
     pub fn set_floor(&self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
         if let StoreHandle::Own(store) = self {
             store.set_floor(shard, tenant, floor);
+        }
+    }
+
+    /// Sets the topics of a tenant that a shard needs from the cluster.
+    pub(crate) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
+        if let StoreHandle::Shared(store) = self {
+            store.set_interest(shard, tenant, shapes);
         }
     }
 

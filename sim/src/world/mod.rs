@@ -6,6 +6,7 @@ mod dropped;
 mod ending;
 mod event;
 mod finale;
+mod interest;
 mod limits;
 mod link;
 mod net;

@@ -3,6 +3,7 @@
 
 use super::World;
 use super::event::{Event, Lane};
+use super::interest::Interest;
 use super::link::Server;
 use super::probe::Segments;
 use super::store::Told;
@@ -60,6 +61,7 @@ pub struct Node {
     pub segments: Vec<Segments>,
     /// Earliest wake that is scheduled, by shard.
     wakes: Vec<u64>,
+    interest: Vec<Interest>,
 }
 
 impl World {
@@ -138,6 +140,7 @@ impl World {
             told: (0..count).map(|_| [(); 2].map(|()| (VecDeque::new(), self.now))).collect(),
             segments: vec![Vec::new(); count as usize],
             wakes: vec![u64::MAX; count as usize],
+            interest: vec![Interest::default(); count as usize],
         });
         self.limits_unsettled();
         let first = node as u16 * count;
@@ -186,6 +189,7 @@ impl World {
             let mut out = Outbox::default();
             let Some((node, at)) = self.at(shard) else { return };
             let step = node.shards[at].poll(now, &mut out);
+            node.interest[at].update(out.interest);
             let quiet = out.effects.is_empty() && out.dirty.is_empty();
             for effect in out.effects {
                 self.execute(shard, effect);
@@ -438,10 +442,14 @@ impl World {
         self.tell_by(Lane::Own, told);
     }
 
-    fn tell_by(&mut self, lane: Lane, told: Told) {
+    fn tell_by(&mut self, lane: Lane, mut told: Told) {
+        let clustered = self.is_clustered();
         let delay = self.draw.delay(self.scenario.world.peer_delay_us);
         let now = self.now;
         let Some((node, local)) = self.at(told.shard) else { return };
+        if clustered {
+            node.interest[local].filter(&mut told.input);
+        }
         let (queue, last) = &mut node.told[local][lane as usize];
         queue.push_back(told.input);
         *last = (*last).max(now + delay);

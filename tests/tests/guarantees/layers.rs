@@ -108,7 +108,26 @@ fn grouped_inline_and_relative_imports_are_found() {
     assert_eq!(Vec::from_iter(imports(source, 2)), ["a", "b", "c", "d", "e"]);
 }
 
-#[test] fn components_do_not_name_the_shard_and_few_files_extend_it() { const COMPONENTS: [&str; 6] = ["cluster/membership.rs", "quota", "group", "subscribe/scan.rs", "session/persistence.rs", "shard/context.rs"];
-let files = |path: &str| sources(Path::new(ROOT).join("core/src").join(path)); let text = |file: &PathBuf| std::fs::read_to_string(file).expect("a source file");
-for file in COMPONENTS.into_iter().flat_map(files) { assert!(!text(&file).split(|c: char| !c.is_alphanumeric()).any(|word| word == "Shard"), "{file:?} names Shard"); }
-let extending: Vec<_> = files("").into_iter().filter(|file| text(file).contains("impl Shard {")).collect(); assert!(extending.len() <= 20, "put new state in a component: {extending:?}"); }
+#[test]
+fn components_do_not_name_the_shard_and_few_files_extend_it() {
+    const COMPONENTS: [&str; 7] = [
+        "cluster/links.rs",
+        "cluster/membership.rs",
+        "quota",
+        "group",
+        "subscribe/scan.rs",
+        "session/persistence.rs",
+        "shard/context.rs",
+    ];
+    let files = |path: &str| sources(Path::new(ROOT).join("core/src").join(path));
+    let text = |file: &PathBuf| std::fs::read_to_string(file).expect("a source file");
+    for file in COMPONENTS.into_iter().flat_map(files) {
+        assert!(
+            !text(&file).split(|c: char| !c.is_alphanumeric()).any(|word| word == "Shard"),
+            "{file:?} names Shard"
+        );
+    }
+    let extending: Vec<_> =
+        files("").into_iter().filter(|file| text(file).contains("impl Shard {")).collect();
+    assert!(extending.len() <= 20, "put new state in a component: {extending:?}");
+}

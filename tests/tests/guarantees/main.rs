@@ -9,6 +9,7 @@ mod compatibility;
 mod credentials;
 mod files;
 mod first_run;
+mod interest;
 mod layers;
 mod logins;
 mod pipelining;

@@ -1,0 +1,85 @@
+//! The topics that a shard needs from its cluster. The set widens at once and narrows periodically.
+
+use crate::ids::TenantId;
+use crate::time::Mono;
+use crate::topic::Shapes;
+use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+/// Longer than a SUBSCRIBE normally waits for its barrier.
+const NARROW_INTERVAL_MS: u64 = 30_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    shapes: BTreeMap<TenantId, Shapes>,
+    /// Filters requested since the last narrowing. They may not be subscriptions yet.
+    recent: BTreeMap<TenantId, Shapes>,
+    /// Tenants whose shapes the driver has not seen yet.
+    changed: BTreeSet<TenantId>,
+    narrowed: Mono,
+}
+
+crate::field::fields! { Demand { shapes, recent, changed, narrowed } }
+
+/// Each node publishes its own `$SYS` topics.
+fn is_local(filter: &str) -> bool {
+    filter.starts_with("$SYS/")
+}
+
+impl Demand {
+    pub fn add(&mut self, tenant: TenantId, filter: &str) {
+        if is_local(filter) {
+            return;
+        }
+        self.recent.entry(tenant).or_default().add(filter);
+        if self.shapes.entry(tenant).or_default().add(filter) {
+            self.changed.insert(tenant);
+        }
+    }
+
+    /// Once per interval, drops the shapes that neither the filters `in_use` nor recent requests need.
+    pub fn narrow<'a>(&mut self, now: Mono, in_use: impl Iterator<Item = (TenantId, &'a str)>) {
+        if self.shapes.is_empty() || now < self.narrowed.after_millis(NARROW_INTERVAL_MS) {
+            return;
+        }
+        self.narrowed = now;
+        let mut needed = core::mem::take(&mut self.recent);
+        for (tenant, filter) in in_use.filter(|(_, filter)| !is_local(filter)) {
+            needed.entry(tenant).or_default().add(filter);
+        }
+        self.shapes.retain(|tenant, shapes| {
+            let needed = needed.remove(tenant).unwrap_or_default();
+            if *shapes != needed && shapes.covers_all(&needed) {
+                *shapes = needed;
+                self.changed.insert(*tenant);
+            }
+            !shapes.is_empty()
+        });
+    }
+
+    #[inline]
+    pub fn take_changes(&mut self, changes: &mut Vec<(TenantId, Shapes)>) {
+        changes.clear();
+        while let Some(tenant) = self.changed.pop_first() {
+            changes.push((tenant, self.shapes.get(&tenant).cloned().unwrap_or_default()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec::Vec;
+
+    #[test]
+    fn an_unused_shape_survives_one_narrowing() {
+        let (mut demand, mut changes, tenant) = (Demand::default(), Vec::new(), TenantId(0));
+        demand.add(tenant, "#");
+        for (minute, shape) in [(1, Some("#")), (2, Some("a")), (3, None)] {
+            demand.narrow(Mono(minute * 60_000_000), [(tenant, "a")].into_iter());
+            demand.take_changes(&mut changes);
+            assert_eq!(changes, shape.map(|shape| (tenant, Shapes::from_iter([shape]))).as_slice());
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The interest of the other edges, for routing QoS 0 messages. Each edge repeats its filters to every peer until the peer
+//! acknowledges them. A peer whose filters are unknown, such as an older release, receives everything.
+
+use mast_core::ids::NodeId;
+use mast_core::store::key::Key;
+use mast_core::store::key::Space;
+use mast_core::topic::{ListId, Subscriber, TopicIndex};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a change of interest waits for a peer. A peer that exceeds it is not waited for again until it responds.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a peer without a lease is remembered after its last notice.
+const UNLEASED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The message in which two edges exchange their interest.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Notice {
+    node: u64,
+    version: u64,
+    /// `tenant/filter` entries; omitted if the receiver has acknowledged this version.
+    filters: Option<Vec<String>>,
+    /// The receiver's version that the sender has applied; 0 for none.
+    applied: u64,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    leased: bool,
+    last_notice: Option<Instant>,
+    filters: Vec<String>,
+    /// The version of `filters`; 0 while they are unknown.
+    version: u64,
+    /// The version of this edge's filters that the peer has applied.
+    acknowledged: u64,
+    waiting_since: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Route(NodeId);
+
+impl Subscriber for Route {
+    type Key = NodeId;
+    fn key(&self) -> NodeId {
+        self.0
+    }
+}
+
+/// The routing table of one edge. It performs no I/O.
+#[derive(Debug)]
+pub(super) struct Peers {
+    /// `None` until the edge starts routing.
+    node: Option<NodeId>,
+    version: u64,
+    filters: Vec<String>,
+    peers: BTreeMap<NodeId, Peer>,
+    index: TopicIndex<Route>,
+    scratch: (String, Vec<ListId>),
+}
+
+impl Peers {
+    pub fn new(seed: u64) -> Peers {
+        let (peers, scratch) = Default::default();
+        Peers {
+            node: None,
+            version: 1,
+            filters: vec!["#".to_owned()],
+            peers,
+            index: TopicIndex::new(seed),
+            scratch,
+        }
+    }
+
+    pub fn start(&mut self, node: NodeId) {
+        self.node = Some(node);
+    }
+
+    /// Follows the lease records; other keys are ignored.
+    pub fn record_seen(&mut self, key: &Key, exists: bool) {
+        let Some((Space::Node, _, number)) = key.split() else { return };
+        let Ok(node) = number.try_into().map(u64::from_be_bytes).map(NodeId) else { return };
+        if !exists {
+            self.remove(node);
+        } else if Some(node) != self.node {
+            self.peer(node).leased = true;
+        }
+    }
+
+    fn peer(&mut self, node: NodeId) -> &mut Peer {
+        self.peers.entry(node).or_insert_with(|| {
+            self.index.insert("#", Route(node));
+            Peer { filters: vec!["#".to_owned()], ..Peer::default() }
+        })
+    }
+
+    fn set_routes(&mut self, node: NodeId, filters: Vec<String>) {
+        for filter in std::mem::take(&mut self.peer(node).filters) {
+            self.index.remove(&filter, node);
+        }
+        for filter in &filters {
+            self.index.insert(filter, Route(node));
+        }
+        self.peer(node).filters = filters;
+    }
+
+    fn remove(&mut self, node: NodeId) {
+        self.set_routes(node, Vec::new());
+        self.peers.remove(&node);
+    }
+
+    /// Sets this edge's own filters.
+    pub fn set_own(&mut self, version: u64, filters: Vec<String>) {
+        (self.version, self.filters) = (version, filters);
+    }
+
+    fn notice(&mut self, to: NodeId, now: Instant) -> Option<(NodeId, Notice)> {
+        let peer = self.peers.get_mut(&to)?;
+        let filters = (peer.acknowledged < self.version).then(|| {
+            peer.waiting_since.get_or_insert(now);
+            self.filters.clone()
+        });
+        Some((to, Notice { node: self.node?.0, version: self.version, filters, applied: peer.version }))
+    }
+
+    /// The notices to send or repeat. Also forgets peers that never got a lease.
+    pub fn due(&mut self, now: Instant) -> Vec<(NodeId, Notice)> {
+        let mut due = Vec::new();
+        for node in Vec::from_iter(self.peers.keys().copied()) {
+            let peer = &self.peers[&node];
+            if !peer.leased && peer.last_notice.is_none_or(|at| now - at > UNLEASED_TIMEOUT) {
+                self.remove(node);
+            } else if peer.version == 0 || peer.acknowledged < self.version {
+                due.extend(self.notice(node, now));
+            }
+        }
+        due
+    }
+
+    /// Applies a notice and returns the response, if it needs one.
+    pub fn receive(&mut self, notice: Notice, now: Instant) -> Option<(NodeId, Notice)> {
+        let (node, respond) = (NodeId(notice.node), notice.filters.is_some() || notice.applied == 0);
+        let peer = self.peer(node);
+        (peer.last_notice, peer.acknowledged, peer.waiting_since) = (Some(now), notice.applied, None);
+        if let Some(filters) = notice.filters.filter(|_| notice.version > peer.version) {
+            peer.version = notice.version;
+            self.set_routes(node, filters);
+        }
+        respond.then(|| self.notice(node, now))?
+    }
+
+    /// Whether all responsive peers route by this edge's current filters.
+    pub fn is_settled(&self, now: Instant) -> bool {
+        let late = |peer: &Peer| peer.waiting_since.is_some_and(|since| now - since >= ACK_TIMEOUT);
+        self.node.is_none() || self.peers.values().all(|peer| peer.acknowledged >= self.version || late(peer))
+    }
+
+    /// Whether a peer is known to be a release that reads packs.
+    pub fn reads_packs(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.version > 0)
+    }
+
+    /// Replaces `nodes` with the peers that want a topic.
+    pub fn route(&mut self, tenant: &str, topic: &str, nodes: &mut Vec<NodeId>) {
+        let (path, lists) = &mut self.scratch;
+        path.clear();
+        path.extend([tenant, "/", topic]);
+        lists.clear();
+        self.index.matches(path, lists);
+        nodes.clear();
+        nodes.extend(lists.iter().flat_map(|list| self.index.list(*list)).map(|route| route.0));
+        nodes.sort_unstable();
+        nodes.dedup();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mast_core::cluster::node_key;
+    use mast_core::ids::NodeId;
+
+    fn edges() -> [Peers; 2] {
+        [0, 1].map(|n| {
+            let mut edge = Peers::new(0);
+            edge.start(NodeId(n));
+            edge.record_seen(&node_key(NodeId(1 - n)), true);
+            edge
+        })
+    }
+
+    fn copies(edge: &mut Peers, tenant: &str, topic: &str) -> usize {
+        let mut nodes = Vec::new();
+        edge.route(tenant, topic, &mut nodes);
+        nodes.len()
+    }
+
+    #[test]
+    fn a_settled_filter_is_routed_despite_lost_notices_and_leases() {
+        let (mut edges, mut rng, now) = (edges(), mast_core::rng::Rng::new(1), Instant::now());
+        for version in 2..500 {
+            let topic = format!("${version}/x");
+            edges[1].set_own(version, vec![format!("t/{topic}"), format!("t/${version}/+")]);
+            for _ in 0..100 {
+                let mut network: Vec<_> = edges.iter_mut().flat_map(|edge| edge.due(now)).collect();
+                while let Some((to, notice)) = network.pop().filter(|_| rng.next_u64() & 3 != 0) {
+                    network.extend(edges[to.0 as usize].receive(notice, now));
+                }
+                assert!(!edges[1].is_settled(now) || copies(&mut edges[0], "t", &topic) == 1);
+            }
+            assert!(edges.iter_mut().all(|edge| edge.is_settled(now) && edge.due(now).is_empty()));
+            assert_eq!(copies(&mut edges[0], "t", "other") + copies(&mut edges[0], "u", &topic), 0);
+            for exists in [version % 3 > 0, true] {
+                edges[version as usize % 2].record_seen(&node_key(NodeId(1 - version % 2)), exists);
+            }
+        }
+    }
+
+    #[test]
+    fn an_unresponsive_peer_gets_everything_and_delays_one_change() {
+        let ([mut edge, _], now) = (edges(), Instant::now());
+        assert_eq!(edge.due(now).len(), 1);
+        assert!(!edge.is_settled(now));
+        edge.set_own(2, Vec::new());
+        assert!(edge.is_settled(now + ACK_TIMEOUT) && !edge.reads_packs(NodeId(1)));
+        assert_eq!(copies(&mut edge, "t", "a"), 1);
+    }
+}

@@ -1,0 +1,38 @@
+//! Routing by interest. It is stricter than a real edge, which receives the union of its shards' shapes.
+
+use mast_core::cluster::cast::Cast;
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+use mast_core::shard::input::Input;
+use mast_core::topic::Shapes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The shapes of one shard.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Interest(BTreeMap<TenantId, Shapes>);
+
+impl Interest {
+    pub fn update(&mut self, changes: Vec<(TenantId, Shapes)>) {
+        self.0.extend(changes);
+    }
+
+    fn wants(&self, message: &Message) -> bool {
+        self.0.get(&message.tenant).is_some_and(|shapes| shapes.covers(message.topic()))
+    }
+
+    /// Removes the messages that the shard has not requested. Retained updates remain, but not as log entries.
+    pub fn filter(&self, input: &mut Input<'_>) {
+        match input {
+            Input::Committed(batch) if !batch.entries.is_empty() => {
+                Arc::make_mut(batch).entries.retain_mut(|entry| {
+                    let wanted = self.wants(&entry.append.message);
+                    entry.append.log &= wanted;
+                    wanted || entry.append.retain
+                })
+            }
+            Input::Cast { cast: Cast::Route(message), .. } if !self.wants(message) => *input = Input::Tick,
+            _ => {}
+        }
+    }
+}

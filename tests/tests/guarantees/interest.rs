@@ -1,0 +1,70 @@
+//! An edge receives only the topics that its clients need, and misses none of those.
+
+use crate::support::rounds;
+use mast_tests::Connect;
+use mast_tests::client::Out;
+use mast_tests::cluster::Cluster;
+use mast_tests::nats_client::NatsClient;
+
+/// Subscribes to everything that NATS delivers to edges: inter-node messages and the feeds' inboxes.
+fn tap(cluster: &Cluster) -> [NatsClient; 2] {
+    ["mast.node.*", "_INBOX.*"].map(|subject| {
+        let mut tap = NatsClient::to(&cluster.edges[1]).expect("the leaf server");
+        tap.subscribe(subject);
+        tap
+    })
+}
+
+#[test]
+fn an_edge_with_5000_command_subscriptions_receives_no_telemetry() {
+    let cluster = Cluster::start();
+    let mut gateways: Vec<_> = (0..100).map(|n| cluster.edges[1].client(&format!("gateway{n}"))).collect();
+    for (n, gateway) in gateways.iter_mut().enumerate() {
+        let filters: Vec<_> = (0..50).map(|k| format!("dev/{}/cmd", n * 50 + k)).collect();
+        let filters: Vec<_> = filters.iter().map(|filter| (filter.as_bytes(), 1)).collect();
+        gateway.send_bytes(&mast_tests::raw::subscribe(0x82, 1, Some(&[]), &filters));
+        gateway.recv();
+    }
+    let (taps, mut writer) = (tap(&cluster), cluster.edges[0].client("writer"));
+    for (qos, mut tap) in (0..).zip(taps) {
+        for n in 0..20 {
+            writer.publish(&format!("dev/{n}/telemetry"), "reading", qos);
+        }
+        writer.publish("dev/4999/cmd", "reboot", qos);
+        assert_eq!(gateways[99].message().text(), "reboot");
+        loop {
+            let body = tap.receive().expect("the command").body;
+            assert!(!String::from_utf8_lossy(&body).contains("reading"), "QoS {qos}");
+            if body.ends_with(b"reboot") {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_new_filter_is_in_effect_at_suback_and_after_a_move() {
+    let cluster = Cluster::start();
+    for round in 0..rounds("MAST_NEW_FILTERS", 20) {
+        let topic = format!("a{round}/b{round}");
+        let connect = Connect::v5(&topic).lasting();
+        let (mut near, mut far) = (cluster.edges[0].client("near"), cluster.edges[1].client("far"));
+        for payload in [b"old", b"new"] {
+            far.publish_out(&Out { topic: &topic, payload, qos: 1, retain: true, ..Out::default() });
+        }
+        let mut reader = connect.open(&cluster.edges[0]);
+        reader.subscribe(&topic, 1);
+        assert_eq!(reader.message().text(), "new");
+        far.publish(&topic, "live", 0);
+        assert_eq!(reader.message().text(), "live");
+        reader.disconnect();
+        near.publish(&topic, "queued", 1);
+        // This edge has never followed the topic, so its ring cannot serve the replay.
+        let mut reader = connect.open(&cluster.edges[1]);
+        while reader.message().text() != "queued" {}
+        for qos in [0, 1] {
+            near.publish(&topic, "moved", qos);
+            assert_eq!(reader.message().text(), "moved");
+        }
+    }
+}
