@@ -11,6 +11,7 @@ use crate::shard::input::Effect;
 use crate::shard::peer::PeerMsg;
 use crate::time::Mono;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::collections::BTreeSet;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -78,7 +79,7 @@ impl Link {
 
     fn close(&mut self) {
         self.closed = true;
-        self.out.clear();
+        self.out = VecDeque::new();
         self.ack_due = false;
     }
 
@@ -150,13 +151,17 @@ pub(crate) struct Links {
     /// This node; `None` outside a cluster.
     node: Option<NodeId>,
     links: Vec<Link>,
+    /// The indexes of the open links.
+    open: BTreeMap<(NodeId, ShardIx), u16>,
+    /// The indexes of the closed links, oldest first. They are reused only when all numbers are taken.
+    closed: VecDeque<u16>,
 }
 
-crate::field::fields! { Links { node, links } }
+crate::field::fields! { Links { node, links, open, closed } }
 
 impl Links {
     pub const fn new(node: Option<NodeId>) -> Links {
-        Links { node, links: Vec::new() }
+        Links { node, links: Vec::new(), open: BTreeMap::new(), closed: VecDeque::new() }
     }
 
     fn get(&self, number: ShardIx) -> Option<&Link> {
@@ -172,24 +177,24 @@ impl Links {
         if self.node.is_none_or(|own| own == node) {
             return shard;
         }
-        let known = self.links.iter().position(|l| l.node == node && l.shard == shard && !l.closed);
-        let at = known.unwrap_or_else(|| {
-            let run = now.0 << 8 | (self.links.len() as u64 & 0xFF);
-            let (out, heard) = (VecDeque::new(), (0, 0));
-            self.links.push(Link {
-                node,
-                shard,
-                run,
-                out,
-                repeated: 0,
-                sent: 0,
-                heard,
-                ack_due: false,
-                closed: false,
-            });
-            self.links.len() - 1
-        });
-        ShardIx(FIRST_REMOTE + at as u16)
+        let known = self.open.get(&(node, shard)).copied();
+        ShardIx(FIRST_REMOTE + known.unwrap_or_else(|| self.open(node, shard, now)))
+    }
+
+    fn open(&mut self, node: NodeId, shard: ShardIx, now: Mono) -> u16 {
+        let full = self.links.len() > usize::from(u16::MAX - FIRST_REMOTE);
+        if full && self.closed.is_empty() {
+            self.close(self.links.iter().min_by_key(|link| link.run).map(|link| link.node));
+        }
+        let at = self.closed.pop_front_if(|_| full).unwrap_or(self.links.len() as u16);
+        let (run, out, heard) = (now.0 << 8 | u64::from(at & 0xFF), VecDeque::new(), (0, 0));
+        let link = Link { node, shard, run, out, repeated: 0, sent: 0, heard, ack_due: false, closed: false };
+        match self.links.get_mut(usize::from(at)) {
+            Some(reused) => *reused = link,
+            None => self.links.push(link),
+        }
+        self.open.insert((node, shard), at);
+        at
     }
 
     /// The node and shard that a local number stands for.
@@ -239,7 +244,8 @@ impl Links {
 
     /// Retransmits unacknowledged messages. Returns true if there are any.
     pub fn retransmit(&mut self, effects: &mut Vec<Effect>) -> bool {
-        for link in &mut self.links {
+        for at in self.open.values() {
+            let link = &mut self.links[usize::from(*at)];
             let (to, shard) = (link.node, link.shard);
             effects.extend(link.retransmission().into_iter().map(|letter| Effect::Letter {
                 to,
@@ -247,14 +253,17 @@ impl Links {
                 letter,
             }));
         }
-        self.links.iter().any(|link| !link.out.is_empty())
+        self.open.values().any(|at| !self.links[usize::from(*at)].out.is_empty())
     }
 
     /// Sends the acknowledgements that no message has carried.
     #[inline]
     pub fn acknowledge(&mut self, effects: &mut Vec<Effect>) {
-        for link in self.links.iter_mut().filter(|l| l.ack_due) {
-            link.ack_due = false;
+        for at in self.open.values() {
+            let link = &mut self.links[usize::from(*at)];
+            if !core::mem::take(&mut link.ack_due) {
+                continue;
+            }
             let letter =
                 Letter { run: link.run, number: 0, heard: link.heard, places: Vec::new(), msg: None };
             effects.push(Effect::Letter { to: link.node, shard: link.shard, letter });
@@ -273,6 +282,7 @@ impl Links {
             return Epoch::Contested;
         }
         link.close();
+        self.closed.extend(self.open.remove(&(from, shard)));
         let number = self.number_of(from, shard, now);
         if let Some(link) = self.get_mut(number) {
             // Without this the peer would restart again.
@@ -323,7 +333,10 @@ impl Links {
 
     /// Closes the links to one node, or to all.
     pub fn close(&mut self, node: Option<NodeId>) {
-        self.links.iter_mut().filter(|l| node.is_none_or(|node| l.node == node)).for_each(Link::close);
+        for (_, at) in self.open.extract_if(.., |(to, _), _| node.is_none_or(|node| *to == node)) {
+            self.links[usize::from(at)].close();
+            self.closed.push_back(at);
+        }
     }
 
     pub fn forget_tenant(&mut self, tenant: TenantId) {
@@ -334,6 +347,18 @@ impl Links {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_are_reused_after_32768_links_but_not_while_open() {
+        let mut links = Links::new(Some(NodeId(0)));
+        let lasting = links.number_of(NodeId(1), ShardIx(0), Mono(1));
+        for node in (2..70_000).map(NodeId) {
+            let number = links.number_of(node, ShardIx(0), Mono(node.0));
+            assert_eq!((links.node_at(number), links.closed_at(number)), (Some(node), None));
+            links.close(Some(node));
+        }
+        assert_eq!(links.node_at(lasting), Some(NodeId(1)));
+    }
 
     fn link(letters: u64) -> Link {
         let letter = |number| Letter { run: 1, number, heard: (0, 0), places: Vec::new(), msg: None };

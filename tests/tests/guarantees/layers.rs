@@ -8,8 +8,8 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Upward imports that predate this check, as `importer>imported`. Remove entries; never add any.
 const CORE_EXCEPTIONS: &str = "
     ask>shard cluster>shard group>shard publish>shard subscribe>shard quota>shard session>shard conn>shard sys>shard
-    publish>cluster quota>cluster session>cluster session>quota session>subscribe
-    conn>publish conn>quota conn>session conn>subscribe sys>session";
+    publish>cluster quota>cluster session>quota session>subscribe
+    conn>publish conn>quota conn>session conn>subscribe";
 const SHELL_EXCEPTIONS: &str = "
     nats>driver platform>driver recording>driver listen>driver obs>driver store>nats obs>store
     listen>auth obs>auth config>auth config>listen";
