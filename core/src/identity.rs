@@ -31,6 +31,38 @@ impl Identity {
     }
 }
 
+/// Selects the limits on an offline session's backlog.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClientType {
+    /// Limited by message count and size.
+    #[default]
+    Device,
+    /// A backend: limited by size only.
+    Application,
+}
+
+impl ClientType {
+    /// The attribute that carries the type in [`Claims`].
+    pub const ATTRIBUTE: &str = "client_type";
+
+    /// Parses `device` or `application`, in any case.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<ClientType> {
+        [ClientType::Device, ClientType::Application]
+            .into_iter()
+            .find(|known| known.name().eq_ignore_ascii_case(name))
+    }
+
+    /// The lowercase name.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            ClientType::Device => "device",
+            ClientType::Application => "application",
+        }
+    }
+}
+
 /// What a proof says besides the name. Most say nothing, so nothing is allocated for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
@@ -45,6 +77,16 @@ pub struct Claims {
 }
 
 impl Claims {
+    /// Sets the client type, if one is given.
+    #[must_use]
+    pub fn with_client_type(mut self, client_type: Option<ClientType>) -> Claims {
+        if let Some(client_type) = client_type {
+            Arc::make_mut(self.attributes.get_or_insert_default())
+                .insert(ClientType::ATTRIBUTE.into(), client_type.name().into());
+        }
+        self
+    }
+
     /// The value of an attribute.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&str> {

@@ -4,6 +4,8 @@
 use crate::message::QoS;
 use crate::store::port::Durability;
 use crate::topic::Limits as TopicLimits;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 /// How a shared subscription picks the next member among those with a free window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,6 +114,10 @@ pub struct Settings {
     /// Publishes of QoS 0 that a durable subscription wants are logged like others, and so reach its session
     /// later if it is away or behind.
     pub keep_qos0: bool,
+    /// The most bytes stored for an offline application session.
+    pub application_max_bytes: u64,
+    /// Client ID patterns, with `*`, of applications whose credential names no type.
+    pub application_clients: Vec<Box<str>>,
     /// Largest will: topic, properties and payload, bytes.
     pub max_will_size: u32,
     /// Longest Will Delay Interval granted, seconds.
@@ -176,6 +182,8 @@ impl Default for Settings {
                 when_full: WhenFull::DropOldest,
             },
             keep_qos0: false,
+            application_max_bytes: 1 << 30,
+            application_clients: Vec::new(),
             max_will_size: 128 * 1024,
             will_delay_max: u32::MAX,
             packet_timeout_ms: 30_000,

@@ -9,6 +9,7 @@ mod tenant;
 use crate::authz::Denied;
 use crate::codec::{Reason, SubOptions, Version};
 use crate::conn::Phase;
+use crate::identity::ClientType;
 use crate::ids::{ConnId, NodeId, TenantId};
 use crate::message::Message;
 use crate::shard::Shard;
@@ -233,6 +234,8 @@ pub struct SessionInfo {
     pub away_since: Option<Wall>,
     /// It outlives its connections.
     pub persistent: bool,
+    /// Selects its backlog limits.
+    pub client_type: ClientType,
     /// Session Expiry Interval, seconds; `u32::MAX` = never.
     pub expiry_secs: u32,
     /// Subscriptions.

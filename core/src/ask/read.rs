@@ -69,7 +69,7 @@ pub(super) fn count_backlog(
     let Some((id, read)) = behind.and_then(|id| Some((id, pages::log_read(cx, id)?))) else {
         return Some(one_session(cx, tenant, client));
     };
-    let limits = quotas.offline_limits(cx, tenant);
+    let limits = quotas.offline_limits(cx, id);
     let limited = limits.when_full == WhenFull::DropOldest && !cx.plane.is_attached(id);
     // Without any limit a cluster would read every message instead of counting.
     let (max_count, max_bytes) =
@@ -92,7 +92,7 @@ pub(crate) fn backlog_counted(cx: &mut Context, token: u64, id: SessionId, resul
 
 fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
     let head = cx.plane.head.get(EMBEDDED);
-    let session = cx.plane.session(id)?;
+    let session = cx.plane.sessions.get(id.idx, id.generation)?;
     let conn = session.conn;
     let mut info = SessionInfo {
         client: session.client_id.clone(),
@@ -100,6 +100,7 @@ fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
         connection: None,
         away_since: session.away.map(|away| away.since),
         persistent: session.persistent,
+        client_type: session.client_type(&cx.plane.settings),
         expiry_secs: session.expiry_secs,
         subscriptions: session.subscriptions.len() as u32,
         inflight: session.out.inflight.len() as u32,

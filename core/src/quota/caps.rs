@@ -5,7 +5,7 @@ use crate::codec::{Connect, Version};
 use crate::ids::TenantId;
 use crate::message::QoS;
 use crate::quota::Quotas;
-use crate::settings::{OfflineLimits, Settings};
+use crate::settings::Settings;
 use crate::shard::context::Context;
 use crate::tenant::limits::{Limit, Row};
 
@@ -50,43 +50,6 @@ impl Quotas {
                 (None, node) => node,
             },
             strict_keep_alive: own_max.is_some() || s.keep_alive_strict,
-        }
-    }
-
-    /// What may be kept for an absent session of the tenant.
-    pub(crate) fn offline_limits(&self, cx: &Context, tenant: TenantId) -> OfflineLimits {
-        let mut limits = cx.plane.settings.offline;
-        let value = |row| self.limit(tenant, row).filter(|l| !l.observe).map(|l| l.value);
-        limits.max_messages = value(Row::OfflineMessages).unwrap_or(limits.max_messages);
-        limits.max_bytes = value(Row::OfflineBytes).unwrap_or(limits.max_bytes);
-        limits
-    }
-
-    /// Some tenant has limits of its own on what is kept for absent sessions.
-    pub(crate) fn has_offline_limits(&self) -> bool {
-        self.tenants.iter().flatten().any(|q| {
-            q.limits.get(Row::OfflineMessages).is_some() || q.limits.get(Row::OfflineBytes).is_some()
-        })
-    }
-
-    /// The least number of messages that any limit on an absent session, also one that only counts, speaks of.
-    pub(crate) fn least_offline_messages(&self, tenant: TenantId, enforced: u64) -> u64 {
-        let bytes = self.limit(tenant, Row::OfflineBytes).map_or(u64::MAX, |_| 0);
-        let messages = self.limit(tenant, Row::OfflineMessages).map_or(u64::MAX, |l| l.value);
-        enforced.min(messages).min(bytes)
-    }
-
-    /// A limit on what is kept for an absent session has bound.
-    pub(crate) fn offline_hit(&mut self, tenant: TenantId, messages: bool) {
-        self.count_limit_hit(tenant, if messages { Row::OfflineMessages } else { Row::OfflineBytes });
-    }
-
-    /// Counts what an absent session was owed when it came back, against limits that only count.
-    pub(crate) fn observe_backlog(&mut self, tenant: TenantId, messages: u64, bytes: u64) {
-        for (row, value) in [(Row::OfflineMessages, messages), (Row::OfflineBytes, bytes)] {
-            if self.limit(tenant, row).is_some_and(|l| l.observe) {
-                self.over(tenant, row, value);
-            }
         }
     }
 }

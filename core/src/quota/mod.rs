@@ -1,6 +1,7 @@
 //! Tracks tenant usage and enforces the active limits. A tenant on one shard is counted locally. For a tenant spread over
 //! several shards, its home shard does the accounting.
 
+mod backlog;
 pub(crate) mod caps;
 pub(crate) mod connect;
 pub(crate) mod deliver;

@@ -80,7 +80,8 @@ named_fields! {
         topic_alias_out_max, keep_alive_max, session_expiry_max, v3_session_expiry, message_expiry_max,
         topic_limits, max_filters_per_subscribe, max_filters_per_session, max_match_nodes,
         max_user_properties, max_user_property_bytes, out_high_water, queue_messages, queue_bytes, stall_ms,
-        gate_deadline_ms, cursor_flush_ms, durability, offline, keep_qos0, max_will_size, will_delay_max,
+        gate_deadline_ms, cursor_flush_ms, durability, offline, keep_qos0, application_max_bytes,
+        application_clients, max_will_size, will_delay_max,
         packet_timeout_ms, payload_format_check, share_strategy, share_absence_ms, max_group_members,
         step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict,
     }

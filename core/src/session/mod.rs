@@ -1,5 +1,6 @@
 //! A session: what a client id owns, on or off line.
 
+use crate::settings::Settings;
 pub(crate) mod absences;
 pub(crate) mod end;
 pub(crate) mod expiry;
@@ -21,6 +22,7 @@ pub(crate) mod will;
 use crate::authz::Principal;
 use crate::codec::SubOptions;
 use crate::conn::handshake::{Admission, Claims};
+use crate::identity::ClientType;
 use crate::ids::TenantId;
 use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::message::QoS;
@@ -186,6 +188,17 @@ impl Away {
 }
 
 impl Session {
+    /// The type that the credential names, or else the type that the client ID implies.
+    pub fn client_type(&self, settings: &Settings) -> ClientType {
+        self.claims.attribute(ClientType::ATTRIBUTE).and_then(ClientType::parse).unwrap_or_else(|| {
+            let matches = settings
+                .application_clients
+                .iter()
+                .any(|pattern| crate::authz::glob_matches(pattern, &self.client_id));
+            if matches { ClientType::Application } else { ClientType::Device }
+        })
+    }
+
     /// Its interval passed while nobody noticed: where a node died, the others wait before they look after its sessions
     /// [MQTT-4.1.0-2].
     pub fn is_over(&self, now: Now) -> bool {

@@ -151,8 +151,7 @@ pub(crate) fn backlog_read(
     id: SessionId,
     result: ReadResult,
 ) {
-    let tenant = cx.plane.session(id).map(|s| s.mount.tenant());
-    let limits = tenant.map_or(cx.plane.settings.offline, |t| quotas.offline_limits(cx, t));
+    let limits = quotas.offline_limits(cx, id);
     let again = cx.plane.now.mono.after_millis(LOOK_MS);
     let Some(backlog) = cx.plane.session(id).and_then(|s| s.backlog.as_mut()) else { return };
     let Some((asked, messages, bytes)) = backlog.look.filter(|(asked, ..)| *asked == op) else { return };
@@ -168,11 +167,9 @@ pub(crate) fn backlog_read(
         let newly = full && !backlog.full;
         announce_full(cx, id, full);
         look_again = full;
-        if let Some(tenant) = tenant {
-            quotas.observe_backlog(tenant, kept, kept_bytes);
-            if newly {
-                quotas.offline_hit(tenant, kept >= limits.max_messages);
-            }
+        quotas.observe_backlog(cx, id, kept, kept_bytes);
+        if newly {
+            quotas.offline_hit(cx, id, kept);
         }
     }
     let Some(backlog) = cx.plane.session(id).and_then(|s| s.backlog.as_mut()) else { return };
@@ -204,10 +201,11 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
     let mut subs: Vec<Sub> = lists.iter().flat_map(|l| tenant.away.list(*l)).copied().collect();
     cx.lists = lists;
     subs.sort_by_key(|s| s.key);
-    let limits = quotas.offline_limits(cx, message.tenant);
+
     let mut counted = None;
     for sub in subs {
         let Target::Session(id) = sub.key.target() else { continue };
+        let limits = quotas.offline_limits(cx, id);
         let Some(session) = cx.plane.session(id) else { continue };
         let own = sub.no_local() && session.uid == message.publisher;
         let Some(backlog) = &mut session.backlog else { continue };
@@ -218,9 +216,9 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
         backlog.messages += 1;
         backlog.bytes += message.size() as u64;
         if !backlog.full && backlog.is_over(&limits) {
-            let messages = backlog.messages >= limits.max_messages;
+            let messages = backlog.messages;
             announce_full(cx, id, true);
-            quotas.offline_hit(message.tenant, messages);
+            quotas.offline_hit(cx, id, messages);
             measure_backlog(cx, id);
         }
     }

@@ -120,12 +120,11 @@ fn subscribed_since(cx: &mut Context, id: SessionId) -> bool {
 /// The limits of what was kept while away, where the distance makes it possible that they bind.
 fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let head = cx.plane.head.get(EMBEDDED).0;
-    let Some(tenant) = cx.plane.session(id).map(|s| s.mount.tenant()) else { return };
-    let limits = quotas.offline_limits(cx, tenant);
-    let least = quotas.least_offline_messages(tenant, limits.max_messages);
+    let limits = quotas.offline_limits(cx, id);
+    let least = quotas.unchecked_messages(cx, id);
     let Some(session) = cx.plane.session(id) else { return };
     let behind = head.saturating_sub(session.feed.read_pos.get(EMBEDDED).0);
-    if limits.when_full == WhenFull::RefuseNew || !session.feed.behind || behind <= least.min(64) {
+    if limits.when_full == WhenFull::RefuseNew || !session.feed.behind || behind <= least {
         return;
     }
     let Some(read) = log_read(cx, id) else { return };
@@ -145,13 +144,11 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     } else if let ReadResult::Bound { floor, dropped, kept, kept_bytes, .. } = result
         && let Some(session) = cx.plane.session(id)
     {
-        let tenant = session.mount.tenant();
         session.feed.read_pos.raise(EMBEDDED, floor);
         cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineLimit, &Lost::unseen(dropped, None));
-        quotas.observe_backlog(tenant, kept, kept_bytes);
+        quotas.observe_backlog(cx, id, kept, kept_bytes);
         if dropped > 0 {
-            let messages = kept >= quotas.offline_limits(cx, tenant).max_messages;
-            quotas.offline_hit(tenant, messages);
+            quotas.offline_hit(cx, id, kept);
         }
     }
     // A failed look leaves the backlog whole: the limit binds late rather than losing unseen.

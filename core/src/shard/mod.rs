@@ -177,14 +177,17 @@ impl Shard {
             Input::Letter { from, shard, letter } => self.link_message(from, shard, letter),
             Input::Tick => {}
             Input::Reconfigure { settings, tenancy } => {
-                let offline = core::mem::replace(&mut self.cx.plane.settings, settings).offline;
+                let backlog =
+                    |s: &Settings| (s.offline, s.application_max_bytes, s.application_clients.clone());
+                let changed = backlog(&settings) != backlog(&self.cx.plane.settings);
+                self.cx.plane.settings = settings;
                 self.cx.rules_version += 1;
                 let limited = self.quotas.has_offline_limits();
                 let rules = core::mem::take(&mut self.cx.tenancy.rules);
                 self.cx.set_tenancy(tenancy);
                 self.quotas.apply_limits(&mut self.cx);
                 rights::refresh_rights(&mut self.cx, &rules);
-                if offline != self.cx.plane.settings.offline || limited || self.quotas.has_offline_limits() {
+                if changed || limited || self.quotas.has_offline_limits() {
                     offline::offline_limits_changed(&mut self.cx);
                 }
             }

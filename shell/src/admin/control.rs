@@ -11,6 +11,7 @@ use crate::auth::{AuthState, StoredUser};
 use crate::config::Config;
 use crate::driver::mailbox::{Mail, Mailbox};
 use crate::listen::OpenListener;
+use crate::model::client_type::ClientType;
 use crate::nats::NatsClient;
 use crate::store::StoreHandle;
 use crate::store::client::LogUse;
@@ -365,7 +366,12 @@ impl Control {
                 name: user.name.clone(),
                 hash,
                 client_id: user.client_id.clone(),
-                attributes: user.attributes.clone(),
+                attributes: user
+                    .attributes
+                    .clone()
+                    .into_iter()
+                    .chain(user.client_type.map(ClientType::attribute))
+                    .collect(),
                 superuser: user.superuser,
             });
         }

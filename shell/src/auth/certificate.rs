@@ -1,5 +1,6 @@
 //! From a verified client certificate to a user: the names in it, and the ordered rules that read them.
 
+use mast_core::identity::{Claims, ClientType};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
 use super::gate::{Denial, User};
@@ -109,6 +110,7 @@ pub struct CertificateRule {
     tenant: Option<String>,
     user: String,
     client_id: Option<String>,
+    client_type: Option<ClientType>,
 }
 
 /// Checks the keys of a rule; the error is a key and what is wrong with it.
@@ -140,6 +142,10 @@ pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, St
     if keys.user.is_empty() {
         return Err(("user", "a rule needs a user name".into()));
     }
+    let client_type = |name: &str| {
+        ClientType::parse(name)
+            .ok_or_else(|| ("client_type", format!("expected device or application, not \"{name}\"")))
+    };
     let rule = CertificateRule {
         cn: keys.cn.clone(),
         san: keys.san.clone(),
@@ -147,6 +153,7 @@ pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, St
         tenant: keys.tenant.clone(),
         user: keys.user.clone(),
         client_id: keys.client_id.clone(),
+        client_type: keys.client_type.as_deref().map(client_type).transpose()?,
     };
     Ok(rule)
 }
@@ -181,7 +188,13 @@ impl CertificateRule {
             Some(pattern) => Some(fill(pattern, Some(&name))?),
             None => None,
         };
-        Some(User { name, tenant: self.tenant.clone(), client_id, expires: None, ..User::default() })
+        Some(User {
+            name,
+            tenant: self.tenant.clone(),
+            client_id,
+            expires: None,
+            claims: Claims::default().with_client_type(self.client_type),
+        })
     }
 }
 
@@ -226,6 +239,7 @@ mod tests {
     fn keys(cn: &str, subject: &[&str], user: &str, client_id: &str) -> CertificateKeys {
         let some = |t: &str| (!t.is_empty()).then(|| t.to_owned());
         CertificateKeys {
+            client_type: None,
             cn: some(cn),
             san: None,
             subject: subject.iter().map(|s| (*s).to_owned()).collect(),

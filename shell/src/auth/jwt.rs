@@ -5,6 +5,7 @@
 //! not one text are all refused.
 
 use super::refused::Owner;
+use mast_core::identity::ClientType;
 use std::{collections::BTreeMap, fmt};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -217,6 +218,7 @@ impl JwtVerifier {
                 groups: groups.map_err(|_| "its groups are malformed")?,
                 source: None,
             }
+            .with_client_type(wire::client_type(claims.get(ClientType::ATTRIBUTE)))
             .with_rules(&rules),
         })
     }

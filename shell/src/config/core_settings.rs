@@ -76,6 +76,12 @@ pub fn settings_of(config: &Config) -> Settings {
             },
         },
         keep_qos0: offline.keep_qos0,
+        application_max_bytes: offline.application_max_bytes,
+        application_clients: offline
+            .application_clients
+            .iter()
+            .map(|pattern| Box::from(&**pattern))
+            .collect(),
         accept_v3: mqtt.accept_v3,
         accept_v5: mqtt.accept_v5,
         assign_client_id: mqtt.assign_client_id,

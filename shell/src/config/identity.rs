@@ -58,6 +58,8 @@ section! {
         user: String = "%cn", Kind::Text;
         /// Pattern that the client id must match; `%u` is the user name. Empty: any client id.
         client_id: Option<String> = "", Kind::Text;
+        /// `device` or `application`. Empty: `offline.application_clients` decides.
+        client_type: Option<String> = "", Kind::Text;
     }
 }
 

@@ -241,6 +241,10 @@ section! {
         /// Store QoS 0 messages for subscriptions of QoS 1 and 2 as well. After a crash, or at another edge of a
         /// cluster, some may be redelivered.
         keep_qos0: bool = "false", Kind::Bool;
+        /// Maximum number of bytes for an application client, to which `max_messages` and `max_bytes` do not apply.
+        application_max_bytes: u64 = "1GiB", Kind::Size { min: 0, max: u64::MAX };
+        /// Client IDs that are applications, in all tenants, unless their credential names a type. `*` matches any text.
+        application_clients: Vec<String> = "", Kind::List;
     }
 }
 

@@ -1,5 +1,6 @@
 //! Stored admin records and API errors: the data types that the store, the cluster and the admin API share.
 
+pub mod client_type;
 pub(crate) mod excerpt;
 pub mod problem;
 pub mod records;

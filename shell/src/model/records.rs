@@ -2,6 +2,7 @@
 //! a value stands the number of its format, so that a later version can read what an earlier one wrote.
 
 use super::excerpt::Excerpt;
+use crate::model::client_type::ClientType;
 use bytes::Bytes;
 use mast_core::store::key::{Key, Space};
 use mast_core::tenant::registry::OWN;
@@ -64,6 +65,8 @@ pub struct UserObject {
     /// What the client id must match, with `*` for any text and `%u` for the user name.
     #[serde(default)]
     pub client_id: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_type: Option<ClientType>,
     /// For the placeholders of rules.
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
@@ -282,6 +285,7 @@ mod tests {
     #[test]
     fn what_the_audit_shows_holds_no_secret() {
         let user = UserObject {
+            client_type: None,
             tenant: "acme".into(),
             name: "ann".into(),
             hash: "$secret$".into(),

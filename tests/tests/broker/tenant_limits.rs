@@ -102,6 +102,7 @@ fn setting(row: Row) -> (&'static str, &'static str) {
         Row::PublishBytesPerSecond | Row::DeliveryBytesPerSecond | Row::RetainedBytes => ("30", ""),
         Row::TopicBytes => ("5", ""),
         Row::OfflineBytes => ("2500", ""),
+        Row::ApplicationBytes => ("2500", "[offline]\napplication_clients = ['away']\n"),
         Row::LogBytes => ("\"4KiB\"", ""),
         Row::PacketSize => ("\"1KiB\"", ""),
         Row::MaxQos => ("0", ""),
@@ -193,7 +194,7 @@ fn reach(row: Row, case: &Case) {
                 client.expect_end(0);
             }
         }
-        Row::OfflineMessages | Row::OfflineBytes => case.keeps(5, |_| {}),
+        Row::OfflineMessages | Row::OfflineBytes | Row::ApplicationBytes => case.keeps(5, |_| {}),
         Row::LogBytes => case.keeps(20, |broker| {
             let mode = if case.observed { "observed" } else { "enforced" };
             broker.until("the log is over its limit", || hits(broker, row, mode) > 0.0);

@@ -189,4 +189,7 @@ limits! {
     Retain "retain" Switch "mqtt.retain_available" false
         "Retained messages are allowed."
         v5 "Retain Available 0 in CONNACK; DISCONNECT 0x9A; for a will CONNACK 0x9A." v3 "The connection ends.";
+    ApplicationBytes "application_bytes" Bytes "offline.application_max_bytes" false
+        "Bytes stored for one offline application session. `offline_messages` and `offline_bytes` apply only to devices."
+        v5 "As for `offline_bytes`." v3 "As for `offline_bytes`.";
 }

@@ -34,6 +34,9 @@ pub struct SessionView {
     pub away_since: Option<u64>,
     /// It outlives its connections.
     pub persistent: bool,
+    /// `device` or `application`.
+    #[serde(default)]
+    pub client_type: String,
     /// Seconds; absent: never.
     pub expiry: Option<u32>,
     pub subscriptions: u32,
@@ -134,6 +137,7 @@ fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView {
         connection,
         away_since: info.away_since.map(|at| at.0),
         persistent: info.persistent,
+        client_type: info.client_type.name().to_owned(),
         expiry: Some(info.expiry_secs).filter(|secs| *secs != u32::MAX),
         subscriptions: info.subscriptions,
         inflight: info.inflight,

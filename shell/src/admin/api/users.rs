@@ -8,6 +8,7 @@ use crate::admin::records::UserObject;
 use crate::admin::state::Kept;
 use crate::auth::hash::StoredHash;
 use crate::auth::rights::Reader;
+use crate::model::client_type::ClientType;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ pub struct UserView {
     pub name: String,
     /// What the client id must match; absent: any.
     pub client_id: Option<String>,
+    pub client_type: Option<ClientType>,
     pub attributes: BTreeMap<String, String>,
     pub superuser: bool,
     pub enabled: bool,
@@ -46,6 +48,7 @@ pub struct NewUser {
     pub hash: Option<String>,
     /// What the client id must match: `*` is any text, `%u` the user name.
     pub client_id: Option<String>,
+    pub client_type: Option<ClientType>,
     /// Values for the placeholders of rules. They hold none of `/ + #`.
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
@@ -64,6 +67,7 @@ pub struct UserChange {
     pub hash: Option<String>,
     /// An empty one: any client id.
     pub client_id: Option<String>,
+    pub client_type: Option<ClientType>,
     pub attributes: Option<BTreeMap<String, String>>,
     pub superuser: Option<bool>,
     pub enabled: Option<bool>,
@@ -76,6 +80,7 @@ fn view(kept: &Kept<UserObject>) -> UserView {
         name: user.name.clone(),
         client_id: user.client_id.clone(),
         attributes: user.attributes.clone(),
+        client_type: user.client_type,
         superuser: user.superuser,
         enabled: user.enabled,
         created: user.created,
@@ -233,6 +238,7 @@ pub async fn create(
                 hash,
                 client_id: new.client_id,
                 attributes: new.attributes,
+                client_type: new.client_type,
                 superuser: new.superuser,
                 enabled: new.enabled.unwrap_or(true),
                 created,
@@ -296,6 +302,7 @@ pub async fn change(
             if let Some(pattern) = change.client_id {
                 user.client_id = Some(pattern).filter(|pattern| !pattern.is_empty());
             }
+            user.client_type = change.client_type.or(user.client_type);
             user.attributes = change.attributes.unwrap_or(user.attributes);
             user.superuser = change.superuser.unwrap_or(user.superuser);
             user.enabled = change.enabled.unwrap_or(user.enabled);

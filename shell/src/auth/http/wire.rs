@@ -1,6 +1,7 @@
 //! What is sent to an authentication server and what its answer means, in mast's own form and in that of EMQX 5.
 
 use crate::auth::credential_acl;
+use mast_core::identity::ClientType;
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -130,7 +131,9 @@ fn mast_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
         groups: groups(body.get("groups"))?,
         source: None,
     };
-    let claims = claims.with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
+    let claims = claims
+        .with_client_type(client_type(body.get(ClientType::ATTRIBUTE)))
+        .with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
     finish(user, text("tenant")?, text("client_id")?, expiry(body.get("expires_at"), now)?, claims)
 }
 
@@ -144,8 +147,15 @@ fn emqx_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
         groups: None,
         source: None,
     };
-    let claims = claims.with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
+    let claims = claims
+        .with_client_type(client_type(body.get(ClientType::ATTRIBUTE)))
+        .with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
     finish(name, tenant.as_deref(), None, expiry(body.get("expire_at"), now)?, claims)
+}
+
+/// The type in a `client_type` field. Other values are ignored: identity providers use that name for their own purposes.
+pub(crate) fn client_type(value: Option<&Value>) -> Option<ClientType> {
+    ClientType::parse(value?.as_str()?)
 }
 
 fn finish(

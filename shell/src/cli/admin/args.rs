@@ -1,5 +1,6 @@
 //! Arguments of the commands that administrate a running broker.
 
+use crate::model::client_type::ClientType;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -87,6 +88,9 @@ pub struct UserFields {
     /// Pattern that the client id must match: `*` is any text, `%u` the user name.
     #[arg(long, value_name = "PATTERN")]
     pub client_id: Option<String>,
+    /// An application has no limit on the number of offline messages.
+    #[arg(long, value_name = "TYPE", ignore_case = true)]
+    pub client_type: Option<ClientType>,
     /// Attribute for access rules, as NAME=VALUE; may be repeated.
     #[arg(long, value_name = "NAME=VALUE")]
     pub attribute: Vec<String>,

@@ -186,6 +186,9 @@ impl UserFields {
         if let Some(superuser) = self.superuser {
             body.insert("superuser".into(), json!(superuser));
         }
+        if let Some(client_type) = self.client_type {
+            body.insert("client_type".into(), json!(client_type));
+        }
         if !self.attribute.is_empty() {
             let mut attributes = Map::new();
             for text in &self.attribute {
@@ -247,9 +250,11 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
     let users = format!("{}/users", args.of.base(&job)?);
     let at = |name: &str| format!("{users}/{}", escape(name));
     match args.command {
-        UserCommand::List => {
-            job.list(&users, &["name", "enabled", "superuser", "client_id", "attributes"], u64::MAX)
-        }
+        UserCommand::List => job.list(
+            &users,
+            &["name", "enabled", "superuser", "client_id", "attributes", "client_type"],
+            u64::MAX,
+        ),
         UserCommand::Show { name } => job.get(&at(&name)),
         UserCommand::Create { name, fields } => {
             let mut body = fields.body()?;
