@@ -5,7 +5,7 @@ use crate::broker::{fresh_ip, target_dir};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -39,11 +39,16 @@ impl Servers {
     /// Starts `count` servers.
     #[must_use]
     pub fn start(count: usize) -> Servers {
+        Servers::configured(count, |_, _, text| text)
+    }
+
+    /// Starts servers after `edit` has changed each configuration, given a directory for files and the address.
+    pub fn configured(count: usize, edit: impl Fn(&Path, Ipv4Addr, String) -> String) -> Servers {
         let dir = TempDir::new().expect("a directory");
         let servers = (0..count).map(|_| Server { ip: fresh_ip(), child: None }).collect();
         let servers = Servers { dir, servers: Mutex::new(servers) };
         for ix in 0..count {
-            servers.configure(ix);
+            servers.configure(ix, &edit);
             servers.run(ix);
         }
         servers
@@ -78,7 +83,7 @@ impl Servers {
         self.servers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn configure(&self, ix: usize) {
+    fn configure(&self, ix: usize, edit: impl Fn(&Path, Ipv4Addr, String) -> String) {
         let servers = self.lock();
         let ip = servers[ix].ip;
         let store = self.dir.path().join(format!("store-{ix}"));
@@ -94,7 +99,8 @@ impl Servers {
                 routes.join(", ")
             );
         }
-        std::fs::write(self.dir.path().join(format!("{ix}.conf")), text).expect("a file");
+        std::fs::write(self.dir.path().join(format!("{ix}.conf")), edit(self.dir.path(), ip, text))
+            .expect("a file");
     }
 
     /// Starts a server that was killed, or has never run.
@@ -139,6 +145,16 @@ impl Servers {
     /// Stops a server's clock, as it were: it keeps its connections and does nothing.
     pub fn freeze(&self, ix: usize) {
         kill_process(self.pid(ix), Signal::STOP).expect("it runs");
+    }
+
+    /// Puts a server into lame duck mode.
+    pub fn lame_duck(&self, ix: usize) {
+        kill_process(self.pid(ix), Signal::USR2).expect("it runs");
+    }
+
+    /// The directory of the servers' files.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Lets a frozen server go on.

@@ -14,6 +14,7 @@ use crate::nats::patience::Patience;
 use crate::nats::stream::check_version;
 use crate::obs::health::Component;
 use crate::obs::{Health, Metrics};
+use async_nats::ConnectOptions;
 use async_nats::{Client, HeaderMap};
 use bytes::Bytes;
 use serde_json::Value;
@@ -118,11 +119,12 @@ pub async fn start_link(
         max_subject: conf::max_subject(config),
         max_payload: usize::try_from(max_payload(&config.mqtt)).unwrap_or(usize::MAX),
     };
-    let (client, guard) = if let Some(url) = &cluster.nats {
-        link.servers = vec![url.clone()];
+    let (client, guard) = if cluster.nats.is_some() {
+        link.servers = cluster.nats_urls();
         link.domain.clone_from(&cluster.nats_domain);
         link.login = foreign_login(config)?;
-        let client = foreign(&link, &component).await?;
+        let access = crate::nats::external::access(cluster).map_err(|e| e.to_string())?;
+        let client = foreign(&link, access, &component).await?;
         // Nobody told how long its lines may be: the server's default.
         link.max_subject = 3840;
         link.max_payload = client.server_info().max_payload;
@@ -182,10 +184,10 @@ fn foreign_login(config: &Config) -> Result<Option<Login>, String> {
 }
 
 /// Connects to a NATS that others run, as soon as it is there.
-async fn foreign(link: &Link, component: &Component) -> Result<Client, String> {
+async fn foreign(link: &Link, access: ConnectOptions, component: &Component) -> Result<Client, String> {
     let mut last = String::new();
     loop {
-        match connect(&link.servers, link.login.as_ref()).await {
+        match super::connect_with(access.clone(), &link.servers, link.login.as_ref()).await {
             Ok(client) => {
                 check_version(&client.server_info().version).map_err(|e| e.to_string())?;
                 return Ok(client);

@@ -36,7 +36,15 @@ pub type Login = (String, String);
 
 /// Tries once to connect; afterwards the connection is made again whenever it breaks.
 async fn connect(servers: &[String], login: Option<&Login>) -> Result<Client, String> {
-    let mut options = ConnectOptions::new()
+    connect_with(ConnectOptions::new(), servers, login).await
+}
+
+async fn connect_with(
+    options: ConnectOptions,
+    servers: &[String],
+    login: Option<&Login>,
+) -> Result<Client, String> {
+    let mut options = options
         .name("mast")
         .ping_interval(Duration::from_secs(1))
         .connection_timeout(PATIENCE)

@@ -63,8 +63,8 @@ section! {
         cores: Vec<String> = "", Kind::List;
         /// On an edge: addresses of the cores, `host` or `host:port` (their `leaf_port`).
         join: Vec<String> = "", Kind::List;
-        /// On an edge, in place of `join`: address of an existing NATS server, such as `nats://nats.example:4222`, or
-        /// `tls://`.
+        /// On an edge, in place of `join`: URLs of existing NATS servers, separated by commas, such as
+        /// `nats://n1.example:4222,nats://n2.example:4222`. `tls://` requires TLS.
         nats: Option<String> = "", Kind::Text;
         /// JetStream domain to use with `nats`. Empty: the server's own domain.
         nats_domain: Option<String> = "", Kind::Text;
@@ -72,6 +72,18 @@ section! {
         nats_user: Option<String> = "", Kind::Text;
         /// File with the password of `nats_user`.
         nats_password_file: Option<PathBuf> = "", Kind::Text;
+        /// Credentials file (user JWT and seed) for `nats`.
+        nats_creds_file: Option<PathBuf> = "", Kind::Text;
+        /// File with the NKey seed for `nats`.
+        nats_nkey_file: Option<PathBuf> = "", Kind::Text;
+        /// File with the token for `nats`.
+        nats_token_file: Option<PathBuf> = "", Kind::Text;
+        /// PEM file with the CAs of the `nats` servers. Makes TLS mandatory. Empty: the system's CAs.
+        nats_ca: Option<PathBuf> = "", Kind::Text;
+        /// PEM file with a client certificate for `nats`. Makes TLS mandatory.
+        nats_cert: Option<PathBuf> = "", Kind::Text;
+        /// PEM file with the private key of `nats_cert`.
+        nats_key: Option<PathBuf> = "", Kind::Text;
         /// Replicas of the stored data, each on a separate core: 1, 3 or 5. 0 means 3 with three or more cores and 1
         /// otherwise (edges query the cores for this); with `nats` it means 3. Existing replicas remain.
         replicas: u8 = "0", Kind::Int { min: 0, max: 5 };
@@ -132,6 +144,11 @@ fn is_loopback(address: &str) -> bool {
 }
 
 impl Cluster {
+    /// The URLs in `nats`.
+    pub(crate) fn nats_urls(&self) -> Vec<String> {
+        self.nats.iter().flat_map(|urls| urls.split(',')).map(|url| url.trim().to_owned()).collect()
+    }
+
     /// Whether a secret is configured.
     pub fn has_secret(&self) -> bool {
         self.secret.is_some() || self.secret_file.is_some()
@@ -194,6 +211,7 @@ pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks
     }
     check_secret(cluster, &mut bad);
     check_role(cluster, &mut bad);
+    check_nats_access(cluster, &mut bad);
     if cluster.role != Role::AllInOne && max_payload(mqtt) > MAX_PAYLOAD {
         let what = "a cluster carries messages of up to 64 MiB: set it to 63 MiB or less";
         invalid(layers, &["mqtt", "max_packet_size"], what.into());
@@ -205,6 +223,32 @@ pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks
         remarks.push(
             "cluster.cores should list all cores; use one or three, since a cluster of two stops if either fails"
                 .into(),
+        );
+    }
+}
+
+fn check_nats_access(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
+    let logins = [
+        ("nats_creds_file", &cluster.nats_creds_file),
+        ("nats_nkey_file", &cluster.nats_nkey_file),
+        ("nats_token_file", &cluster.nats_token_file),
+    ];
+    let tls = [("nats_ca", &cluster.nats_ca), ("nats_cert", &cluster.nats_cert)];
+    for (key, _) in logins.iter().chain(&tls).filter(|(_, file)| file.is_some() && cluster.nats.is_none()) {
+        bad(key, "applies only to an existing NATS; set cluster.nats, or remove it".into());
+    }
+    let mut methods = logins
+        .iter()
+        .filter(|(_, file)| file.is_some())
+        .map(|(key, _)| *key)
+        .chain(cluster.nats_user.as_ref().map(|_| "nats_user"));
+    if let (Some(first), Some(second)) = (methods.next(), methods.next()) {
+        bad(first, format!("cluster.{second} is also set; use one authentication method"));
+    }
+    if cluster.nats_cert.is_some() != cluster.nats_key.is_some() {
+        bad(
+            if cluster.nats_cert.is_some() { "nats_cert" } else { "nats_key" },
+            "nats_cert and nats_key must be set together".into(),
         );
     }
 }
@@ -261,10 +305,9 @@ fn check_role(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
         (Some(_), false) => {
             bad("nats", "cluster.join is also set: an edge uses either cores or an existing NATS; remove one".into());
         }
-        (Some(url), true) => {
-            let rest = url.strip_prefix("nats://").or_else(|| url.strip_prefix("tls://"));
+        (Some(_), true) => { let valid = |url: &String| url.strip_prefix("nats://").or_else(|| url.strip_prefix("tls://")).and_then(|rest| with_port(rest, 1)).is_some();
             // Not quoted: someone may have put a password there.
-            if rest.and_then(|rest| with_port(rest, 1)).is_none() {
+            if !cluster.nats_urls().iter().all(valid) {
                 bad("nats", "expected an address such as \"nats://nats.example:4222\" (without a user)".into());
             }
         }

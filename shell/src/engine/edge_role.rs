@@ -42,6 +42,10 @@ impl Edge {
         let mut stream = NatsOptions::new(&[], &name, Arc::new(Clock::wall));
         stream.servers = link.servers;
         stream.login = link.login;
+        if config.cluster.nats.is_some() {
+            stream.external =
+                Some(crate::nats::external::access(&config.cluster).map_err(|e| e.to_string())?);
+        }
         stream.domain = link.domain;
         // Several clusters may share a NATS.
         stream.root.clone_from(&config.cluster.name);

@@ -19,6 +19,7 @@ pub mod bus;
 pub mod client;
 pub(crate) mod cluster_record;
 pub mod error;
+pub(crate) mod external;
 pub mod feed;
 mod interest;
 pub mod lane;

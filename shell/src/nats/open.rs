@@ -11,7 +11,7 @@ use super::subjects::Subjects;
 use super::usage::RECORDS;
 use super::wire::{Entry, Stored, read};
 use crate::store::{AdminRecord, TenantsOf};
-use async_nats::{Client, ConnectOptions, Event, HeaderMap};
+use async_nats::{Client, Event, HeaderMap};
 use bytes::Bytes;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::Restored;
@@ -43,7 +43,12 @@ pub struct Found {
 
 async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) -> Result<Client, NatsError> {
     let missed = Arc::clone(missed);
-    let mut connect = ConnectOptions::new()
+    let lame_duck = Arc::new(tokio::sync::Notify::new());
+    let notice = Arc::clone(&lame_duck);
+    let mut connect = options
+        .external
+        .clone()
+        .unwrap_or_default()
         .name(format!("mast {} {purpose}", options.node))
         // A server that is frozen shows only by this.
         .ping_interval(Duration::from_secs(2))
@@ -55,6 +60,9 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
             if let Event::SlowConsumer(_) = event {
                 missed.fetch_add(1, Ordering::Relaxed);
             }
+            if event == Event::LameDuckMode {
+                notice.notify_one();
+            }
             std::future::ready(())
         });
     if let Some((user, password)) = &options.login {
@@ -64,11 +72,28 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
     let begun = tokio::time::Instant::now();
     loop {
         match connect.clone().connect(options.servers.clone()).await {
-            Ok(client) => return Ok(client),
+            Ok(client) => {
+                if options.external.is_some() {
+                    tokio::spawn(leave_lame_ducks(client.clone(), lame_duck));
+                }
+                return Ok(client);
+            }
             Err(error) if begun.elapsed() > options.start_patience => {
                 return Err(NatsError::Connect(error.to_string()));
             }
             Err(_) => pause.wait().await,
+        }
+    }
+}
+
+/// Moves the connection and the feeds off a server that announces its shutdown.
+async fn leave_lame_ducks(client: Client, notice: Arc<tokio::sync::Notify>) {
+    loop {
+        notice.notified().await;
+        let server = client.server_info().server_name;
+        tracing::info!(server, "store: the NATS server is in lame duck mode; reconnecting");
+        if client.flush().await.is_ok() && client.force_reconnect().await.is_ok() {
+            super::ordered::evacuate(&client, &server).await;
         }
     }
 }
@@ -112,6 +137,9 @@ pub async fn open(options: &NatsOptions) -> Result<Found, NatsError> {
         markers.push(mark(&api, subjects.lane(&options.node, lane), "open").await?);
     }
     let fence = subjects.fence(&options.node);
+    if options.external.is_some() {
+        super::external::check_limits(&api, &fence).await?;
+    }
     let head = mark(&api, fence.clone(), "open").await?;
     let followed = vec![subjects.all_of("ret"), subjects.all_of("pub"), subjects.all_of("usage"), fence];
     let mut kept = BTreeMap::new();

@@ -22,6 +22,8 @@ pub struct NatsOptions {
     pub servers: Vec<String>,
     /// User and password, if the servers ask for them.
     pub login: Option<(String, String)>,
+    /// Credentials and TLS settings for servers that mast does not run. If set, opening also checks their limits.
+    pub external: Option<async_nats::ConnectOptions>,
     /// JetStream domain of the servers that hold the stream, if this node is connected to a leaf.
     pub domain: Option<String>,
     /// Name of this node among those that share the store: letters, digits, `-` and `_`. No two processes may have the
@@ -70,6 +72,7 @@ impl NatsOptions {
         NatsOptions {
             servers: servers.iter().map(|s| (*s).to_owned()).collect(),
             login: None,
+            external: None,
             domain: None,
             node: node.to_owned(),
             root: "mast".to_owned(),

@@ -2,11 +2,13 @@
 
 mod backlog;
 mod cli;
+mod client_types;
 mod cluster_failures;
 mod cluster_handover;
 mod cluster_store;
 mod compatibility;
 mod credentials;
+mod external_nats;
 mod files;
 mod first_run;
 mod interest;
