@@ -2,6 +2,7 @@
 //! and nothing else.
 
 use super::NatsClient;
+use super::deletions::Deletions;
 use super::interest::Interest;
 use super::packs::{Pack, Packs, unpack};
 use super::peers::Notice;
@@ -13,6 +14,8 @@ use futures_util::StreamExt as _;
 use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::{self, decode, encode};
 use mast_core::ids::NodeId;
+use mast_core::ids::TenantId;
+use mast_core::shard::peer::PeerMsg;
 use mast_core::tenant::registry::Registry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -92,7 +95,7 @@ impl Bus {
             let subscribed = connection.subscribe(subject).await;
             let subscription =
                 subscribed.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
-            tokio::spawn(hear(Arc::clone(&bus), subscription));
+            tokio::spawn(hear(Arc::clone(&bus), Arc::clone(&client.shared), subscription));
         }
         let notices = connection.subscribe(notice_subject(&bus.root, node)).await;
         let notices = notices.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
@@ -156,6 +159,20 @@ async fn send_all(
     }
 }
 
+/// The tenant that a message names, and the position in the stream at which its sender resolved that name.
+fn tenant_of(mail: &wire::Mail, position: Option<u64>) -> Option<(TenantId, u64)> {
+    match mail {
+        wire::Mail::Cast(Cast::Route(message)) => Some((message.tenant, position?)),
+        wire::Mail::Cast(Cast::Claim { tenant, at, .. }) => Some((*tenant, at.0)),
+        wire::Mail::Cast(Cast::Used(_)) => None,
+        wire::Mail::Letter { letter, .. } => match letter.msg.as_deref()? {
+            PeerMsg::GroupJoin(join) => Some((join.tenant, position?)),
+            PeerMsg::GroupDeliver { message, .. } => Some((message.tenant, position?)),
+            _ => None,
+        },
+    }
+}
+
 fn notice_subject(root: &str, node: NodeId) -> String {
     format!("{root}.interest.{:016x}", node.0)
 }
@@ -184,10 +201,10 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: async_nats::Subscr
     }
 }
 
-async fn hear(bus: Arc<Bus>, mut subscription: async_nats::Subscriber) {
+async fn hear(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: async_nats::Subscriber) {
     let mut post: Vec<Vec<Mail>> = bus.shards.iter().map(|_| Vec::new()).collect();
     while let Some(message) = subscription.next().await {
-        unpack(&message.payload).for_each(|message| bus.sort(message, &mut post));
+        bus.receive(&lock(&shared.deletions), &message.payload, &mut post);
         for _ in 1..TAKEN {
             if post.iter().any(|mail| mail.len() >= TAKEN) {
                 break;
@@ -197,7 +214,7 @@ async fn hear(bus: Arc<Bus>, mut subscription: async_nats::Subscriber) {
             let Some(Some(message)) = futures_util::FutureExt::now_or_never(subscription.next()) else {
                 break;
             };
-            unpack(&message.payload).for_each(|message| bus.sort(message, &mut post));
+            bus.receive(&lock(&shared.deletions), &message.payload, &mut post);
         }
         for (mail, shard) in post.iter_mut().zip(&bus.shards).filter(|(mail, _)| !mail.is_empty()) {
             shard.push_all(mail.drain(..));
@@ -211,9 +228,9 @@ impl Bus {
         shared: &Shared,
         outgoing: impl Iterator<Item = (Option<NodeId>, wire::Mail)>,
     ) -> Vec<Pack> {
+        // The position is read first, so the registry is at least as new.
+        let (mut packs, mut nodes) = (Packs::new(shared.told(), shared.api.client.max_payload()), Vec::new());
         let (registry, mut peers) = (self.registry.load(), lock(&shared.peers));
-        let (mut packs, mut nodes) = (Packs::default(), Vec::new());
-        let packs_fit = shared.api.client.max_payload() >= 2 * super::packs::MAX_BYTES;
         for (to, mail) in outgoing {
             nodes.clear();
             nodes.extend(to);
@@ -223,23 +240,40 @@ impl Bus {
                     continue;
                 }
             }
-            match encode(self.node, &mail, &registry) {
-                None => self.lose(),
-                Some(bytes) if nodes.is_empty() => packs.push(None, &bytes, false),
-                Some(bytes) => nodes
-                    .iter()
-                    .for_each(|node| packs.push(Some(*node), &bytes, packs_fit && peers.reads_packs(*node))),
+            let Some(bytes) = encode(self.node, &mail, &registry) else {
+                self.lose();
+                continue;
+            };
+            if nodes.is_empty() {
+                packs.push_bare(None, &bytes);
+            }
+            for node in &nodes {
+                if peers.reads_packs(*node) {
+                    packs.push(*node, &bytes);
+                } else {
+                    packs.push_bare(Some(*node), &bytes);
+                }
             }
         }
         packs.finish()
     }
 
-    fn sort(&self, payload: &[u8], post: &mut [Vec<Mail>]) {
-        let Some((from, mail)) = decode(payload, &self.registry.load()) else {
-            // Of a tenant that this node does not know yet, or of a later version.
-            self.lose();
-            return;
+    fn receive(&self, deletions: &Deletions, payload: &[u8], post: &mut [Vec<Mail>]) {
+        let ((position, messages), registry) = (unpack(payload), self.registry.load());
+        let outdated = |mail: &wire::Mail| {
+            let (tenant, position) = tenant_of(mail, position)?;
+            Some(deletions.is_outdated(registry.name(tenant)?, position))
         };
+        for message in messages {
+            match decode(message, &registry) {
+                Some((from, mail)) if outdated(&mail) != Some(true) => self.sort(from, mail, post),
+                // Its tenant is unknown here or deleted, or it is from a later release.
+                _ => self.lose(),
+            }
+        }
+    }
+
+    fn sort(&self, from: NodeId, mail: wire::Mail, post: &mut [Vec<Mail>]) {
         if from == self.node {
             return;
         }
@@ -268,6 +302,7 @@ impl Bus {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use mast_core::cluster::mail::Letter;
     use mast_core::ids::{SessionUid, ShardIx, TenantId};
@@ -310,7 +345,7 @@ mod tests {
             let mut post = vec![Vec::new(), Vec::new()];
             for mail in &mails {
                 let bytes = encode(NodeId(2), mail, &registry).expect("its tenant is known");
-                bus.sort(&bytes, &mut post);
+                bus.receive(&Deletions::default(), &bytes, &mut post);
             }
             (post.iter().map(Vec::len).collect::<Vec<_>>(), bus.lost())
         };

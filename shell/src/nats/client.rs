@@ -14,6 +14,7 @@ use mast_core::tenant::registry::Registry;
 use mast_core::topic::Shapes;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::runtime::Handle;
@@ -67,7 +68,8 @@ impl NatsClient {
         Ok(())
     }
 
-    pub(crate) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
+    /// Sets the topics of a tenant that a shard needs. After the first call, topics that no shard needs are not announced.
+    pub fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
         let registry = self.shared.registry.load();
         self.shared.change_interest(|interest| interest.set(shard, tenant, registry.name(tenant), shapes));
     }
@@ -161,6 +163,14 @@ impl NatsClient {
     /// asked. Gives a place behind all that; `None` once the store is closed.
     pub async fn barrier(&self) -> Option<Seq> {
         self.shared.barrier().await.map(Seq)
+    }
+
+    /// Invalidates the batches that other edges have in transit, except for the `confirmed` edges.
+    ///
+    /// # Errors
+    /// The stream is unavailable, or one of those edges wrote meanwhile. The call can be repeated.
+    pub async fn fence_lanes(&self, confirmed: &BTreeSet<String>) -> Result<(), ApiError> {
+        super::deletions::fence_lanes(&self.shared, confirmed).await
     }
 
     /// Removes all that lies before a place under a tenant's name: messages, retained ones and keys. Nobody is told.

@@ -165,6 +165,9 @@ async fn tell(
                 let new = replaces.then(|| CommittedRecord { seq, key: key.clone(), value: value.clone() });
                 let value = value.filter(|_| !replaces);
                 let removed = value.is_none();
+                if let Some(tenant) = &tenant {
+                    note_deletion(shared, tenant, &stored, removed);
+                }
                 committed.records.push(CommittedRecord { seq, key, value });
                 let Some(tenant) = tenant else { continue };
                 // The next one of this name is to be waited for, and is not to be taken for the one that has ended.
@@ -194,6 +197,18 @@ async fn tell(
     shared.announce(committed);
     if let Some(passed) = passed {
         shared.fence.send_replace(passed);
+    }
+}
+
+/// Follows a tenant's record. `removed` is also true if a new tenant has replaced the old one.
+fn note_deletion(shared: &Shared, tenant: &str, record: &Stored, removed: bool) {
+    let ending = decode(&record.body).ok().map(|object: TenantObject| object.ending);
+    let mut deletions = lock(&shared.deletions);
+    if removed || ending == Some(true) {
+        deletions.deleted(tenant, shared.registry.load().id(tenant));
+    }
+    if ending == Some(false) {
+        deletions.exists(tenant, record.seq);
     }
 }
 

@@ -5,10 +5,12 @@
 //! fails, the marker's text tells whether an earlier try went through.
 
 use super::api::{ApiError, Pause, answer_of};
-use super::plan::{Commit, Context, Group, MAX_MESSAGES, Marker, Publish, SHORT_TOMBSTONE, portions};
+use super::plan::{Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
 use super::records::last_of;
 use super::refusal::{classify, needs_space};
+use super::shared::lock;
 use super::shared::{Answer, Asker, Shared, unknown_of};
+use super::tombstones::Tombstones;
 use super::wire::Stored;
 use async_nats::Subscriber;
 use async_nats::client::PublishErrorKind;
@@ -31,38 +33,6 @@ const INCOMPLETE: u64 = 10176;
 const INCOMPLETE_TIMES: [u32; 2] = [4, 40];
 /// What a message takes in the stream beside its own bytes, about.
 pub(super) const MESSAGE_OVERHEAD: usize = 256;
-
-/// Sequences of the tombstones that this lane left, for a while: keys that are soon used again, such as packet ids,
-/// would else cost a failed try each time.
-#[derive(Default)]
-struct Tombstones {
-    young: HashMap<String, u64>,
-    old: HashMap<String, u64>,
-    since: Option<Instant>,
-}
-
-impl Tombstones {
-    const COUNT: usize = 50_000;
-
-    fn insert(&mut self, subject: String, seq: u64) {
-        let since = *self.since.get_or_insert_with(Instant::now);
-        // The younger ones turn old before the server forgets them; after that the subject is as if never used.
-        if since.elapsed() > SHORT_TOMBSTONE / 3 || self.young.len() >= Tombstones::COUNT {
-            self.old = std::mem::take(&mut self.young);
-            self.since = Some(Instant::now());
-        }
-        self.young.insert(subject, seq);
-    }
-
-    fn remove(&mut self, subject: &str) {
-        self.young.remove(subject);
-        self.old.remove(subject);
-    }
-
-    fn get(&self, subject: &str) -> u64 {
-        self.young.get(subject).or_else(|| self.old.get(subject)).copied().unwrap_or(0)
-    }
-}
 
 /// Lets answers leave in the order in which the commits came: a refusal is known before the commits around it are done.
 #[derive(Default)]
@@ -144,6 +114,8 @@ pub struct Lane {
     begun: Option<u64>,
     /// So many commits go alone: a group of theirs was refused, and one of them is to blame.
     alone: usize,
+    /// Another edge has fenced this lane, and the lane has not caught up since.
+    fenced: bool,
 }
 
 impl Lane {
@@ -168,6 +140,7 @@ impl Lane {
             answers_due: InOrder::default(),
             begun: None,
             alone: 0,
+            fenced: false,
             shared,
             ix,
         })
@@ -279,6 +252,7 @@ impl Lane {
         let mut silent = false;
         let mut incomplete = 0;
         self.name();
+        self.refuse_deleted(group).await;
         while !group.commits.is_empty() {
             if group.commits.iter().all(Commit::is_empty) {
                 // Nothing to write: done as soon as all before it.
@@ -309,6 +283,9 @@ impl Lane {
                     if let Some(last) = self.resolve(group).await {
                         self.shared.trouble(&part, None);
                         return self.done(group, last, count - first);
+                    }
+                    if self.fenced {
+                        self.refuse_deleted(group).await;
                     }
                     pause.wait().await;
                 }
@@ -342,6 +319,25 @@ impl Lane {
                     return self.refuse(group, &refusal);
                 }
             }
+        }
+    }
+
+    /// Refuses the commits of deleted tenants. No earlier attempt of the group may still be able to succeed.
+    async fn refuse_deleted(&mut self, group: &mut Group) {
+        if std::mem::take(&mut self.fenced) {
+            self.shared.barrier().await;
+        }
+        let deletions = lock(&self.shared.deletions);
+        let refused = group
+            .commits
+            .extract_if(.., |commit| commit.adds_to.is_some_and(|tenant| deletions.contains(tenant)));
+        let refused: Vec<Answer> =
+            refused.map(|commit| refusal_of(commit.asker, Refusal::Unavailable)).collect();
+        drop(deletions);
+        if !refused.is_empty() {
+            self.name();
+            *group = Group::of(std::mem::take(&mut group.commits));
+            self.report(refused);
         }
     }
 
@@ -434,6 +430,12 @@ impl Lane {
         let last = marker.map_or(0, |m| m.seq);
         if last == self.marker.last {
             return false;
+        }
+        if let Some((replaced, id)) = marker.and_then(super::deletions::replaced_by_fence) {
+            // If the batch was stored before the fence, the next batch meets the fence again.
+            self.fenced = id != self.marker.id;
+            self.marker.last = if self.fenced { last } else { replaced };
+            return !self.fenced;
         }
         let is_ours = marker.is_some_and(|m| m.body == self.marker.id.as_bytes());
         if !is_ours && marker.is_some_and(|m| !m.body.starts_with(self.life.as_bytes())) {

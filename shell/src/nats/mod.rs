@@ -13,11 +13,13 @@
 //! # }
 //! ```
 
+use mast_core::tenant::registry::Registry;
 pub mod api;
 pub mod bound;
 pub mod bus;
 pub mod client;
 pub(crate) mod cluster_record;
+mod deletions;
 pub mod error;
 pub(crate) mod external;
 pub mod feed;
@@ -41,6 +43,7 @@ pub mod shared;
 pub mod shelf;
 pub mod stream;
 pub mod subjects;
+mod tombstones;
 pub mod usage;
 pub mod wire;
 
@@ -80,6 +83,50 @@ fn wait<T: Send + 'static>(
     done.recv().map_err(|_| NatsError::Thread(io::Error::other("a task of the store panicked")))
 }
 
+/// Spawns the store's tasks and returns those of the lanes.
+fn start(
+    runtime: &Handle,
+    options: NatsOptions,
+    found: open::Found,
+    (registry, restored): (Registry, &[Restored]),
+    sinks: Vec<Box<dyn Sink>>,
+) -> (Arc<Shared>, Vec<JoinHandle<()>>) {
+    let shared = Arc::new(Shared::new(options, found.api, registry, sinks, (found.head, &found.usage)));
+    for record in restored {
+        if let Restored::Key { key, .. } = record {
+            shared::lock(&shared.peers).record_seen(key, true);
+        }
+    }
+    let begin = |(ix, last)| {
+        let shared = shared.clone();
+        runtime.spawn(async move {
+            match Lane::open(shared.clone(), ix, last).await {
+                Ok(lane) => lane.run().await,
+                Err(error) => shared.trouble(&format!("lane {ix}"), Some(error.to_string())),
+            }
+        })
+    };
+    let lanes = found.markers.into_iter().enumerate().map(begin).collect();
+    runtime.spawn(feed::run(shared.clone(), found.head + 1, feed::Births::read(restored)));
+    runtime.spawn(feed::fences(shared.clone()));
+    runtime.spawn(stream::watch(shared.clone()));
+    runtime.spawn(usage::report(shared.clone()));
+    (shared, lanes)
+}
+
+/// Opens a store on the current runtime and runs it until that ends. The simulator uses this to control time.
+#[doc(hidden)]
+pub async fn open_on_current_runtime(
+    options: NatsOptions,
+    registry: Registry,
+    sinks: Vec<Box<dyn Sink>>,
+) -> Result<NatsClient, NatsError> {
+    let (mut found, runtime) = (open::open(&options).await?, Handle::current());
+    let (registry, restored) = open::restore(&options, &mut found, &mut |_| Ok(registry.clone()))?;
+    let (shared, _) = start(&runtime, options, found, (registry, &restored), sinks);
+    Ok(NatsClient { shared, runtime })
+}
+
 impl NatsStore {
     /// Connects, makes or repairs the stream, and reads what it keeps for all nodes: keys and retained messages in order, then
     /// the head of the log. There is one sink per shard; a further one may serve administration. Waits at most
@@ -108,26 +155,7 @@ impl NatsStore {
                 return Err(error);
             }
         };
-        let shared = Arc::new(Shared::new(options, found.api, registry, sinks, (found.head, &found.usage)));
-        for record in &restored {
-            if let Restored::Key { key, .. } = record {
-                shared::lock(&shared.peers).record_seen(key, true);
-            }
-        }
-        let begin = |(ix, last)| {
-            let shared = shared.clone();
-            runtime.spawn(async move {
-                match Lane::open(shared.clone(), ix, last).await {
-                    Ok(lane) => lane.run().await,
-                    Err(error) => shared.trouble(&format!("lane {ix}"), Some(error.to_string())),
-                }
-            })
-        };
-        let lanes = found.markers.into_iter().enumerate().map(begin).collect();
-        runtime.spawn(feed::run(shared.clone(), found.head + 1, feed::Births::read(&restored)));
-        runtime.spawn(feed::fences(shared.clone()));
-        runtime.spawn(stream::watch(shared.clone()));
-        runtime.spawn(usage::report(shared.clone()));
+        let (shared, lanes) = start(runtime.handle(), options, found, (registry, &restored), sinks);
         Ok((NatsStore { shared, runtime: Some(runtime), lanes }, restored))
     }
 

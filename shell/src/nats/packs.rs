@@ -1,11 +1,11 @@
-//! Several inter-node messages in one NATS message: the byte 2, then each message after its length as a big-endian `u32`.
-//! A single message starts with the byte 1.
+//! Several inter-node messages in one NATS message: the byte 2, the sender's position in the stream as a `u64`, then each
+//! message after its length as a `u32`, all big-endian. A bare message, as older releases send it, starts with the byte 1.
 
 use mast_core::ids::NodeId;
 use std::collections::BTreeMap;
 
 const FORMAT: u8 = 2;
-pub(super) const MAX_BYTES: usize = 32 << 10;
+const MAX_BYTES: usize = 32 << 10;
 
 /// A NATS message for one node, or for all.
 pub(super) struct Pack {
@@ -15,25 +15,38 @@ pub(super) struct Pack {
 }
 
 /// Collects messages, keeping their order per node.
-#[derive(Default)]
 pub(super) struct Packs {
+    position: u64,
+    max_bytes: usize,
     packs: Vec<Pack>,
     /// The index of the pack to which a node's next message can be added.
-    open: BTreeMap<Option<NodeId>, usize>,
+    open: BTreeMap<NodeId, usize>,
 }
 
 impl Packs {
-    pub fn push(&mut self, to: Option<NodeId>, message: &[u8], may_pack: bool) {
-        if !may_pack || message.len() > MAX_BYTES / 2 {
-            self.open.remove(&to);
-            self.packs.push(Pack { to, bytes: message.to_vec(), messages: 1 });
-            return;
+    pub fn new(position: u64, max_payload: usize) -> Packs {
+        Packs {
+            position,
+            max_bytes: MAX_BYTES.min(max_payload / 2),
+            packs: Vec::new(),
+            open: BTreeMap::new(),
         }
-        let open =
-            self.open.get(&to).copied().filter(|at| self.packs[*at].bytes.len() + message.len() < MAX_BYTES);
+    }
+
+    pub fn push_bare(&mut self, to: Option<NodeId>, message: &[u8]) {
+        self.packs.push(Pack { to, bytes: message.to_vec(), messages: 1 });
+    }
+
+    pub fn push(&mut self, to: NodeId, message: &[u8]) {
+        let open = self
+            .open
+            .get(&to)
+            .copied()
+            .filter(|at| self.packs[*at].bytes.len() + message.len() < self.max_bytes);
         let at = open.unwrap_or_else(|| {
             self.open.insert(to, self.packs.len());
-            self.packs.push(Pack { to, bytes: vec![FORMAT], messages: 0 });
+            let bytes = [&[FORMAT][..], &self.position.to_be_bytes()].concat();
+            self.packs.push(Pack { to: Some(to), bytes, messages: 0 });
             self.packs.len() - 1
         });
         let pack = &mut self.packs[at];
@@ -47,31 +60,31 @@ impl Packs {
     }
 }
 
-/// The messages in a NATS message. A truncated one is returned empty, so that it is counted as unreadable.
-pub(super) fn unpack(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let packed = payload.strip_prefix(&[FORMAT]);
-    let mut rest = packed.unwrap_or_default();
+/// The sender's position, if known, and the messages. A truncated message is returned empty, so it counts as unreadable.
+pub(super) fn unpack(payload: &[u8]) -> (Option<u64>, impl Iterator<Item = &[u8]>) {
+    let (position, rest) = payload.strip_prefix(&[FORMAT]).and_then(<[u8]>::split_first_chunk).unzip();
+    let mut rest = rest.unwrap_or_default();
     let messages = std::iter::from_fn(move || {
         let (length, tail) = rest.split_first_chunk()?;
         let message;
         (message, rest) = tail.split_at_checked(u32::from_be_bytes(*length) as usize).unwrap_or_default();
         Some(message)
     });
-    messages.chain(packed.is_none().then_some(payload))
+    (position.copied().map(u64::from_be_bytes), messages.chain(position.is_none().then_some(payload)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mast_core::ids::NodeId;
 
     #[test]
     fn small_and_large_messages_keep_their_order() {
         let sent = [1, 2, 50_000, 3, 16_000, 16_001, 16_002].map(|size| vec![1; size]);
-        let mut packs = Packs::default();
-        sent.iter().for_each(|message| packs.push(Some(NodeId(1)), message, true));
+        let mut packs = Packs::new(7, 1 << 20);
+        sent.iter().for_each(|message| packs.push(NodeId(1), message));
         let packs = packs.finish();
         assert!(packs.iter().map(|pack| pack.messages).eq([2, 1, 3, 1]));
-        assert!(packs.iter().flat_map(|pack| unpack(&pack.bytes)).eq(&sent));
+        assert_eq!(unpack(&packs[1].bytes).0, Some(7));
+        assert!(packs.iter().flat_map(|pack| unpack(&pack.bytes).1).eq(&sent));
     }
 }

@@ -18,6 +18,7 @@ use mast_core::store::key::Key;
 use mast_core::store::port::{Append, Expect, Refusal, Write};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
+use std::collections::BTreeMap;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
@@ -137,6 +138,8 @@ pub struct Commit {
     pub conditions: Vec<Condition>,
     /// Index of the last part that all nodes are told of.
     pub told: Option<usize>,
+    /// The tenant to which it adds a message or a new key. Other writes depend on a record that a deletion removes.
+    pub(super) adds_to: Option<TenantId>,
 }
 
 /// What preparing needs to know.
@@ -166,7 +169,12 @@ impl Commit {
     /// Too large for the stream, a tenant that is not known, or a key that is written twice, which a batch cannot do.
     pub fn new(asker: Asker, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal> {
         let (parts, copies, conditions) = (Vec::with_capacity(writes.len()), Vec::new(), Vec::new());
-        let mut commit = Commit { asker, parts, copies, conditions, told: None };
+        let adds_to = writes.iter().find_map(|write| match write {
+            Write::Append(append) => Some(append.message.tenant),
+            Write::Put { key, expect: Expect::Absent, .. } => context.registry.id(key.split()?.1),
+            Write::Put { .. } | Write::Delete { .. } | Write::Check { .. } => None,
+        });
+        let mut commit = Commit { asker, parts, copies, conditions, told: None, adds_to };
         for (i, write) in writes.iter().enumerate() {
             match write {
                 Write::Append(append) => commit.append(append, context)?,
@@ -409,7 +417,7 @@ impl Group {
             publish.headers.insert(OFFSET, (first + part - at).to_string());
             batch.push(publish);
         }
-        let mut required: HashMap<&str, u64> = HashMap::with_capacity(self.required.len());
+        let mut required: BTreeMap<&str, u64> = BTreeMap::new();
         for (subject, expect) in &self.required {
             let seq = match expect {
                 // A tombstone is no revision of a key.

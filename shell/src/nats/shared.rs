@@ -1,6 +1,7 @@
 //! What the tasks of the store and its clients share: the queues, the sinks, how far all was told, the health.
 
 use super::api::Api;
+use super::deletions::Deletions;
 use super::interest::Interest;
 use super::lane::MESSAGE_OVERHEAD;
 use super::options::NatsOptions;
@@ -128,6 +129,7 @@ pub struct Shared {
     pub fence: watch::Sender<(u64, u64)>,
     /// Ends the tasks.
     pub closed: watch::Sender<bool>,
+    pub(super) deletions: Mutex<Deletions>,
     pub(super) interest: Mutex<Interest>,
     pub(super) interest_changed: Notify,
     pub(super) peers: Mutex<Peers>,
@@ -159,6 +161,7 @@ impl Shared {
     ) -> Shared {
         let life = api.client.new_inbox().rsplit('.').next().unwrap_or_default().to_owned();
         Shared {
+            deletions: Mutex::default(),
             interest: Mutex::new(Interest::new(head)),
             interest_changed: Notify::new(),
             peers: Mutex::new(Peers::new(crc32fast::hash(life.as_bytes()).into())),

@@ -261,6 +261,11 @@ impl Subjects {
         format!("{}.{lane}", self.begin("lane", &[node]))
     }
 
+    /// The markers of all lanes of all nodes.
+    pub(super) fn all_lanes(&self) -> String {
+        self.begin("lane", &[]) + ".*.*"
+    }
+
     /// The markers of all lanes of a node.
     pub(super) fn lanes(&self, node: &str) -> String {
         self.begin("lane", &[node]) + ".*"

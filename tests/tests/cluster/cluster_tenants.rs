@@ -158,7 +158,21 @@ fn who_gets_a_name_behind_an_edges_back_gets_nothing_of_its_former_tenant() {
     assert!(former.subscribe("#", 1) < 0x80 && former.retain("r/old", "kept", 1) < 0x80);
     assert_eq!(former.message().text(), "kept");
 
+    // With a subscriber there, QoS 0 is routed to the other edge too.
+    let mut neighbour = login(&edges[1], "ann", "neighbour");
+    neighbour.subscribe("late", 0);
+    let mut late = login(&edges[0], "ann", "late");
     edges[0].freeze_children(Signal::STOP);
+    // Some of these are in the frozen server's socket, and the rest wait in the edge.
+    for (qos, retain) in [(0, false), (1, false), (1, true)] {
+        late.send_publish(&mast_tests::client::Out {
+            topic: "late",
+            payload: b"old",
+            qos,
+            retain,
+            ..Default::default()
+        });
+    }
     assert_eq!(apis[1].delete("/api/v1/tenants/acme").status, 202);
     gone(&edges[1], &apis[1], "acme");
     apis[1].post("/api/v1/tenants", &json!({ "name": "acme" })).ok();

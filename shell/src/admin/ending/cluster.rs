@@ -129,12 +129,15 @@ async fn lead(admin: &Arc<Admin>, name: &str, leads: &mut bool) -> Result<(), Pr
     if !std::mem::replace(leads, true) {
         tracing::info!(tenant = name, "this edge leads the deletion of a tenant");
     }
-    for step in [EndStep::End, EndStep::Forget] {
-        if !all_did(admin, name, step).await? {
-            return Ok(());
-        }
+    if all_did(admin, name, EndStep::End).await?.is_none() {
+        return Ok(());
     }
+    let Some(confirmed) = all_did(admin, name, EndStep::Forget).await? else { return Ok(()) };
     let store = store(admin)?;
+    store.fence_lanes(&confirmed).await.map_err(|error| {
+        tracing::debug!(%error, "cannot fence the edges that did not respond");
+        Problem::slow()
+    })?;
     loop {
         // What comes behind this place may be of a later tenant of the name, if another edge has led as well.
         let before = store.barrier().await.ok_or_else(Problem::slow)?;
@@ -152,18 +155,24 @@ async fn lead(admin: &Arc<Admin>, name: &str, leads: &mut bool) -> Result<(), Pr
     remove_records(admin, name).await
 }
 
-/// Whether all edges have come so far.
-async fn all_did(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<bool, Problem> {
-    let Some(edge) = admin.edge.get() else { return Ok(false) };
-    let Some(own) = take_part(admin, name, step).await? else { return Ok(false) };
+/// The names of the edges that have completed a step, once all edges with a lease have.
+async fn all_did(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Option<BTreeSet<String>>, Problem> {
+    let Some(edge) = admin.edge.get() else { return Ok(None) };
+    let Some(own) = take_part(admin, name, step).await? else { return Ok(None) };
     let question = Question::EndTenant { name: name.to_owned(), step };
     let heard = edge.members.ask(Whom::Edges, &question, PATIENCE).await;
+    let confirmed = heard
+        .replies
+        .iter()
+        .filter(|(_, reply)| reply.status == 200)
+        .map(|(edge, _)| crate::cluster::members::token_of(&edge.name))
+        .collect();
     let did = heard.replies.into_values().filter(|reply| reply.status == 200);
     let mut did: BTreeSet<u64> = did.filter_map(|reply| reply.body["node"].as_u64()).collect();
     did.insert(own.0);
     // Looked up afterwards: one that came meanwhile has to answer too.
     let (_, there) = nodes(admin).await?;
-    Ok(there.iter().all(|node| did.contains(&node.0)))
+    Ok(there.iter().all(|node| did.contains(&node.0)).then_some(confirmed))
 }
 
 /// Does this edge's part of a step. Gives its number, or `None` if it is not so far yet.
