@@ -1,6 +1,7 @@
 //! The feed: what every node is told of, in the stream's order. One ordered consumer brings it.
 
 use super::api::ApiError;
+use super::feed_filter::FeedFilter;
 use super::ordered::Ordered;
 use super::plan::LONG_TOMBSTONE;
 use super::ring::Held;
@@ -16,6 +17,7 @@ use mast_core::store::port::{CommittedEntry, CommittedRecord, Restored};
 use mast_core::store::position::Seq;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -67,6 +69,7 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
     let fence = shared.subjects.fence(&shared.options.node);
     let mut ordered = Ordered::new(shared.feed.clone(), Vec::new(), next);
     let (mut strangers, mut copies, mut following) = (BTreeSet::new(), RetainedCopies::default(), 0);
+    let mut filter = FeedFilter::new(Instant::now(), next);
     let kept = shared.options.max_age.min(LONG_TOMBSTONE);
     let trouble = |what| shared.trouble("feed", what);
     loop {
@@ -76,7 +79,8 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
             let fits = serde_json::json!(filters).to_string().len() < shared.api.client.max_payload() / 2;
             lock(&shared.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
             shared.notices_due.notify_one();
-            ordered.follow(selection.subjects(&shared.subjects, &shared.options.node), since + 1).await;
+            filter.set(selection.subjects(&shared.subjects, &shared.options.node));
+            ordered.follow(filter.on_server(), since + 1).await;
             // SUBACK and CONNACK wait for the feed, so QoS 0 messages are routed here by the time they are sent.
             while !lock(&shared.peers).is_settled(Instant::now()) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -91,7 +95,7 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
             }
             outdated(&shared, version).await;
         };
-        let some = tokio::select! {
+        let mut some = tokio::select! {
             some = ordered.next(AT_ONCE, &trouble) => some,
             () = interrupted => continue,
         };
@@ -101,8 +105,12 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
         }
         // Flow control pauses the consumer meanwhile.
         shared.room().await;
+        let restart = filter.apply(&mut some, shared.known.load(Ordering::Relaxed), Instant::now());
         if some.last().is_some_and(|last| lock(&shared.interest).advance(version, last.seq)) {
             tell(&shared, &fence, some, (&mut strangers, &mut births), &mut copies).await;
+        }
+        if let Some(next) = restart {
+            ordered.follow(filter.on_server(), next).await;
         }
     }
 }

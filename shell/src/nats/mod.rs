@@ -23,6 +23,7 @@ mod deletions;
 pub mod error;
 pub(crate) mod external;
 pub mod feed;
+mod feed_filter;
 mod interest;
 pub mod lane;
 pub mod open;
