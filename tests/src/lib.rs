@@ -15,6 +15,7 @@ pub mod crowd;
 pub mod edges;
 pub mod fuzz;
 pub mod http;
+pub mod jetstream;
 pub mod kill;
 pub mod line;
 pub mod many;

@@ -14,6 +14,9 @@ use tempfile::TempDir;
 /// How long anything may take before a test fails: it decides about a hang, never about speed.
 const DEADLINE: Duration = Duration::from_secs(60);
 
+/// As a number of servers for [`Servers::common`]: the model in [`crate::jetstream`].
+pub const MODEL: usize = 0;
+
 struct Server {
     ip: Ipv4Addr,
     child: Option<Child>,
@@ -70,6 +73,14 @@ impl Servers {
     #[must_use]
     pub fn common(count: usize) -> Arc<Servers> {
         static RUNNING: Mutex<Vec<(usize, Weak<Servers>)>> = Mutex::new(Vec::new());
+        if count == MODEL {
+            let server = Server { ip: fresh_ip(), child: None };
+            crate::jetstream::start(server.ip);
+            return Arc::new(Servers {
+                dir: TempDir::new().expect("a directory"),
+                servers: Mutex::new(vec![server]),
+            });
+        }
         let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
         let known = running.iter().filter(|(n, _)| *n == count).find_map(|(_, servers)| servers.upgrade());
         known.unwrap_or_else(|| {

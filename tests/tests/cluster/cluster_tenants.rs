@@ -173,6 +173,7 @@ fn who_gets_a_name_behind_an_edges_back_gets_nothing_of_its_former_tenant() {
             ..Default::default()
         });
     }
+    assert_eq!(former.message().text(), "old");
     assert_eq!(apis[1].delete("/api/v1/tenants/acme").status, 202);
     gone(&edges[1], &apis[1], "acme");
     apis[1].post("/api/v1/tenants", &json!({ "name": "acme" })).ok();

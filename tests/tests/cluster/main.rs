@@ -8,5 +8,6 @@ mod cluster_members;
 mod cluster_roles;
 mod cluster_tenants;
 mod nats_failures;
+mod nats_simulation;
 mod nats_stream;
 mod store_contract_nats;
