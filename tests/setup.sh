@@ -2,7 +2,7 @@
 # Installs the real clients that tests/tests/mqtt/real_clients.rs drives: mosquitto from the distribution, paho-mqtt into
 # a virtual environment, MQTT.js beside it; and schemathesis, which tests/tests/broker/admin_schema.rs sends at the API; and nats-server, on
 # which the tests of the shared store run. Idempotent; says only what it does. The place is
-# <target directory>/real-clients.
+# <target directory>/real-clients. The console's tests also need Chromium and shell/console/node_modules.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,6 +21,7 @@ command -v openssl >/dev/null || missing+=(openssl)
 command -v mosquitto_sub >/dev/null || missing+=(mosquitto-clients)
 command -v node >/dev/null || missing+=(nodejs)
 command -v npm >/dev/null || missing+=(npm)
+command -v chromium >/dev/null || missing+=(chromium)
 command -v prlimit >/dev/null || missing+=(util-linux)
 command -v ip >/dev/null || missing+=(iproute2)
 command -v nft >/dev/null || missing+=(nftables)
@@ -66,4 +67,11 @@ if [[ ! -d "$place/node/node_modules/mqtt" ]]; then
   echo "setup: MQTT.js into $place/node"
   mkdir -p "$place/node"
   (cd "$place/node" && npm install --silent --no-fund --no-audit --no-package-lock 'mqtt@5' >/dev/null)
+fi
+
+console=shell/console
+if ! cmp -s "$console/package-lock.json" "$console/node_modules/.installed-lock.json"; then
+  echo "setup: the console's packages into $console/node_modules"
+  (cd "$console" && npm ci --loglevel=error --no-fund --no-audit >/dev/null)
+  cp "$console/package-lock.json" "$console/node_modules/.installed-lock.json"
 fi

@@ -1,0 +1,25 @@
+import { readdirSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+
+function notice(directory) {
+  const { name, version, license } = JSON.parse(readFileSync(join(directory, "package.json"), "utf8"));
+  const file = readdirSync(directory)
+    .sort()
+    .find((entry) => /^licen[cs]e/i.test(entry));
+  const text = file ? readFileSync(join(directory, file), "utf8") : "The package includes no licence file.";
+  return `${name} ${version} (${license})\n\n${text.replaceAll("\r", "").replaceAll("*/", "* /").trim()}`;
+}
+
+/** Vite plugin that appends the licence of every bundled package to app.js. */
+export function licenseNotices() {
+  return {
+    name: "license-notices",
+    enforce: "post",
+    generateBundle(_options, bundle) {
+      const script = bundle["app.js"];
+      const packages = script.moduleIds.flatMap((id) => /^[^\0]*node_modules\/(?:@[^/]+\/)?[^/]+/.exec(id) ?? []);
+      const notices = [...new Set(packages)].map(notice).sort().join("\n\n---\n\n");
+      script.code += `\n/*! Third-party licences for app.js and app.css\n\n${notices}\n*/\n`;
+    },
+  };
+}

@@ -1,0 +1,56 @@
+// Typed admin API client. Every failed request rejects with an `ApiError`.
+import createClient from "openapi-fetch";
+import type { components, paths } from "./schema";
+import { getToken } from "./token";
+
+export type Schemas = components["schemas"];
+type Routes = { [Path in keyof paths as Path extends `/api/v1${infer Rest}` ? Rest : never]: paths[Path] };
+
+const REQUEST_TIMEOUT_MS = 30_000;
+
+export class ApiError extends Error {
+  constructor(
+    readonly code: string,
+    message: string,
+    readonly hint?: string,
+  ) {
+    super(message);
+  }
+}
+
+export const hasCode = (error: unknown, code: string) => error instanceof ApiError && error.code === code;
+
+export const api = createClient<Routes>({
+  baseUrl: "api/v1",
+  fetch: (request) => fetch(request, { cache: "no-store", signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }),
+});
+
+api.use({
+  onRequest({ request, params }) {
+    // Browsers resolve these segments even if they are escaped, so the request would reach another route.
+    if (Object.values(params.path ?? {}).some((name) => name === "." || name === "..")) {
+      throw new ApiError("path", 'A browser cannot address an object named "." or "..".', "Use the command line.");
+    }
+    if (!request.headers.has("Authorization")) request.headers.set("Authorization", `Bearer ${getToken()}`);
+  },
+  async onResponse({ response }) {
+    if (response.ok) return;
+    const problem: Partial<Schemas["Problem"]> | null = await response.json().catch(() => null);
+    throw new ApiError(
+      problem?.code ?? "http",
+      problem?.what ?? `The request failed with HTTP status ${response.status}.`,
+      problem?.way_out,
+    );
+  },
+  onError: () => new ApiError("network", "The broker did not respond.", "Check that it is running and reachable."),
+});
+
+/** Returns the body of a response that must have one. */
+export async function bodyOf<T>(response: Promise<{ data?: T }>): Promise<T> {
+  const { data } = await response;
+  if (data === undefined) throw new ApiError("http", "The broker sent an empty response.");
+  return data;
+}
+
+/** Headers that make a change fail if the object is no longer at this revision. */
+export const ifMatch = ({ revision }: { revision: number }) => ({ "If-Match": `"${revision}"` });

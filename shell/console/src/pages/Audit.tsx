@@ -1,0 +1,47 @@
+import { api } from "../api/client";
+import { Dialog, RowButton } from "../ui/dialog";
+import { Heading, Page } from "../ui/Page";
+import { PagedTable } from "../ui/PagedTable";
+import { CodeBlock, Literal, Status, Time } from "../ui/values";
+
+const ACTION_COLORS: Record<string, "green" | "red"> = { create: "green", delete: "red" };
+
+function Snapshot({ title, value }: { title: string; value: unknown }) {
+  return (
+    value != null && (
+      <>
+        <Heading>{title}</Heading>
+        <CodeBlock>{JSON.stringify(value, null, 2)}</CodeBlock>
+      </>
+    )
+  );
+}
+
+export function Audit() {
+  return (
+    <Page title="Audit" summary="Admin changes, newest first.">
+      <PagedTable
+        label="Audit log"
+        empty="No changes recorded."
+        load={(query) => api.GET("/audit", { params: { query } })}
+        columns={{
+          Time: (record) => <Time ms={record.at} />,
+          Action: (record) => <Status color={ACTION_COLORS[record.action] ?? "blue"}>{record.action}</Status>,
+          Object: (record) => <Literal>{record.object}</Literal>,
+          Tenant: (record) => record.tenant ?? "–",
+          Token: (record) => <Literal>{record.who}</Literal>,
+        }}
+        actions={({ object, before, after }) =>
+          (before ?? after) != null && (
+            <RowButton label="Details">
+              <Dialog title={object}>
+                <Snapshot title="Before" value={before} />
+                <Snapshot title="After" value={after} />
+              </Dialog>
+            </RowButton>
+          )
+        }
+      />
+    </Page>
+  );
+}

@@ -1,0 +1,120 @@
+import { Checkbox, TextInput } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import { api, bodyOf, hasCode, type Schemas } from "../api/client";
+import { ErrorAlert, Warning } from "../ui/alerts";
+import { DataTable } from "../ui/DataTable";
+import { ConfirmButton, FormDialog, RowButton } from "../ui/dialog";
+import { formatBytes, formatCount } from "../ui/format";
+import { Heading, Loading, Note, Page } from "../ui/Page";
+import { Facts, Literal, Meter, Status } from "../ui/values";
+
+const STATES = {
+  ready: <Status color="green">Ready</Status>,
+  not_ready: <Status color="yellow">Not ready</Status>,
+  draining: <Status color="yellow">Draining</Status>,
+  cut_off: <Status color="red">Cut off</Status>,
+  stopped: <Status color="gray">Stopped</Status>,
+};
+
+async function loadCluster(): Promise<Schemas["ClusterView"]> {
+  try {
+    return await bodyOf(api.GET("/cluster"));
+  } catch (error) {
+    if (hasCode(error, "no_cluster")) return { nodes: [], problems: [] };
+    throw error;
+  }
+}
+
+function DrainButton({ node }: { node: Schemas["NodeView"] }) {
+  if (node.role !== "edge" || node.state === "cut_off" || node.state === "stopped") return null;
+  const params = { path: { node: node.name } };
+  if (node.state === "draining") {
+    return (
+      <RowButton label="Resume">
+        <FormDialog
+          title={`Stop draining ${node.name}?`}
+          verb="Resume"
+          submit={() => api.DELETE("/cluster/nodes/{node}/drain", { params })}
+        >
+          The edge keeps its remaining clients and accepts new ones.
+        </FormDialog>
+      </RowButton>
+    );
+  }
+  return (
+    <ConfirmButton
+      verb="Drain"
+      subject={node.name}
+      submit={(form) =>
+        api.POST("/cluster/nodes/{node}/drain", {
+          params,
+          body: { rate: form.number("rate"), force: form.checked("force") },
+        })
+      }
+    >
+      The edge moves its clients to other edges and refuses new ones until it restarts or you resume it.
+      <TextInput name="rate" type="number" min={1} label="Clients per second" placeholder="As configured" />
+      <Checkbox name="force" label="Drain even if no other edge accepts clients" />
+    </ConfirmButton>
+  );
+}
+
+function Stream({ stream }: { stream: Schemas["StreamView"] }) {
+  const replicas = stream.replicas.map(
+    ({ name, offline, current, lag }) =>
+      `${name}: ${offline ? "offline" : current ? "current" : `${formatCount(lag)} behind`}`,
+  );
+  return (
+    <>
+      <Heading>Storage</Heading>
+      <Facts
+        facts={{
+          Leader: stream.leader ?? <Status color="red">None</Status>,
+          Messages: formatCount(stream.messages),
+          Size: <Meter label="Stream size" used={stream.bytes} limit={stream.max_bytes} format={formatBytes} />,
+          "Configured copies": stream.wanted,
+          Replicas: replicas.join("\n") || "None",
+        }}
+      />
+    </>
+  );
+}
+
+export function Cluster() {
+  const { data, error, isPending } = useQuery({ queryKey: ["cluster"], queryFn: loadCluster });
+  return (
+    <Page title="Cluster" summary="Edges serve clients. Core nodes store messages and sessions.">
+      <ErrorAlert error={error} />
+      {isPending && <Loading />}
+      {data?.problems.map((problem) => (
+        <Warning key={problem}>{problem}</Warning>
+      ))}
+      {data && (
+        <DataTable
+          label="Nodes"
+          empty="This broker runs as a single node."
+          items={data.nodes}
+          rowKey={(node) => `${node.role}/${node.name}`}
+          columns={{
+            Name: (node) => <Literal>{node.name}</Literal>,
+            Role: (node) => node.role,
+            State: (node) => (
+              <>
+                {STATES[node.state]}
+                {node.problems.map((problem) => (
+                  <Note key={problem}>{problem}</Note>
+                ))}
+              </>
+            ),
+            Clients: (node) => (node.clients == null ? "–" : formatCount(node.clients)),
+            Disk: (node) => <Meter label="Disk" used={node.disk_used} limit={node.disk_limit} format={formatBytes} />,
+            Address: (node) => <Literal>{node.address}</Literal>,
+            Version: (node) => node.version ?? "–",
+          }}
+          actions={(node) => <DrainButton node={node} />}
+        />
+      )}
+      {data?.stream && <Stream stream={data.stream} />}
+    </Page>
+  );
+}

@@ -1,0 +1,97 @@
+import { Button, Checkbox, CopyButton, TextInput } from "@mantine/core";
+import { api, bodyOf, hasCode, type Schemas } from "../api/client";
+import { setToken } from "../api/token";
+import { useScope } from "../app/scope";
+import { Warning } from "../ui/alerts";
+import { ConfirmButton, Dialog, DialogButton, FormDialog } from "../ui/dialog";
+import { ExpiryField, TenantField } from "../ui/fields";
+import type { FormValues } from "../ui/form";
+import { Page } from "../ui/Page";
+import { PagedTable } from "../ui/PagedTable";
+import { CodeBlock, Literal, Status, Time } from "../ui/values";
+
+function Secret({ created }: { created: Schemas["MadeToken"] }) {
+  return (
+    <Dialog title="Token created">
+      Save this token now. It cannot be shown again.
+      <CodeBlock>{created.token}</CodeBlock>
+      {created.bootstrap_revoked && <Warning>This token replaces the bootstrap token, which is now revoked.</Warning>}
+      {isSecureContext && (
+        <CopyButton value={created.token}>
+          {({ copied, copy }) => (
+            <Button ml="auto" onClick={copy}>
+              {copied ? "Copied" : "Copy"}
+            </Button>
+          )}
+        </CopyButton>
+      )}
+    </Dialog>
+  );
+}
+
+async function create(form: FormValues) {
+  const body = {
+    description: form.text("description"),
+    tenant: form.optional("tenant"),
+    read_only: form.checked("read_only"),
+    expires_in: form.number("expires_in"),
+  };
+  const created = await bodyOf(api.POST("/tokens", { body }));
+  if (created.bootstrap_revoked) {
+    // If this tab was using the bootstrap token, continue with its replacement.
+    await api.GET("/scope").catch((error: unknown) => hasCode(error, "token_unknown") && setToken(created.token));
+  }
+  return <Secret created={created} />;
+}
+
+function TokenForm() {
+  const { tenant } = useScope();
+  return (
+    <FormDialog title="New token" verb="Create" submit={create}>
+      <TextInput name="description" label="Description" data-autofocus />
+      <div className="columns">
+        <TenantField initial={tenant} />
+        <ExpiryField />
+      </div>
+      <Checkbox name="read_only" label="Read-only" />
+    </FormDialog>
+  );
+}
+
+export function Tokens() {
+  return (
+    <Page
+      title="Tokens"
+      summary="Access to this console, the admin API and the command line."
+      actions={
+        <DialogButton label="New token">
+          <TokenForm />
+        </DialogButton>
+      }
+    >
+      <PagedTable
+        label="Tokens"
+        empty="No tokens."
+        load={(query) => api.GET("/tokens", { params: { query } })}
+        rowKey={(token) => token.id}
+        columns={{
+          ID: (token) => <Literal>{token.id}</Literal>,
+          Description: (token) => token.description || "–",
+          Scope: (token) => token.tenant ?? <Status color="blue">Global</Status>,
+          Access: (token) => (token.read_only ? "Read-only" : "Writable"),
+          Created: (token) => <Time ms={token.created} />,
+          Expires: (token) => <Time ms={token.expires} absent="Never" />,
+        }}
+        actions={({ id, description }) => (
+          <ConfirmButton
+            verb="Revoke"
+            subject={description || id}
+            submit={() => api.DELETE("/tokens/{id}", { params: { path: { id } } })}
+          >
+            The token stops working immediately, and consoles that use it are logged out.
+          </ConfirmButton>
+        )}
+      />
+    </Page>
+  );
+}

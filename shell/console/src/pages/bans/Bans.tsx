@@ -1,0 +1,53 @@
+import { api, type Schemas } from "../../api/client";
+import { ConfirmButton, DialogButton } from "../../ui/dialog";
+import { Page } from "../../ui/Page";
+import { PagedTable } from "../../ui/PagedTable";
+import { Literal, Locked, Status, Time } from "../../ui/values";
+import { BanForm } from "./BanForm";
+
+const subjectOf = (ban: Schemas["BanView"]) => ban.client_id ?? ban.user ?? ban.address;
+
+export function Bans() {
+  return (
+    <Page
+      title="Bans"
+      summary="Matching clients are disconnected and cannot log in."
+      actions={
+        <DialogButton label="New ban">
+          <BanForm />
+        </DialogButton>
+      }
+    >
+      <PagedTable
+        label="Bans"
+        empty="No active bans."
+        load={(query) => api.GET("/bans", { params: { query } })}
+        rowKey={(ban) => ban.id}
+        columns={{
+          Value: (ban) => <Literal>{subjectOf(ban)}</Literal>,
+          "Match by": (ban) => (ban.client_id ? "Client ID" : ban.user ? "User" : "Address"),
+          Tenant: (ban) => ban.tenant ?? "All",
+          Reason: (ban) => (
+            <>
+              {ban.reason || "–"} {ban.source === "flapping" && <Status color="yellow">Automatic</Status>}
+            </>
+          ),
+          Expires: (ban) => <Time ms={ban.until} absent="Never" />,
+        }}
+        actions={(ban) =>
+          ban.source === "file" ? (
+            <Locked />
+          ) : (
+            <ConfirmButton
+              verb="Remove"
+              subject={`the ban on ${subjectOf(ban)}`}
+              submit={() => api.DELETE("/bans/{id}", { params: { path: { id: ban.id } } })}
+            >
+              Matching clients can connect again.
+            </ConfirmButton>
+          )
+        }
+      />
+    </Page>
+  );
+}

@@ -1,0 +1,86 @@
+import { Group } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import { useScope } from "../../app/scope";
+import { ErrorAlert } from "../../ui/alerts";
+import { DataTable } from "../../ui/DataTable";
+import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
+import { formatPairs } from "../../ui/format";
+import { Loading, Note, Page } from "../../ui/Page";
+import { TabSet } from "../../ui/TabSet";
+import { Literal, Status } from "../../ui/values";
+import { RuleForm } from "./RuleForm";
+import { loadRules, removeRules, replaceRules, type Rule } from "./ruleList";
+
+function describeConditions({ tenants, users, client_ids, groups, sources, qos, retain, attributes }: Rule) {
+  const lists = Object.entries({ tenants, users, client_ids, groups, sources, qos }).map(
+    ([name, values]) => values?.length && `${name}: ${values.map((value) => String(value) || '""').join(", ")}`,
+  );
+  return [...lists, retain != null && `retain: ${retain}`, formatPairs(attributes)].filter(Boolean).join("\n");
+}
+
+function RuleTable({ tenant }: { tenant: string | null }) {
+  const { data: list, error } = useQuery({ queryKey: ["rules", tenant], queryFn: () => loadRules(tenant) });
+  if (!list) return error ? <ErrorAlert error={error} /> : <Loading />;
+  return (
+    <>
+      <ErrorAlert error={error} />
+      <Group justify="space-between">
+        <DialogButton label="New rule">
+          <RuleForm list={list} />
+        </DialogButton>
+        {list.revision > 0 && (
+          <ConfirmButton verb="Remove list" subject={`of ${tenant ?? "node"} rules`} submit={() => removeRules(list)}>
+            If no other rules or ACL file apply, clients can then use every topic of their tenant.
+          </ConfirmButton>
+        )}
+      </Group>
+      <DataTable
+        label="Rules"
+        items={list.rules}
+        empty={list.revision > 0 ? "The list is empty and grants no access." : "No stored rules."}
+        columns={{
+          Order: (_rule, index) => index + 1,
+          Name: (rule) => <Literal>{rule.name}</Literal>,
+          Effect: (rule) => <Status color={rule.effect === "allow" ? "green" : "red"}>{rule.effect}</Status>,
+          Action: (rule) => rule.action,
+          Topics: (rule) => (rule.topics?.length ? <Literal>{rule.topics.join("\n")}</Literal> : "All"),
+          Conditions: (rule) => <Literal>{describeConditions(rule)}</Literal>,
+        }}
+        actions={(rule, index) => (
+          <>
+            <RowButton label="Edit">
+              <RuleForm list={list} index={index} />
+            </RowButton>
+            <ConfirmButton
+              verb="Delete"
+              subject={rule.name}
+              submit={() => replaceRules(list, list.rules.toSpliced(index, 1))}
+            >
+              The change applies immediately.
+            </ConfirmButton>
+          </>
+        )}
+      />
+    </>
+  );
+}
+
+export function Rules() {
+  const { tenant, isGlobal } = useScope();
+  const tenantRules = <RuleTable tenant={tenant} />;
+  return (
+    <Page
+      title="Rules"
+      summary="The first matching rule decides. Node rules apply to all tenants and are evaluated first."
+    >
+      {isGlobal ? (
+        <TabSet tabs={{ [`Tenant ${tenant}`]: tenantRules, "Node rules": <RuleTable tenant={null} /> }} />
+      ) : (
+        tenantRules
+      )}
+      <Note>
+        Rules in configuration and ACL files are not listed. The permission tester on the Why page includes them.
+      </Note>
+    </Page>
+  );
+}

@@ -1,0 +1,101 @@
+import { Anchor, TextInput } from "@mantine/core";
+import { useQuery } from "@tanstack/react-query";
+import { api, bodyOf, ifMatch, type Schemas } from "../../api/client";
+import { href, navigate } from "../../app/route";
+import { useScope } from "../../app/scope";
+import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
+import type { FormValues } from "../../ui/form";
+import { Page } from "../../ui/Page";
+import { PagedTable } from "../../ui/PagedTable";
+import { Locked, Meter, Status } from "../../ui/values";
+
+type Tenant = Schemas["TenantView"];
+
+function Usage({ tenant, limit }: { tenant: Tenant; limit: string }) {
+  const { data } = useQuery({
+    queryKey: ["limits", tenant.name],
+    queryFn: () => bodyOf(api.GET("/tenants/{tenant}/limits", { params: { path: { tenant: tenant.name } } })),
+    enabled: tenant.state === "serving",
+    refetchInterval: 15_000,
+  });
+  const row = data?.items.find(({ name }) => name === limit);
+  return <Meter label={limit} used={row?.used} limit={row?.value} />;
+}
+
+function CreateTenant() {
+  return (
+    <FormDialog
+      title="New tenant"
+      verb="Create"
+      submit={(form) =>
+        api.POST("/tenants", { body: { name: form.text("name"), description: form.text("description") } })
+      }
+    >
+      <TextInput name="name" label="Name" description="Up to 64 letters, digits, _ and -." required data-autofocus />
+      <TextInput name="description" label="Description" />
+    </FormDialog>
+  );
+}
+
+function TenantActions({ tenant }: { tenant: Tenant }) {
+  const selected = useScope().tenant;
+  if (tenant.owner === "file") return <Locked />;
+  if (tenant.state === "ending") return <Status color="yellow">Deleting</Status>;
+  const target = { params: { path: { tenant: tenant.name } }, headers: ifMatch(tenant) };
+  async function remove(form: FormValues) {
+    if (form.text("name") !== tenant.name) throw new Error("The name does not match.");
+    await api.DELETE("/tenants/{tenant}", target);
+    if (selected === tenant.name) navigate("tenants", {});
+  }
+  return (
+    <>
+      <RowButton label="Edit">
+        <FormDialog
+          title={`Edit ${tenant.name}`}
+          submit={(form) =>
+            api.PATCH("/tenants/{tenant}", { ...target, body: { description: form.text("description") } })
+          }
+        >
+          <TextInput name="description" label="Description" defaultValue={tenant.description} data-autofocus />
+        </FormDialog>
+      </RowButton>
+      <ConfirmButton verb="Delete" subject={tenant.name} submit={remove}>
+        Its clients are disconnected. Its sessions, messages, users, rules and tokens are permanently deleted.
+        <TextInput name="name" label="Type the tenant's name to confirm" required data-autofocus />
+      </ConfirmButton>
+    </>
+  );
+}
+
+export function Tenants() {
+  return (
+    <Page
+      title="Tenants"
+      summary="Each tenant has its own topics, clients and users. Open one to see all its limits."
+      actions={
+        <DialogButton label="New tenant">
+          <CreateTenant />
+        </DialogButton>
+      }
+    >
+      <PagedTable
+        label="Tenants"
+        empty="No tenants."
+        load={(query) => api.GET("/tenants", { params: { query } })}
+        rowKey={(tenant) => tenant.name}
+        columns={{
+          Name: ({ name }) => (
+            <Anchor inherit fw={600} href={href("limits", { tenant: name })}>
+              {name}
+            </Anchor>
+          ),
+          Description: (tenant) => tenant.description || "–",
+          Connections: (tenant) => <Usage tenant={tenant} limit="connections" />,
+          "Persistent sessions": (tenant) => <Usage tenant={tenant} limit="persistent_sessions" />,
+          Subscriptions: (tenant) => <Usage tenant={tenant} limit="subscriptions" />,
+        }}
+        actions={(tenant) => <TenantActions tenant={tenant} />}
+      />
+    </Page>
+  );
+}

@@ -1,0 +1,53 @@
+import { Box } from "@mantine/core";
+import { api, type Schemas } from "../../api/client";
+import { useScope } from "../../app/scope";
+import type { TableProps } from "../../ui/DataTable";
+import { formatCount } from "../../ui/format";
+import { Heading } from "../../ui/Page";
+import { PagedTable } from "../../ui/PagedTable";
+import { Literal, Time } from "../../ui/values";
+
+const COLUMNS: TableProps<Schemas["RefusedLogin"]>["columns"] = {
+  "Client ID": (login) => <Literal>{login.client_id}</Literal>,
+  Reason: (login) =>
+    login.reasons.map(({ by, why }, index) => (
+      <Box key={index} miw={200}>
+        <b>{by}:</b> {why}
+      </Box>
+    )),
+  User: (login) => <Literal>{login.user}</Literal>,
+  Address: (login) => (
+    <>
+      <Literal>{login.address}</Literal>
+      {login.node && ` via ${login.node}`}
+    </>
+  ),
+  Attempts: (login) => formatCount(login.count),
+  Last: (login) => <Time ms={login.last} />,
+};
+
+export function RefusedLogins() {
+  const { tenant, isGlobal } = useScope();
+  return (
+    <>
+      <PagedTable
+        label="Refused logins"
+        empty="No login to this tenant was refused."
+        inputs={[tenant]}
+        load={() => api.GET("/tenants/{tenant}/logins/refused", { params: { path: { tenant } } })}
+        columns={COLUMNS}
+      />
+      {isGlobal && (
+        <>
+          <Heading>Unknown tenant</Heading>
+          <PagedTable
+            label="Refused logins with an unknown tenant"
+            empty="No login was refused before its tenant was known."
+            load={() => api.GET("/logins/refused")}
+            columns={COLUMNS}
+          />
+        </>
+      )}
+    </>
+  );
+}

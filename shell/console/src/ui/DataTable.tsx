@@ -1,0 +1,69 @@
+import { Group, Paper, Stack, Table, VisuallyHidden } from "@mantine/core";
+import { Inbox } from "lucide-react";
+import type { ReactNode } from "react";
+import { Note } from "./Page";
+
+export interface TableProps<Item> {
+  label: string;
+  /** Shown instead of a table without rows. */
+  empty: string;
+  /** Cell renderers by column heading. */
+  columns: Record<string, (item: Item, index: number) => ReactNode>;
+  actions?: (item: Item, index: number) => ReactNode;
+  /** Keeps keyboard focus on the same item when rows move. Default: the position. */
+  rowKey?: (item: Item) => string | number;
+}
+
+export function DataTable<Item>({
+  label,
+  empty,
+  columns,
+  actions,
+  rowKey,
+  items,
+}: TableProps<Item> & { items: Item[] }) {
+  if (items.length === 0) {
+    return (
+      <Paper withBorder p={48}>
+        <Stack align="center" ta="center" gap="xs" c="dimmed">
+          <Inbox size={28} strokeWidth={1.5} />
+          <Note>{empty}</Note>
+        </Stack>
+      </Paper>
+    );
+  }
+  return (
+    <Paper withBorder className="table" role="region" aria-label={label} tabIndex={0}>
+      <Table highlightOnHover horizontalSpacing="md" verticalSpacing="xs">
+        <Table.Thead>
+          <Table.Tr>
+            {Object.keys(columns).map((heading) => (
+              <Table.Th key={heading}>{heading}</Table.Th>
+            ))}
+            {actions && (
+              <Table.Th>
+                <VisuallyHidden>Actions</VisuallyHidden>
+              </Table.Th>
+            )}
+          </Table.Tr>
+        </Table.Thead>
+        <Table.Tbody>
+          {items.map((item, index) => (
+            <Table.Tr key={rowKey?.(item) ?? index}>
+              {Object.entries(columns).map(([heading, cell]) => (
+                <Table.Td key={heading}>{cell(item, index)}</Table.Td>
+              ))}
+              {actions && (
+                <Table.Td>
+                  <Group gap={4} justify="end" wrap="nowrap" miw="max-content">
+                    {actions(item, index)}
+                  </Group>
+                </Table.Td>
+              )}
+            </Table.Tr>
+          ))}
+        </Table.Tbody>
+      </Table>
+    </Paper>
+  );
+}

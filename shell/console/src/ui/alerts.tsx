@@ -1,0 +1,32 @@
+import { Alert } from "@mantine/core";
+import { CircleAlert, Lock, TriangleAlert } from "lucide-react";
+import type { ReactNode } from "react";
+import { ApiError, hasCode } from "../api/client";
+
+export function ErrorAlert({ error }: { error: Error | null }) {
+  if (!error) return null;
+  if (hasCode(error, "changed_meanwhile")) {
+    return (
+      <Warning>
+        Someone else changed this while you were editing, so nothing was saved. Close this form and open it again to
+        start from their version.
+      </Warning>
+    );
+  }
+  const Icon = hasCode(error, "owned_by_file") ? Lock : CircleAlert;
+  return (
+    <Alert color="red" className="wrap" icon={<Icon size={18} />} title={error.message}>
+      {error instanceof ApiError && error.hint}
+    </Alert>
+  );
+}
+
+export const Warning = ({ children }: { children: ReactNode }) => (
+  <Alert color="yellow" icon={<TriangleAlert size={18} />}>
+    {children}
+  </Alert>
+);
+
+export function MissingEdges({ edges }: { edges?: string[] }) {
+  return edges?.length ? <Warning>This view is incomplete: no response from {edges.join(", ")}.</Warning> : null;
+}

@@ -1,0 +1,111 @@
+import { Button, Group, Modal, Stack, type ButtonProps } from "@mantine/core";
+import { useMutation } from "@tanstack/react-query";
+import { createContext, isValidElement, useContext, useRef, useState, type ReactNode } from "react";
+import { cache } from "../api/cache";
+import { ErrorAlert } from "./alerts";
+import { submitHandler, type FormValues } from "./form";
+
+const ShowDialog = createContext<(dialog: ReactNode) => void>(() => undefined);
+
+/**
+ * Holds the open dialog. Its props stay as they were when it opened, so polling cannot advance the revision that a
+ * form sends in `If-Match`.
+ */
+export function DialogHost({ children }: { children: ReactNode }) {
+  const [dialog, setDialog] = useState<ReactNode>(null);
+  const opener = useRef<Element>(null);
+  function show(next: ReactNode) {
+    if (!dialog) opener.current = document.activeElement;
+    setDialog(next);
+    if (!next && opener.current instanceof HTMLElement) opener.current.focus();
+  }
+  return (
+    <ShowDialog value={show}>
+      {children}
+      {dialog}
+    </ShowDialog>
+  );
+}
+
+type OpenerProps = Omit<ButtonProps, "children"> & { label: string; children: ReactNode };
+
+/** A button that opens its child dialog. */
+export function DialogButton({ label, children, ...props }: OpenerProps) {
+  const show = useContext(ShowDialog);
+  return (
+    <Button {...props} onClick={() => show(children)}>
+      {label}
+    </Button>
+  );
+}
+
+export const RowButton = (props: OpenerProps) => (
+  <DialogButton variant="subtle" size="compact-sm" fw={500} {...props} />
+);
+
+export function Dialog({ title, children }: { title: string; children: ReactNode }) {
+  const show = useContext(ShowDialog);
+  // The scroll lock would inject a <style> element.
+  return (
+    <Modal
+      opened
+      size={680}
+      padding="lg"
+      title={<b className="wrap">{title}</b>}
+      lockScroll={false}
+      returnFocus={false}
+      closeOnClickOutside={false}
+      closeButtonProps={{ "aria-label": "Close" }}
+      onClose={() => show(null)}
+    >
+      <Stack fz="sm">{children}</Stack>
+    </Modal>
+  );
+}
+
+interface FormProps {
+  title: string;
+  verb?: string;
+  danger?: boolean;
+  /** Sends the change. If it resolves to an element, that dialog opens next. If it fails, the input stays. */
+  submit: (form: FormValues) => Promise<unknown>;
+  children: ReactNode;
+}
+
+export function FormDialog({ title, verb = "Save", danger, submit, children }: FormProps) {
+  const show = useContext(ShowDialog);
+  const change = useMutation({ mutationFn: submit, onSettled: () => cache.invalidateQueries() });
+  const send = (form: FormValues) =>
+    change.mutate(form, { onSuccess: (next) => show(isValidElement(next) ? next : null) });
+  return (
+    <Dialog title={title}>
+      <form autoComplete="off" onSubmit={submitHandler(send)}>
+        <Stack>
+          {children}
+          <Stack className="form-footer">
+            <ErrorAlert error={change.error} />
+            <Group justify="end" gap="xs">
+              <Button variant="default" onClick={() => show(null)}>
+                Cancel
+              </Button>
+              <Button type="submit" color={danger ? "red" : undefined} loading={change.isPending}>
+                {verb}
+              </Button>
+            </Group>
+          </Stack>
+        </Stack>
+      </form>
+    </Dialog>
+  );
+}
+
+type ConfirmProps = Pick<FormProps, "submit" | "children"> & { verb: string; subject: string };
+
+/** A destructive row action. The children explain its consequence. */
+export function ConfirmButton({ verb, subject, ...form }: ConfirmProps) {
+  return (
+    <RowButton label={verb} color="red">
+      <FormDialog danger title={`${verb} ${subject}?`} verb={verb} {...form} />
+    </RowButton>
+  );
+}

@@ -1,0 +1,65 @@
+import { test as base, expect } from "@playwright/test";
+import mqtt, { type IClientOptions, type MqttClient } from "mqtt";
+import { preview } from "vite";
+import { startBroker } from "../scripts/broker.js";
+import { ConsolePage } from "./ConsolePage";
+
+type Broker = Awaited<ReturnType<typeof startBroker>> & {
+  consoleUrl: string;
+  connect: (options: IClientOptions) => Promise<MqttClient>;
+};
+
+interface Fixtures {
+  start: (name: string, config?: string) => Promise<Broker>;
+  broker: Broker;
+  ui: ConsolePage;
+}
+
+export const test = base.extend<Fixtures>({
+  async start({ page }, use) {
+    const cleanups: (() => unknown)[] = [];
+    await use(async (name, config) => {
+      const broker = await startBroker(name, config);
+      cleanups.push(broker.stop);
+      // The browser loads the console from the broker, unless a local build is selected.
+      let consoleUrl = `${broker.url}/`;
+      const outDir = process.env.MAST_CONSOLE_DIR;
+      if (outDir) {
+        const server = await preview({
+          build: { outDir },
+          preview: { host: "127.0.0.1", port: 0, proxy: { "/api": broker.url } },
+        });
+        cleanups.push(() => server.close());
+        consoleUrl = server.resolvedUrls.local[0];
+      }
+      async function connect(options: IClientOptions) {
+        const client = await mqtt.connectAsync({
+          host: "127.0.0.1",
+          port: broker.mqttPort,
+          protocolVersion: 5,
+          reconnectPeriod: 0,
+          ...options,
+        });
+        cleanups.push(() => client.end(true));
+        return client;
+      }
+      return { ...broker, consoleUrl, connect };
+    });
+    await page.close();
+    for (const cleanup of cleanups.reverse()) await cleanup();
+  },
+
+  broker: async ({ start }, use) => use(await start("single")),
+
+  /** Fails the test on any uncaught exception or CSP violation. */
+  async ui({ page }, use) {
+    const problems: string[] = [];
+    page.on("pageerror", (error) => problems.push(error.message));
+    await page.exposeFunction("reportViolation", (directive: string) => problems.push(`CSP violation: ${directive}`));
+    await page.addInitScript(
+      `addEventListener("securitypolicyviolation", (e) => reportViolation(e.violatedDirective))`,
+    );
+    await use(new ConsolePage(page));
+    expect(problems).toEqual([]);
+  },
+});

@@ -1,0 +1,24 @@
+import { defineConfig } from "vite";
+import { licenseNotices } from "./scripts/license-notices.js";
+
+/** The policy that the broker sends with the console. */
+const CSP =
+  "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+export default defineConfig({
+  base: "./",
+  plugins: [licenseNotices()],
+  build: {
+    emptyOutDir: true,
+    cssCodeSplit: false,
+    modulePreload: false,
+    chunkSizeWarningLimit: 1000,
+    rolldownOptions: {
+      // The libraries' "use client" directives matter only to server rendering.
+      onwarn: (warning, warn) => warning.code === "MODULE_LEVEL_DIRECTIVE" || warn(warning),
+      output: { entryFileNames: "app.js", assetFileNames: "app[extname]" },
+    },
+  },
+  server: { proxy: { "/api": process.env.MAST_ADMIN_URL ?? "http://127.0.0.1:18083" } },
+  preview: { headers: { "Content-Security-Policy": CSP } },
+});
