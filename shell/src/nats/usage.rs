@@ -304,6 +304,10 @@ pub(super) fn reported(shared: &Shared, body: &[u8]) {
     let Some((_, spans)) = report.filter(|(life, _)| *life != shared.life) else { return };
     let (registry, mut usage) = (shared.registry.load(), lock(&shared.usage));
     for (tenant, span) in spans.into_iter().filter(|(tenant, _)| registry.id(tenant).is_some()) {
+        // A partitioned edge may report on an earlier tenant of this name.
+        if lock(&shared.deletions).is_outdated(&tenant, span.last) {
+            continue;
+        }
         shared.spend(span.room());
         usage.count(&tenant, span, false);
     }
