@@ -133,6 +133,11 @@ pub fn with_port(text: &str, port: u16) -> Option<String> {
     Some(format!("{host}:{port}"))
 }
 
+fn is_nats_url(url: &str) -> bool {
+    let address = url.strip_prefix("nats://").or_else(|| url.strip_prefix("tls://"));
+    address.and_then(|address| with_port(address, 1)).is_some()
+}
+
 /// Whether only this machine can be meant.
 fn is_loopback(address: &str) -> bool {
     if let Ok(ip) = address.parse::<IpAddr>() {
@@ -305,9 +310,9 @@ fn check_role(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
         (Some(_), false) => {
             bad("nats", "cluster.join is also set: an edge uses either cores or an existing NATS; remove one".into());
         }
-        (Some(_), true) => { let valid = |url: &String| url.strip_prefix("nats://").or_else(|| url.strip_prefix("tls://")).and_then(|rest| with_port(rest, 1)).is_some();
+        (Some(_), true) => {
             // Not quoted: someone may have put a password there.
-            if !cluster.nats_urls().iter().all(valid) {
+            if !cluster.nats_urls().iter().all(|url| is_nats_url(url)) {
                 bad("nats", "expected an address such as \"nats://nats.example:4222\" (without a user)".into());
             }
         }

@@ -8,7 +8,9 @@ use serde_json::json;
 #[test]
 fn an_application_gets_its_whole_backlog_and_a_device_the_last_10000() {
     let total = rounds("MAST_BACKLOG", 11_000);
-    for broker in node_and_cluster("[offline]\napplication_clients = ['backend-*']") {
+    for broker in
+        node_and_cluster("[offline]\napplication_clients = ['backend-*']\n[mqtt]\nreceive_maximum = 1000")
+    {
         let readers =
             [("backend-1", "t", 0), ("backend-2", "$share/g/t", 0), ("sensor", "t", total - 10_000)];
         for (client, filter, _) in readers {
