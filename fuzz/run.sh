@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs one fuzz target: fuzz/run.sh TARGET [SECONDS]; or all, one after the other: fuzz/run.sh SECONDS. New inputs go to
+# Runs one fuzz target: fuzz/run.sh TARGET [SECONDS]; or all, one per CPU: fuzz/run.sh SECONDS. New inputs go to
 # target/fuzz/TARGET, so that the committed corpus stays small. The code is free of unsafe, so no sanitizer is needed.
 # A target is built with most dependencies as the tests built them; fuzz/instrumented.sh compiles mast's own crates.
 set -eu
@@ -13,15 +13,14 @@ target_dir=${CARGO_TARGET_DIR:-target}
 # shellcheck disable=SC2046
 RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/instrumented.sh \
     cargo build --workspace --locked $(printf -- '--bin %s ' $targets)
-crashed=
-for target in $targets; do
-    found=$target_dir/fuzz/$target
-    mkdir -p "$found" "fuzz/artifacts/$target"
-    echo "-- $target"
-    "$target_dir/debug/$target" "$found" "fuzz/corpus/$target" -artifact_prefix="fuzz/artifacts/$target/" \
-        -max_total_time="$seconds" -max_len=1024 -timeout=60 -print_funcs=0 || crashed="$crashed $target"
-done
-if [ -n "$crashed" ]; then
-    echo "ended in a crash:$crashed" >&2
-    exit 1
-fi
+export target_dir seconds
+# shellcheck disable=SC2016
+echo "$targets" | xargs -n 1 -P "$(nproc)" sh -c '
+    found=$target_dir/fuzz/$1
+    mkdir -p "$found" "fuzz/artifacts/$1"
+    echo "-- $1"
+    "$target_dir/debug/$1" "$found" "fuzz/corpus/$1" -artifact_prefix="fuzz/artifacts/$1/" \
+        -max_total_time="$seconds" -max_len=1024 -timeout=60 -print_funcs=0 || {
+        echo "ended in a crash: $1" >&2
+        exit 1
+    }' fuzz
