@@ -69,6 +69,8 @@ MAST_TWO_EDGES=1 MAST_HASTY_CLIENTS=1 mqtt_suite real_clients:: "${single_node[@
 
 cargo_test --doc
 
+npm --prefix shell/console test
+
 if ((${#skipped[@]})); then
   echo "Skipped, because they need root or user namespaces:"
   names --tests -- "${skipped[@]}"

@@ -1,5 +1,6 @@
 //! The life of the broker process: start-up, signals, reload, drain. What speaks MQTT is an [`Engine`].
 
+mod console;
 pub mod http;
 
 use std::{

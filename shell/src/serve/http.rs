@@ -39,6 +39,7 @@ pub fn router(state: HttpState, max_body: usize) -> Router {
         .route("/readyz", get(readyz))
         .with_state(state)
         .merge(api::router(door))
+        .merge(super::console::router())
         .layer(DefaultBodyLimit::max(max_body))
 }
 
