@@ -38,8 +38,9 @@ impl Credentials {
     /// Reads the secret. Without one all is on loopback, and the passwords are known to everybody there.
     ///
     /// # Errors
-    /// The file cannot be read, or has too little in it.
+    /// The secret is unreadable or too short, or a credential for external NATS is unusable.
     pub fn of(cluster: &Cluster) -> Result<Credentials, String> {
+        crate::nats::external::access(cluster).map_err(|error| error.to_string())?;
         let read = |path: &std::path::PathBuf| {
             // UTF-8 is taken as it is: running nodes have derived their passwords from these bytes.
             let text = std::fs::read_to_string(path)

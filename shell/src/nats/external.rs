@@ -59,7 +59,11 @@ pub(crate) fn access(cluster: &Cluster) -> Result<ConnectOptions, AccessError> {
         Ok(ConnectOptions::with_nkey(seed.to_owned()))
     })?;
     let token = load("nats_token_file", cluster.nats_token_file.as_deref(), |path| {
-        secret(path).map(ConnectOptions::with_token)
+        let token = secret(path)?;
+        if token.contains('\n') {
+            return Err("expected one line".into());
+        }
+        Ok(ConnectOptions::with_token(token))
     })?;
     let options = creds.or(nkey).or(token).unwrap_or_default();
     Ok(match tls(cluster)? {

@@ -80,7 +80,7 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
             lock(&shared.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
             shared.notices_due.notify_one();
             filter.set(selection.subjects(&shared.subjects, &shared.options.node));
-            ordered.follow(filter.on_server(), since + 1).await;
+            restart_consumer(&mut ordered, &mut filter, since + 1).await;
             // SUBACK and CONNACK wait for the feed, so QoS 0 messages are routed here by the time they are sent.
             while !lock(&shared.peers).is_settled(Instant::now()) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -110,8 +110,15 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
             tell(&shared, &fence, some, (&mut strangers, &mut births), &mut copies).await;
         }
         if let Some(next) = restart {
-            ordered.follow(filter.on_server(), next).await;
+            restart_consumer(&mut ordered, &mut filter, next).await;
         }
+    }
+}
+
+/// Filters that the server does not accept, for example because they exceed its `max_payload`, must not stop the feed.
+async fn restart_consumer(ordered: &mut Ordered, filter: &mut FeedFilter, next: u64) {
+    if !ordered.follow(filter.on_server(), next).await && filter.bypass(Instant::now()) {
+        ordered.follow(filter.on_server(), next).await;
     }
 }
 

@@ -48,6 +48,11 @@ impl FeedFilter {
         self.subjects = subjects;
     }
 
+    /// Filters on the edge for now. Returns false if it already does.
+    pub const fn bypass(&mut self, now: Instant) -> bool {
+        self.unfiltered.replace(now).is_none()
+    }
+
     /// The consumer's filter subjects; none for the whole stream.
     pub fn on_server(&self) -> Vec<String> {
         if self.unfiltered.is_some() { Vec::new() } else { self.subjects.clone() }

@@ -43,6 +43,8 @@ pub struct Found {
 
 async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) -> Result<Client, NatsError> {
     let missed = Arc::clone(missed);
+    let begun = tokio::time::Instant::now();
+    let errors = crate::obs::log::RateLimited::new(Duration::from_secs(60), 1);
     let lame_duck = Arc::new(tokio::sync::Notify::new());
     let notice = Arc::clone(&lame_duck);
     let mut connect = options
@@ -63,13 +65,14 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
             if event == Event::LameDuckMode {
                 notice.notify_one();
             }
-            std::future::ready(())
+            if let Event::ServerError(error) = event && errors.permit((), begun.elapsed()).is_some() { tracing::warn!(%error, "store: the NATS server reported an error; check the user's permissions"); }
+std::future::ready(())
         });
     if let Some((user, password)) = &options.login {
         connect = connect.user_and_password(user.clone(), password.clone());
     }
     let mut pause = Pause::default();
-    let begun = tokio::time::Instant::now();
+
     loop {
         match connect.clone().connect(options.servers.clone()).await {
             Ok(client) => {

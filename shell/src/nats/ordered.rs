@@ -92,11 +92,13 @@ impl Ordered {
         Ordered { latest: true, ..Ordered::new(api, subjects, 1) }
     }
 
-    /// Replaces the consumer with one for other subjects, starting at `next`. If that fails, [`Ordered::next`] retries.
-    pub(super) async fn follow(&mut self, subjects: Vec<String>, next: u64) {
+    /// Replaces the consumer with one for other subjects, starting at `next`. Returns false if that failed;
+    /// [`Ordered::next`] then retries.
+    pub(super) async fn follow(&mut self, subjects: Vec<String>, next: u64) -> bool {
         self.end();
         (self.subjects, self.next) = (subjects, next);
         self.running = self.begin_hedged().await.ok();
+        self.running.is_some()
     }
 
     /// JetStream may place a consumer on a server that has just failed, so further attempts start before the first times out.

@@ -15,7 +15,7 @@ pub(crate) enum PkiError {
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Encoding(#[from] EncodingError),
-    #[error("invalid PEM: {0}")]
+    #[error("invalid PEM: {}", describe(.0))]
     Pem(#[from] pem::Error),
     #[error("there is no {0} in this file")]
     Missing(&'static str),
@@ -85,5 +85,16 @@ fn der_label(der: &[u8]) -> Option<&'static str> {
         Err(_) if matches!(x509_parser::parse_x509_certificate(der), Ok(([], _))) => Some("CERTIFICATE"),
         Err(_) if matches!(x509_parser::parse_x509_crl(der), Ok(([], _))) => Some("X509 CRL"),
         Err(_) => SubjectPublicKeyInfo::from_der(der).ok().map(|_| "PUBLIC KEY"),
+    }
+}
+
+/// The library's own text prints labels as lists of numbers.
+fn describe(error: &pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => {
+            "a section has no END line; the file may be truncated".to_owned()
+        }
+        pem::Error::IllegalSectionStart { .. } => "a BEGIN line is malformed".to_owned(),
+        other => other.to_string(),
     }
 }

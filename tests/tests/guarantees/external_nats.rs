@@ -119,3 +119,30 @@ fn unsuitable_limits_and_credentials_stop_the_edge_with_the_setting_to_change() 
         assert_contains(&edge.log(), &[expected]);
     }
 }
+
+#[test]
+fn filters_that_exceed_max_payload_do_not_stop_the_feed() {
+    let servers = Servers::configured(1, |_, _, text| text + "max_payload: 8KB");
+    let edge = edge(&servers, "edge", 8, "");
+    let mut client = edge.client("many");
+    (0..40).for_each(|n| assert_eq!(client.subscribe(&format!("{n:0100}/{n:0100}"), 1), 1));
+    assert_delivers(&edge);
+}
+
+#[test]
+fn a_permission_violation_is_logged() {
+    let servers = Servers::configured(1, |_, _, text| {
+        text + "no_auth_user: u\nauthorization { users: [{ user: u, password: p, permissions: { subscribe: { deny: 'mast.interest.*' } } }] }"
+    });
+    let edge = edge(&servers, "edge", 8, "");
+    edge.until("the warning", || edge.log().contains("mast.interest."));
+}
+
+#[test]
+fn check_doctor_and_startup_agree_on_an_unusable_credential() {
+    let script = r#"printf '[cluster]\nrole = "edge"\nnats = "nats://%s"\nnats_token_file = "absent"' $HOST > edge.toml
+        for command in 'config check' doctor ''; do mast -c edge.toml --data-dir data $command || echo "$command: $?."; done"#;
+    let output = crate::support::sh(&Broker::prepared(), script);
+    assert_eq!(output.matches("cluster.nats_token_file").count(), 3, "{output}");
+    assert_contains(&output, &["check: 78.", "\n: 78."]);
+}

@@ -316,6 +316,7 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
                 "queued",
                 "inflight",
                 "lag",
+                "client_type",
                 "connection.address",
             ];
             job.list(&format!("{sessions}{mark}{}", query.join("&")), &columns, u64::MAX)
