@@ -17,7 +17,7 @@ fn greets(edge: &Broker, authority: &Authority) -> bool {
 }
 
 #[test]
-fn a_listener_changes_at_all_edges_and_stays_open() {
+fn as_root_a_listener_changes_at_all_edges_and_stays_open() {
     // Each edge on a machine of its own: the listener has the same address at both.
     let cluster = Cluster::in_network();
     let (apis, edges) = (cluster.apis(), &cluster.edges);
