@@ -91,14 +91,14 @@ impl Moving {
 
 impl Session {
     /// See [`Shard::awaits_moved`].
-    pub fn awaits_moved(&self, patience: u32, now: Now) -> bool {
+    pub fn awaits_moved(&self, hold_secs: u32, now: Now) -> bool {
         let away = self.away.filter(|_| self.moved && self.will.is_some() && self.conn.is_none());
-        away.is_some_and(|away| away.left_of(patience, now) > 0)
+        away.is_some_and(|away| away.left_of(hold_secs, now) > 0)
     }
 
     /// Milliseconds that are left of `secs` seconds of absence, after which its will goes out or it ends.
-    pub fn absence_left(&self, secs: u32, patience: u32, now: Now) -> u64 {
-        let secs = if self.moved && self.will.is_some() { secs.max(patience) } else { secs };
+    pub fn absence_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
+        let secs = if self.moved && self.will.is_some() { secs.max(hold_secs) } else { secs };
         self.away.map_or(0, |away| away.left_of(secs, now))
     }
 }

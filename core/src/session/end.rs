@@ -154,12 +154,12 @@ impl Shard {
 
     /// A session's time may be over.
     pub(crate) fn expiry_due(&mut self, id: SessionId) {
-        let (now, patience) = (self.cx.plane.now, self.cx.will_hold_secs());
+        let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
         let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return };
         if session.expiry_secs == u32::MAX || session.conn.is_some() {
             return;
         }
-        let left = session.absence_left(session.expiry_secs, patience, now);
+        let left = session.absence_left(session.expiry_secs, hold_secs, now);
         if session.busy || left > 0 {
             // Early (it came back and left again), or a write is under way.
             self.absences.set(id, Due::End, now.mono.after_millis(left.max(100)));

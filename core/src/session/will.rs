@@ -120,10 +120,10 @@ impl Shard {
 
     /// A will's delay is over, or there is none.
     pub(crate) fn will_due(&mut self, id: SessionId) {
-        let (now, patience) = (self.cx.plane.now, self.cx.will_hold_secs());
+        let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
         let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return };
         let Some(will) = session.will.as_ref().filter(|_| session.conn.is_none()) else { return };
-        let left = session.absence_left(will.delay_secs, patience, now);
+        let left = session.absence_left(will.delay_secs, hold_secs, now);
         if session.busy && session.stored.revision.is_some() || left > 0 {
             self.absences.set(id, Due::Will, now.mono.after_millis(left.max(20)));
             return;
@@ -166,10 +166,10 @@ impl Shard {
 
     /// Whether a session's will waits for nothing but its sending.
     pub(crate) fn will_is_due(&mut self, id: SessionId) -> bool {
-        let (now, patience) = (self.cx.plane.now, self.cx.will_hold_secs());
+        let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
         let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return false };
         let Some(will) = &session.will else { return false };
-        session.conn.is_none() && session.absence_left(will.delay_secs, patience, now) == 0
+        session.conn.is_none() && session.absence_left(will.delay_secs, hold_secs, now) == 0
     }
 
     /// The will is stored, or not. What was refused is tried again. What got no answer is, too, where the
@@ -231,7 +231,7 @@ impl Shard {
 
     /// Whether a session is one of a client that was moved, and its will still waits for it to come back.
     pub(crate) fn awaits_moved(&mut self, id: SessionId) -> bool {
-        let (now, patience) = (self.cx.plane.now, self.cx.will_hold_secs());
-        self.cx.plane.session(id).is_some_and(|s| s.awaits_moved(patience, now))
+        let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
+        self.cx.plane.session(id).is_some_and(|s| s.awaits_moved(hold_secs, now))
     }
 }

@@ -239,18 +239,17 @@ impl Context {
         self.membership.as_ref().map(|membership| membership.config().node)
     }
 
-    /// Whether other nodes are there to be told of unlogged messages.
+    /// Whether another node holds a lease.
     pub(crate) fn has_other_nodes(&self) -> bool {
         self.membership.as_ref().is_some_and(|all| all.nodes().any(|node| node != all.config().node))
     }
 
-    /// Whether a node is known to send its clients away.
+    /// Whether a node is draining.
     pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
         self.membership.as_ref().is_some_and(|membership| membership.is_leaving(node))
     }
 
-    /// Seconds for which the will of a client that was moved waits for it: as long as for the clients of a node that is
-    /// gone.
+    /// How long a drained client's will is held back: as long as after a node failure.
     pub(crate) fn will_hold_secs(&self) -> u32 {
         let millis = self.membership.as_ref().map(Membership::config).map_or(0, |c| c.lease_ms + c.grace_ms);
         u32::try_from(millis.div_ceil(1000)).unwrap_or(u32::MAX)
@@ -279,7 +278,7 @@ impl Context {
         }
     }
 
-    /// A message for another shard: with others if it is small, else alone.
+    /// Routes a message to another shard. Small messages are batched.
     pub(crate) fn route_to(&mut self, to: ShardIx, item: &mut Outgoing<'_>) {
         if item.parts.payload.len() + item.parts.props.len() > BATCHED_MAX {
             let message = item.message();
@@ -293,7 +292,7 @@ impl Context {
         }
     }
 
-    /// Sends what is collected for a shard. It goes before anything else that is sent to it.
+    /// Sends a shard's batch, which must precede any other message to it.
     pub(super) fn send_batch(&mut self, to: ShardIx) {
         let Some(batch) = self.batches.get_mut(to.0 as usize).filter(|b| !b.is_empty()) else { return };
         let batch = alloc::boxed::Box::new(core::mem::take(batch));

@@ -65,8 +65,12 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
             if event == Event::LameDuckMode {
                 notice.notify_one();
             }
-            if let Event::ServerError(error) = event && errors.permit((), begun.elapsed()).is_some() { tracing::warn!(%error, "store: the NATS server reported an error; check the user's permissions"); }
-std::future::ready(())
+            if let Event::ServerError(error) = event
+                && errors.permit((), begun.elapsed()).is_some()
+            {
+                tracing::warn!(%error, "store: NATS reported an error");
+            }
+            std::future::ready(())
         });
     if let Some((user, password)) = &options.login {
         connect = connect.user_and_password(user.clone(), password.clone());
