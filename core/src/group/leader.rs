@@ -471,6 +471,12 @@ impl Groups {
     ) {
         let (id, by) = ((at.idx, at.generation), member);
         let Some(group) = self.get(id) else { return };
+        // A reused link number can bring a settlement that was meant for another leader. An ended session reports uid 0.
+        if by.uid != SessionUid(0)
+            && group.outstanding.get(&delivery).is_some_and(|sent| sent.to.uid != by.uid)
+        {
+            return;
+        }
         if outcome == Settled::Unsure {
             let Some(outstanding) = group.outstanding.get_mut(&delivery) else { return };
             outstanding.unsure = true;

@@ -379,6 +379,17 @@ mod tests {
     }
 
     #[test]
+    fn only_its_receiver_settles_a_delivery() {
+        let (mut groups, mut cx, group) = group();
+        let id = (group.idx, group.generation);
+        groups.offer(&mut cx, id, &mut Outgoing::shared(&message("a"), None));
+        for (sender, outstanding) in [(9, 1), (2, 0)] {
+            groups.settled(&mut cx, group, 1, member(sender), Settled::Done);
+            assert_eq!(groups.get(id).unwrap().outstanding.len(), outstanding);
+        }
+    }
+
+    #[test]
     fn a_group_ends_with_its_last_member() {
         let (mut groups, mut cx, group) = group();
         for (n, left) in [(1, 1), (2, 0)] {
