@@ -29,7 +29,7 @@ const RETAINED_DELAY: Duration = Duration::from_millis(100);
 /// tells the store.
 const ACQUAINTANCE: Duration = Duration::from_secs(2);
 
-/// What a node follows.
+/// The subjects of all logged messages, shared keys and a node's fence. The feed itself selects its subjects by interest.
 #[must_use]
 pub fn followed(subjects: &Subjects, node: &str) -> Vec<String> {
     let mut all: Vec<String> = ["log", "spill", "pub"].iter().map(|kind| subjects.all_of(kind)).collect();
@@ -80,7 +80,7 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
             lock(&shared.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
             shared.notices_due.notify_one();
             filter.set(selection.subjects(&shared.subjects, &shared.options.node));
-            restart_consumer(&mut ordered, &mut filter, since + 1).await;
+            restart_consumer(&shared, &mut ordered, &mut filter, since + 1).await;
             // SUBACK and CONNACK wait for the feed, so QoS 0 messages are routed here by the time they are sent.
             while !lock(&shared.peers).is_settled(Instant::now()) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -110,15 +110,17 @@ pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
             tell(&shared, &fence, some, (&mut strangers, &mut births), &mut copies).await;
         }
         if let Some(next) = restart {
-            restart_consumer(&mut ordered, &mut filter, next).await;
+            restart_consumer(&shared, &mut ordered, &mut filter, next).await;
         }
     }
 }
 
 /// Filters that the server does not accept, for example because they exceed its `max_payload`, must not stop the feed.
-async fn restart_consumer(ordered: &mut Ordered, filter: &mut FeedFilter, next: u64) {
-    if !ordered.follow(filter.on_server(), next).await && filter.bypass(Instant::now()) {
-        ordered.follow(filter.on_server(), next).await;
+async fn restart_consumer(shared: &Shared, ordered: &mut Ordered, filter: &mut FeedFilter, next: u64) {
+    if ordered.follow(filter.on_server(), next).await
+        || filter.bypass(Instant::now()) && ordered.follow(filter.on_server(), next).await
+    {
+        shared.trouble("feed", None);
     }
 }
 

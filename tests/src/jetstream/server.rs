@@ -69,6 +69,12 @@ impl Server {
         self.flows.entry((client, lane)).or_default().messages.push_back(message);
     }
 
+    /// Starts or ends an outage in which JetStream rejects all requests. No consumer survives it.
+    pub fn set_down(&mut self, down: bool) {
+        self.leaderless_until = if down { u64::MAX } else { 0 };
+        self.jetstream.lose_consumers();
+    }
+
     fn fault(&mut self, one_in: u64) -> bool {
         self.faulty && self.draw.below(one_in) == 0
     }

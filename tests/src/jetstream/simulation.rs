@@ -112,11 +112,21 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
         tokio::time::sleep(Duration::from_millis(draw.below(100))).await;
     }
     lock(&server).faulty = false;
+    if seed.is_multiple_of(10) {
+        // Sessions move here as soon as an outage ends, while the feed still waits to retry.
+        lock(&server).set_down(true);
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        lock(&server).set_down(false);
+        edges[0].resume(1, &mut draw);
+    }
     while !edges.iter().all(|edge| lock(&edge.history).is_complete()) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     for edge in &edges {
         edge.store.barrier().await;
+        if let Some(reason) = edge.store.health().reason.filter(|reason| reason.starts_with("feed")) {
+            return Err(format!("a working feed is reported as failed: {reason}"));
+        }
     }
     let stream = &lock(&server).jetstream.stream;
     edges.iter().try_for_each(|edge| lock(&edge.history).check(stream))
