@@ -143,9 +143,10 @@ async fn send_all(
     connection: async_nats::Client,
     mut waiting: Receiver<(Option<NodeId>, wire::Mail)>,
 ) {
-    let (mut on_the_way, mut outgoing) = (0, Vec::new());
-    while waiting.recv_many(&mut outgoing, ROUTED).await > 0 {
-        for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.drain(..)) {
+    let mut on_the_way = 0;
+    while let Some(first) = waiting.recv().await {
+        let outgoing = std::iter::once(first).chain(std::iter::from_fn(|| waiting.try_recv().ok()));
+        for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.take(ROUTED)) {
             on_the_way += bytes.len() + PIECE_OVERHEAD;
             if on_the_way > ON_THE_WAY {
                 bus.is_cut_off.store(!client.has_crossed().await, Ordering::Relaxed);
@@ -223,6 +224,7 @@ async fn hear(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: async_nats::
 }
 
 impl Bus {
+    /// Takes messages until their copies fill [`ON_THE_WAY`], which bounds memory for large messages and many peers.
     fn pack(
         &self,
         shared: &Shared,
@@ -231,6 +233,7 @@ impl Bus {
         // The position is read first, so the registry is at least as new.
         let (mut packs, mut nodes) = (Packs::new(shared.told(), shared.api.client.max_payload()), Vec::new());
         let (registry, mut peers) = (self.registry.load(), lock(&shared.peers));
+        let mut copied = 0;
         for (to, mail) in outgoing {
             nodes.clear();
             nodes.extend(to);
@@ -253,6 +256,10 @@ impl Bus {
                 } else {
                     packs.push_bare(Some(*node), &bytes);
                 }
+            }
+            copied += bytes.len() * nodes.len().max(1);
+            if copied >= ON_THE_WAY {
+                break;
             }
         }
         packs.finish()
