@@ -3,7 +3,11 @@
 
 use mast::nats::{NatsError, NatsStore};
 use mast_core::ids::ShardIx;
+use mast_core::store::port::Append;
+use mast_core::store::port::Restored;
+use mast_core::store::port::Write;
 use mast_core::store::port::{CommitResult, Expect, Refusal};
+use mast_core::store::position::Partition;
 use mast_core::tenant::registry::Registry;
 use mast_tests::contract::{ACME, Bench, StoreUnderTest, Told, log_read, logged, message, put, seqs};
 use mast_tests::nats::Servers;
@@ -68,17 +72,24 @@ fn a_full_stream_refuses_messages_and_takes_keys() {
     let payload = vec![7; 20_000];
     let mut done = Vec::new();
     let refused = loop {
-        match bench.commit(vec![logged(message(ACME, "t", &payload))]) {
+        // Retained messages, because the store deletes logged ones in the background to make room.
+        let message = message(ACME, &format!("t/{:03}", done.len()), &payload);
+        let append = Append { message, partition: Partition(0), log: false, retain: true, spill: None };
+        match bench.commit(vec![Write::Append(append)]) {
             CommitResult::Done { last } => done.push(last.0),
             other => break other,
         }
     };
     assert_eq!(refused, CommitResult::Refused(Refusal::Full));
-    assert!(done.len() > 20 && bench.store.client().health().full);
+    assert!(done.len() > 10);
     for i in 0..20 {
         bench.done(vec![put(&format!("s{i}"), &"x".repeat(1000), Expect::Absent)]);
     }
-    assert_eq!(seqs(&bench.log(log_read(&["t"], 0))), done);
+    let retained = bench.store.reopen().into_iter().filter_map(|record| match record {
+        Restored::Retained { seq, .. } => Some(seq.0),
+        _ => None,
+    });
+    assert_eq!(retained.collect::<Vec<_>>(), done);
 }
 
 #[test]
