@@ -84,6 +84,7 @@ impl Sink for Shard {
                         ReadResult::Bound { .. }
                         | ReadResult::Client { .. }
                         | ReadResult::Barrier { .. }
+                        | ReadResult::Partitioned(_)
                         | ReadResult::Failed(_) => Some((0, 0)),
                     };
                 }

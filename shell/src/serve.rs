@@ -333,6 +333,8 @@ impl Reloader<'_> {
 fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
     let place = |l: &Listener| (l.name.clone(), l.endpoint.clone(), l.tls.is_some(), l.ws.is_some());
     let places = |c: &Config| c.listeners.iter().map(place).collect::<Vec<_>>();
+    let mut fixed = new.cluster.clone();
+    (fixed.telemetry, fixed.trim_interval) = (old.cluster.telemetry.clone(), old.cluster.trim_interval);
     let changed = [
         ("listener.*", places(old) != places(new)),
         ("node.shards", old.node.shards != new.node.shards),
@@ -340,7 +342,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
         ("admin", old.admin != new.admin),
         ("store", old.store != new.store),
         ("record", old.record != new.record),
-        ("cluster", old.cluster != new.cluster),
+        ("cluster", old.cluster != fixed),
         ("the tenant list (removals)", old.tenants.iter().any(|name| !new.tenants.contains(name))),
         ("tenant.*.spread", old.tenants == new.tenants && old.placed_tenants() != new.placed_tenants()),
     ];

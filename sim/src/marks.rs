@@ -1,6 +1,7 @@
 //! *Sometimes* marks: rare situations that a set of runs must reach, or it proves little.
 
 use mast_core::shard::peer::{PeerMsg, Settled};
+use mast_core::store::partitioned::Query;
 use mast_core::store::port::Read;
 use std::collections::BTreeMap;
 
@@ -130,6 +131,12 @@ impl Marks {
             Read::At { .. } => "bodies in flight were read back",
             Read::Bound { .. } => "offline limit was looked up",
             Read::Client { .. } => "a session was read from the store",
+            Read::Partitioned(query) => match **query {
+                Query::Log { .. } => "a page of the log was read",
+                Query::At { .. } => "bodies in flight were read back",
+                Query::Bound { .. } => "offline limit was looked up",
+                _ => return,
+            },
             Read::Barrier => "a barrier was asked for",
         });
     }
@@ -157,6 +164,7 @@ impl Marks {
             | PeerMsg::RetainedRead { .. }
             | PeerMsg::RetainedGet { .. }
             | PeerMsg::RetainedGot { .. }
+            | PeerMsg::RetainedLoad { .. }
             | PeerMsg::GroupJoin(_)
             | PeerMsg::Joined { .. }
             | PeerMsg::GroupLeave { .. }

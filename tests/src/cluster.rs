@@ -111,7 +111,7 @@ impl Cluster {
             member
         };
         let core = format!("role = \"core\"\ncores = [{cores}]");
-        let edge = format!("role = \"edge\"\njoin = [{cores}]");
+        let edge = format!("role = \"edge\"\njoin = [{cores}]\npartitions = 4\ntrim_interval = '10s'");
         let edges = (3..5).map(|n| member(n, &edge)).collect();
         let cores = (0..3).map(|n| member(n, &core)).collect();
         Cluster { cores, edges, ip: places[0].inner, network: Some(network) }.launched()
@@ -130,15 +130,19 @@ impl Cluster {
         apis([&self.edges[0], &self.edges[1]])
     }
 
-    /// Waits until one core's server leads the stream, and tells which.
+    /// Waits until a core leads a stream, and returns the one that leads most.
     pub fn wait_leader(&self) -> usize {
         let mut found = None;
-        self.cores[0].until("a core that leads the stream", || {
-            found = self.cores.iter().position(|core| {
-                core.http("/metrics").is_some_and(|(_, text)| text.contains("\nmast_cluster_streams_led 1"))
-            });
+        let led = |core: &Broker| {
+            core.http("/metrics")?
+                .1
+                .lines()
+                .find_map(|line| line.strip_prefix("mast_cluster_streams_led ")?.parse::<u32>().ok())
+        };
+        self.cores[0].until("a core that leads a stream", || {
+            found = self.cores.iter().map(led).zip(0..).max().filter(|(led, _)| *led > Some(0));
             found.is_some()
         });
-        found.unwrap_or_default()
+        found.unwrap_or_default().1
     }
 }

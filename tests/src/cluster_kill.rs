@@ -87,7 +87,11 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub fn run(rounds: u32, failures: &[Failure], mut progress: impl FnMut(Failure, u32)) -> Report {
     let cuts = failures.iter().any(|f| f.is_cut());
     // The wills of a dead edge's clients come soon, those of one that is cut off not before it is back.
-    let cluster = if cuts { Cluster::in_network() } else { Cluster::with("grace = \"5s\"") };
+    let cluster = if cuts {
+        Cluster::in_network()
+    } else {
+        Cluster::with("grace = '5s'\npartitions = 4\ntrim_interval = '10s'")
+    };
     let mut rounds_of = Rounds::new(cluster);
     let mut report = Report::default();
     for round in 0..rounds {
@@ -99,6 +103,26 @@ pub fn run(rounds: u32, failures: &[Failure], mut progress: impl FnMut(Failure, 
         }
     }
     rounds_of.end(&mut report);
+    report
+}
+
+/// Runs `change` while QoS 1 and 2 messages flow between the first two edges. Its second argument waits for progress.
+pub fn under_load(cluster: Cluster, change: impl FnOnce(&mut Cluster, &dyn Fn())) -> Report {
+    let (mut rounds, mut report) = (Rounds::new(cluster), Report::default());
+    let (load, never, at) = (&Load::new(&rounds.publishers), &AtomicBool::new(false), rounds.at);
+    std::thread::scope(|scope| {
+        let _end = Stop(load);
+        for (p, n) in rounds.publishers.iter_mut().zip(0..) {
+            scope.spawn(move || load.go_on(n, n, |edge, leave| p.run(at[edge], never, leave)));
+        }
+        for (s, n) in rounds.subscribers.iter_mut().zip(2..) {
+            scope.spawn(move || load.go_on(n, n + 1, |edge, leave| s.run(at[edge], 0, leave)));
+        }
+        load.until_all_move();
+        change(&mut rounds.cluster, &|| load.until_all_move());
+        load.until_all_move();
+    });
+    rounds.end(&mut report);
     report
 }
 
@@ -249,14 +273,19 @@ impl Rounds {
         }
         let mut core = NatsClient::to(&self.cluster.cores[0]).expect("a core");
         core.patience(Duration::from_secs(5));
-        let reader = r#"{"stream_name":"MAST_0","config":{"deliver_subject":"all","ack_policy":"none","deliver_policy":"all","mem_storage":true,"num_replicas":1}}"#;
+        let reader = r#"{"stream_name":"MAST_LOG_1","config":{"deliver_subject":"all","ack_policy":"none","deliver_policy":"all","mem_storage":true,"num_replicas":1}}"#;
         core.subscribe("all");
-        core.send_question("$JS.API.CONSUMER.CREATE.MAST_0", reader);
+        for stream in (1..=4).map(|n| format!("MAST_LOG_{n}")) {
+            core.send_question(
+                &format!("$JS.API.CONSUMER.CREATE.{stream}"),
+                &reader.replace("MAST_LOG_1", &stream),
+            );
+        }
         let wanted = lost.iter().map(u32::to_string).collect::<BTreeSet<_>>();
-        // As `nats/subjects.rs` writes topics.
-        let end = format!(".{}.$", topic.replace('/', "."));
+        // As `nats/log/names.rs` writes topics.
+        let end = format!(".{}._", topic.replace('/', "."));
         while let Some(message) = core.receive() {
-            let is_it = message.subject.ends_with(&end) && message.subject.contains(".log.");
+            let is_it = message.subject.ends_with(&end) && message.subject.contains(".msg.");
             let text = String::from_utf8_lossy(&message.body);
             if is_it && wanted.contains(&*text) {
                 eprintln!("stored: {text} as {} of {}", message.reply, message.subject);

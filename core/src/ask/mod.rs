@@ -15,7 +15,9 @@ use crate::message::Message;
 use crate::shard::Shard;
 use crate::shard::input::Effect;
 use crate::shard::ops::Op;
+use crate::store::partitioned::ALL_TOPICS;
 use crate::store::port::{CommitResult, Durability, Write};
+use crate::subscribe::cache::Waiter;
 use crate::sys::drops::TenantDrops;
 use crate::sys::{TenantCounters, TenantUsage};
 use crate::time::Wall;
@@ -288,6 +290,21 @@ pub struct SubscriptionInfo {
 
 impl Shard {
     pub(crate) fn ask(&mut self, token: u64, ask: Ask) {
+        let loading = match &ask {
+            // A wide filter in the shard's interest would also attract all its other traffic.
+            Ask::Retained { tenant, cursor, .. } if cursor.filter() == "#" => {
+                self.scans.cache().waiters(&mut self.cx, *tenant, ALL_TOPICS)
+            }
+            Ask::Retained { tenant, cursor, .. } => {
+                self.scans.cache().waiters(&mut self.cx, *tenant, cursor.filter())
+            }
+            Ask::RemoveRetained { tenant, topic } => self.scans.cache().waiters(&mut self.cx, *tenant, topic),
+            _ => None,
+        };
+        if let Some(waiters) = loading {
+            return waiters.push(Waiter::Admin(token, ask));
+        }
+
         let answer = match ask {
             Ask::Fence => Some(Answer::Done),
             Ask::Connections => {
@@ -303,7 +320,9 @@ impl Shard {
             Ask::SessionWithBacklog { tenant, client } => {
                 read::count_backlog(&mut self.cx, &self.quotas, token, tenant, &client)
             }
-            Ask::Orphans => Some(Answer::Left { count: self.orphans() as u64 }),
+            Ask::Orphans => {
+                Some(Answer::Left { count: (self.orphans() + self.scans.cache().loading_tenants()) as u64 })
+            }
             Ask::Session { tenant, client } => Some(read::one_session(&mut self.cx, tenant, &client)),
             Ask::Subscriptions { tenant, client, after, max } => {
                 Some(read::list_subscriptions(&mut self.cx, tenant, &client, after.as_deref(), max))

@@ -7,12 +7,13 @@ use crate::ids::{SessionId, TenantId};
 use crate::quota::Quotas;
 use crate::session::Session;
 use crate::session::pages;
+use crate::session::reads;
 use crate::settings::WhenFull;
-use crate::shard::EMBEDDED;
 use crate::shard::context::Context;
 use crate::shard::input::Effect;
 use crate::shard::ops::Op;
-use crate::store::port::{Read, ReadResult};
+use crate::store::partitioned::Measured;
+use crate::store::port::ReadResult;
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -74,14 +75,14 @@ pub(super) fn count_backlog(
     // Without any limit a cluster would read every message instead of counting.
     let (max_count, max_bytes) =
         if limited { (limits.max_messages, limits.max_bytes) } else { (u64::from(u32::MAX), u64::MAX) };
-    cx.read(Op::Count { session: id, token }, Read::Bound { read, max_count, max_bytes });
+    cx.read(Op::Count { session: id, token }, read.bound(max_count, max_bytes));
     None
 }
 
 /// If the store failed, `lag` remains the distance in the log, which is an upper bound.
-pub(crate) fn backlog_counted(cx: &mut Context, token: u64, id: SessionId, result: &ReadResult) {
+pub(crate) fn backlog_counted(cx: &mut Context, token: u64, id: SessionId, result: ReadResult) {
     let mut info = session_info(cx, id);
-    if let (Some(info), ReadResult::Bound { kept, kept_bytes, .. }) = (&mut info, result) {
+    if let (Some(info), Some(Measured { kept, kept_bytes, .. })) = (&mut info, &reads::measured(result)) {
         info.lag = Some(*kept);
         info.queued = info.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
         info.queued_bytes = info.queued_bytes.saturating_add(*kept_bytes);
@@ -91,7 +92,6 @@ pub(crate) fn backlog_counted(cx: &mut Context, token: u64, id: SessionId, resul
 }
 
 fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
-    let head = cx.plane.head.get(EMBEDDED);
     let session = cx.plane.sessions.get(id.idx, id.generation)?;
     let conn = session.conn;
     let mut info = SessionInfo {
@@ -108,7 +108,7 @@ fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
         inbound: session.inbound.len() as u32,
         queued: session.feed.pending.len() as u32,
         queued_bytes: session.feed.pending_bytes as u64,
-        lag: session.feed.behind.then(|| head.0.saturating_sub(session.feed.read_pos.get(EMBEDDED).0)),
+        lag: session.feed.behind.then(|| session.feed.read_pos.distance_to(&cx.plane.head)),
         will: session.will.is_some(),
         epoch: session.epoch,
     };

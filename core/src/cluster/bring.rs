@@ -13,6 +13,7 @@ use crate::shard::input::LogEvent;
 use crate::shard::ops::Op;
 use crate::shard::timers::Timer;
 use crate::store::key::{Key, Space};
+use crate::store::partitioned::{Query, owner_key};
 use crate::store::port::{CommitResult, Expect, Read, ReadResult, Refusal, Write};
 use crate::store::position::Seq;
 use alloc::boxed::Box;
@@ -55,13 +56,21 @@ impl Shard {
         let client: ClientKey = (admission.identity.tenant, Box::from(&*admission.client_id));
         if !self.cx.is_clustered() || self.is_owned(&client) {
             self.choose(id, &admission);
+        } else if let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) {
+            cluster.lookups_until =
+                self.cx.plane.now.mono.after_millis(2 * self.cx.plane.settings.gate_deadline_ms);
+            self.cx.read(
+                Op::Arrive { conn: id, admission },
+                Query::Session { tenant: client.0, client: client.1 }.into(),
+            );
         } else {
             self.cx.read(Op::Arrive { conn: id, admission }, Read::Barrier);
         }
     }
 
     /// The barrier was passed; `None`: the store cannot tell, and what this node knows has to do.
-    pub(crate) fn arrived(&mut self, id: ConnId, admission: Box<Admission>, at: Option<Seq>) {
+    pub(crate) fn arrived(&mut self, id: ConnId, admission: Box<Admission>, found: Option<(Seq, bool)>) {
+        let (at, stored) = found.unzip();
         if !self.still_connecting(id) {
             return;
         }
@@ -75,8 +84,15 @@ impl Shard {
         if let (Some(conn), Some(at)) = (self.cx.plane.conn(id), at) {
             conn.arrived = at;
         }
-        let Some(cluster) = &self.cluster else { return };
-        if !owned && (cluster.elsewhere.contains_key(&client) || cluster.bringing.contains_key(&client)) {
+        let Some(cluster) = &mut self.cluster else { return };
+        if found.is_none() && self.cx.is_partitioned() {
+            cluster.unverified.insert(client.clone());
+        }
+        if !owned
+            && (stored == Some(true)
+                || cluster.elsewhere.contains_key(&client)
+                || cluster.bringing.contains_key(&client))
+        {
             self.bring(client, Some((id, admission)));
             return;
         }
@@ -100,6 +116,9 @@ impl Shard {
         if is_elsewhere || is_kept || admission.packet().is_ok_and(|connect| needs(&connect)) {
             self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
         } else {
+            if let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) {
+                cluster.unverified.insert(client);
+            }
             self.choose(id, admission);
         }
     }
@@ -198,6 +217,15 @@ impl Shard {
         {
             return;
         }
+        // The next read's barrier waits until the other nodes route these filters here.
+        for (_, _, rest) in
+            records.iter().filter_map(|(key, ..)| key.split()).filter(|(space, ..)| *space == Space::Filter)
+        {
+            let filter = rest.get(client.1.len() + 1..).and_then(|filter| core::str::from_utf8(filter).ok());
+            if let Some(filter) = filter.filter(|filter| !filter.starts_with("$share/")) {
+                self.cx.want(client.0, filter);
+            }
+        }
         let key = self.cx.key(client.0, Space::Session, &[client.1.as_bytes()]);
         let record = records.iter().find(|(k, ..)| *k == key).map(|(_, value, revision)| (value, *revision));
         match (record, claimed) {
@@ -262,6 +290,10 @@ impl Shard {
         }
         // Its client was sent here, and maybe faster than the word that it left there.
         record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
+        let previous =
+            key.split().filter(|_| self.cx.is_partitioned() && record.node != me).map(|(_, tenant, name)| {
+                Write::Delete { key: owner_key(tenant, record.node, name), expect: Expect::Any }
+            });
         record.node = me;
         record.owner = shard;
         record.epoch += 1;
@@ -273,7 +305,7 @@ impl Shard {
             bringing.moves = wall >= away_since && wall.millis_since(away_since) < JUST_MS;
         }
         let class = self.cx.class();
-        self.cx.commit(Op::Bring { client }, alloc::vec![put], class);
+        self.cx.commit(Op::Bring { client }, previous.into_iter().chain([put]).collect(), class);
     }
 
     /// The record is ours, or not.

@@ -23,7 +23,7 @@ pub(crate) struct Demand {
 crate::field::fields! { Demand { shapes, recent, changed, narrowed } }
 
 /// Each node publishes its own `$SYS` topics.
-fn is_local(filter: &str) -> bool {
+pub(crate) fn is_local(filter: &str) -> bool {
     filter.starts_with("$SYS/")
 }
 

@@ -11,12 +11,15 @@ use crate::conn::Phase;
 use crate::ids::ConnId;
 use crate::ids::{NodeId, ShardIx};
 use crate::quota::nodes;
+use crate::raw::{In, Out};
 use crate::shard::Shard;
 use crate::shard::ops::Op;
 use crate::shard::peer::PeerMsg;
 use crate::shard::timers::Timer;
 use crate::store::key::{Key, Space};
+use crate::store::port::ReadResult;
 use crate::store::port::{Expect, Write};
+use crate::store::position::Position;
 use crate::store::position::Seq;
 use crate::tenant::registry::OWN;
 use alloc::collections::BTreeSet;
@@ -63,7 +66,12 @@ impl Shard {
     /// Starts renewing the lease, once the stored state is restored.
     pub(crate) fn begin_lease(&mut self) {
         let (Some(cluster), Some(membership)) = (&self.cluster, &self.cx.membership) else { return };
-        let owners = cluster.elsewhere.values().map(|e| e.owner).chain(self.groups.leaders());
+        let owners = cluster
+            .elsewhere
+            .values()
+            .map(|e| e.owner)
+            .chain(self.groups.leaders())
+            .chain(cluster.sweeps.owners());
         let departed: BTreeSet<NodeId> = owners.filter(|node| !membership.is_live(*node)).collect();
         for node in departed {
             self.depart(node);
@@ -75,6 +83,9 @@ impl Shard {
     }
 
     fn depart(&mut self, node: NodeId) {
+        if let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) {
+            cluster.sweeps.add(node);
+        }
         let now = self.cx.plane.now.mono;
         if self.cx.membership.as_mut().is_some_and(|membership| membership.depart(node, now)) {
             self.cx.at(now, Timer::Inherit);
@@ -98,7 +109,14 @@ impl Shard {
     pub(crate) fn renew_lease(&mut self) {
         let Some(node) = self.cx.node().filter(|_| self.speaks() && !self.cx.draining) else { return };
         let leaving = self.moving.is_on();
-        let value = Bytes::from_static(if leaving { &[FORMAT, LEAVING] } else { &[FORMAT] });
+        let mut value = Out(alloc::vec![FORMAT]);
+        if self.cx.is_partitioned() {
+            value.u8(if leaving { LEAVING } else { 0 });
+            value.position(&self.cx.plane.head);
+        } else if leaving {
+            value.u8(LEAVING);
+        }
+        let value = Bytes::from(value.0);
         let put = Write::Put { key: node_key(node), value, expect: Expect::Any };
         let class = self.cx.class();
         self.cx.commit(Op::Lease, alloc::vec![put], class);
@@ -110,6 +128,11 @@ impl Shard {
         let node = NodeId(u64::from_be_bytes(number));
         let own = node == membership.config().node;
         if let Some(value) = value {
+            if let (Some(cluster), Some(head)) =
+                (&mut self.cluster, value.get(2..).and_then(|rest| In(rest).position()))
+            {
+                cluster.heads.insert(node, head);
+            }
             let leaving = value.get(1) == Some(&LEAVING);
             let joined = membership.renewed(node, seq, leaving, self.cx.plane.now.mono);
             if leaving && own {
@@ -125,19 +148,50 @@ impl Shard {
             self.groups.lease_lost(&mut self.cx, &self.quotas);
         } else if let Some(last_renewal) = membership.revoke(node) {
             self.depart(node);
-            self.groups.forget_node(&mut self.cx, &mut self.quotas, node, last_renewal);
+            let head = self.cluster.as_mut().and_then(|cluster| cluster.heads.remove(&node));
+            self.groups.forget_node(
+                &mut self.cx,
+                &mut self.quotas,
+                node,
+                &head.unwrap_or_else(|| Position::from_iter([last_renewal])),
+            );
+        }
+    }
+
+    fn read_owned(&mut self) {
+        if let Some(cluster) = self.cluster.as_mut().filter(|cluster| cluster.bringing.len() < AT_ONCE) {
+            cluster.sweeps.read(&mut self.cx);
+        }
+    }
+
+    /// Takes over this node's share of a page of a departed node's sessions.
+    pub(crate) fn owned_read(&mut self, node: NodeId, result: ReadResult) {
+        let Some((due, more)) =
+            self.cluster.as_mut().and_then(|cluster| cluster.sweeps.page_read(&self.cx, node, result))
+        else {
+            return;
+        };
+        for client in due {
+            if self.inherits(&client, node) && self.cx.session_of(&client).is_none() {
+                self.bring(client, None);
+            }
+        }
+        if more {
+            self.read_owned();
         }
     }
 
     /// Takes over sessions of nodes that are gone.
     pub(crate) fn inherit_due(&mut self) {
+        self.read_owned();
         let now = self.cx.plane.now.mono;
         let (Some(cluster), Some(membership)) = (&self.cluster, &self.cx.membership) else { return };
         let room = AT_ONCE.saturating_sub(cluster.bringing.len());
         let due = |e: &Elsewhere| membership.may_take_over(e.owner, e.offline, now);
         let soon = now.after_millis(IDLE_MS);
-        let busy =
-            membership.first_grace_end().is_some_and(|at| at <= soon) || cluster.elsewhere.values().any(due);
+        let busy = membership.first_grace_end().is_some_and(|at| at <= soon)
+            || cluster.sweeps.is_busy()
+            || cluster.elsewhere.values().any(due);
         let ours: Vec<ClientKey> = cluster
             .elsewhere
             .iter()
@@ -151,7 +205,7 @@ impl Shard {
             .collect();
         // Of whom nobody has anything left there is nothing to wait for.
         let owners: alloc::collections::BTreeSet<NodeId> =
-            cluster.elsewhere.values().map(|e| e.owner).collect();
+            cluster.elsewhere.values().map(|e| e.owner).chain(cluster.sweeps.owners()).collect();
         let Some(membership) = &mut self.cx.membership else { return };
         let (over, ask) = membership.review_departures(&owners, self.cx.shards - 1, now);
         if membership.first_grace_end().is_some() {
@@ -174,11 +228,15 @@ impl Shard {
     pub(crate) fn orphans(&self) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
         let orphaned = cluster.elsewhere.iter().filter(|(_, e)| e.offline && !self.cx.is_live(e.owner));
-        orphaned.filter(|(client, _)| self.cx.serves(client.0)).count() + cluster.bringing.len()
+        orphaned.filter(|(client, _)| self.cx.serves(client.0)).count()
+            + cluster.bringing.len()
+            + usize::from(cluster.sweeps.is_busy())
     }
 
     pub(crate) fn remains_asked(&mut self, from: ShardIx, node: NodeId) {
-        let any = self.cluster.as_ref().is_some_and(|c| c.elsewhere.values().any(|e| e.owner == node));
+        let any = self.cluster.as_ref().is_some_and(|c| {
+            c.elsewhere.values().any(|e| e.owner == node) || c.sweeps.owners().any(|owner| owner == node)
+        });
         self.cx.send(from, PeerMsg::Remains { node, any: Some(any) });
     }
 

@@ -126,6 +126,7 @@ fn each_shard(msg: &mut PeerMsg, mut f: impl FnMut(&mut ShardIx)) {
         | PeerMsg::RetainedPage { .. }
         | PeerMsg::RetainedGet { .. }
         | PeerMsg::RetainedGot { .. }
+        | PeerMsg::RetainedLoad { .. }
         | PeerMsg::Quota(_)
         | PeerMsg::SysReport { .. } => {}
     }

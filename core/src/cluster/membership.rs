@@ -81,6 +81,11 @@ impl Membership {
         !self.is_live(node) && !self.departed.contains_key(&node)
     }
 
+    /// The departed nodes, with the ends of their grace periods.
+    pub fn departed(&self) -> impl Iterator<Item = (NodeId, Mono)> {
+        self.departed.iter().map(|(node, departure)| (*node, departure.grace_ends))
+    }
+
     /// The earliest end of a departed node's grace period. It may be in the past.
     pub fn first_grace_end(&self) -> Option<Mono> {
         self.departed.values().map(|departure| departure.grace_ends).min()

@@ -6,9 +6,18 @@
 //! its own name, on condition that nobody else did meanwhile, and reads the rest ([`bring`]). The former owner sees the
 //! record go by and lets go. Whatever it had under way is refused, since every write of a session depends on its record.
 
+use crate::cluster::membership::Membership;
+use crate::shard::ops::Op;
+use crate::store::port::Expect;
+use crate::store::port::ReadResult;
+use crate::store::port::Write;
+use crate::time::Mono;
+use alloc::collections::BTreeSet;
 pub mod cast;
 pub mod mail;
 pub mod moving;
+#[doc(hidden)]
+pub mod records;
 pub mod wire;
 
 pub(crate) mod bring;
@@ -16,9 +25,12 @@ pub(crate) mod demand;
 pub(crate) mod lease;
 pub(crate) mod links;
 pub(crate) mod membership;
+mod sweeps;
+pub(crate) mod trimming;
 
 use crate::cluster::cast::Cast;
 use crate::shard::input::Effect;
+use crate::store::partitioned::{Notice, Query, Response, parse_owner_key};
 pub use lease::node_key;
 
 use crate::cluster::bring::Bringing;
@@ -60,18 +72,27 @@ pub(crate) struct Elsewhere {
     pub revision: Seq,
     /// Its client is disconnected, so a takeover need not wait for the grace period.
     pub offline: bool,
+    pub seen: Mono,
 }
 
 /// Sessions that other nodes own. Each shard tracks the clients that would be its own.
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
+    /// With a partitioned store, only the recent changes that can race with a lookup or a write.
     elsewhere: BTreeMap<ClientKey, Elsewhere>,
     /// Watermarks by the run of the shard that wrote them, with their revisions.
     marks: BTreeMap<u64, VecDeque<(Seq, Position)>>,
     bringing: BTreeMap<ClientKey, Bringing>,
+    sweeps: sweeps::Sweeps,
+    /// Each node's head in a partitioned log at its last lease renewal.
+    heads: BTreeMap<NodeId, Position>,
+    /// No session lookup is in progress after this time.
+    lookups_until: Mono,
+    /// Clients that were accepted while the store could not say whether they have a session.
+    unverified: BTreeSet<ClientKey>,
 }
 
-crate::field::fields! { Cluster { elsewhere, marks, bringing } }
+crate::field::fields! { Cluster { elsewhere, marks, bringing, sweeps, heads, lookups_until, unverified } }
 
 impl Cluster {
     /// The clients whose sessions are being loaded.
@@ -119,6 +140,7 @@ impl Shard {
                             uid: session.uid,
                             revision: record.seq,
                             offline: session.away_since.is_some(),
+                            seen: self.cx.plane.now.mono,
                         }),
                         None => {
                             self.cx.log(LogEvent::BadRecord { space: "session" });
@@ -128,8 +150,16 @@ impl Shard {
                 };
                 self.owner_seen((tenant, Box::from(client)), owner, record.seq);
             }
+            Space::Owner => {
+                if let (Some(cluster), Some((_, node, _))) = (&mut self.cluster, parse_owner_key(&record.key))
+                {
+                    cluster.sweeps.add(node);
+                }
+            }
             Space::Watermark => {
-                if let (Some(cluster), Some((run, position))) =
+                if let Some(notice) = Notice::parse(record) {
+                    self.notified(notice);
+                } else if let (Some(cluster), Some((run, position))) =
                     (&mut self.cluster, record.value.as_deref().and_then(decode_watermark))
                 {
                     cluster.note_mark(run, record.seq, position);
@@ -148,7 +178,61 @@ impl Shard {
                     );
                 }
             }
-            Space::Admin | Space::Filter | Space::Cursor | Space::Window | Space::Inbound => {}
+            Space::Admin | Space::Filter | Space::Cursor | Space::Window | Space::Inbound | Space::Outbox => {
+            }
+        }
+    }
+
+    fn notified(&mut self, notice: Notice) {
+        match notice {
+            Notice::ReportLowWater(request) => {
+                // The store has to find the filters that are still being written.
+                let check = Write::Check { key: notice.record().key, expect: Expect::Any };
+                self.cx.commit(Op::LowWater { request }, alloc::vec![check], self.cx.class());
+            }
+            Notice::Gap(end) => {
+                trimming::skip_gap(&mut self.cx, &self.quotas, &mut self.groups, &end);
+                self.scans.cache().clear(&mut self.cx);
+                self.scans.cache().load_limited(&mut self.cx, &self.quotas);
+                self.serve_retained();
+            }
+            Notice::RetainedTotals(name, count, bytes) => {
+                let id = self.cx.tenancy.registry.id(&name).filter(|id| self.cx.home(*id) == self.cx.me);
+                if let Some(tenant) = id.and_then(|id| self.cx.tenant(id)) {
+                    tenant.retained_totals = Some((count, bytes));
+                    tenant.recount_retained();
+                }
+            }
+        }
+    }
+
+    /// With a partitioned store, forgets old changes of ownership and looks up the unverified clients.
+    pub(crate) fn review_directory(&mut self) {
+        let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) else { return };
+        let (now, keep_ms) = (self.cx.plane.now.mono, 2 * self.cx.plane.settings.gate_deadline_ms);
+        cluster.elsewhere.retain(|client, session| {
+            now < session.seen.after_millis(keep_ms) || self.groups.has_orphans(client)
+        });
+        cluster.unverified.retain(|client| self.cx.session_of(client).is_some());
+        while !self.cx.is_cut_off()
+            && let Some(client) = cluster.unverified.pop_first()
+        {
+            let query = Query::Session { tenant: client.0, client: client.1.clone() };
+            self.cx.read(Op::Verify { client }, query.into());
+        }
+    }
+
+    /// Disconnects an unverified client that turns out to have a stored session. Its next CONNECT then discards or resumes it.
+    pub(crate) fn verified(&mut self, client: ClientKey, result: ReadResult) {
+        let unstored = self
+            .cx
+            .session_of(&client)
+            .filter(|id| self.cx.plane.session(*id).is_some_and(|s| !s.busy && s.stored.revision.is_none()));
+        let (Some(id), Some(cluster)) = (unstored, &mut self.cluster) else { return };
+        match result.into_response() {
+            Some(Response::Session { stored: true, .. }) => self.lose_session(id),
+            Some(_) => {}
+            None => cluster.unverified.extend([client]),
         }
     }
 
@@ -199,7 +283,26 @@ impl Shard {
             return;
         }
         if let Some(cluster) = &mut self.cluster {
-            cluster.elsewhere.insert(client, elsewhere);
+            let partitioned = self.cx.is_partitioned();
+            if partitioned
+                && self
+                    .cx
+                    .membership
+                    .iter()
+                    .flat_map(Membership::departed)
+                    .any(|(node, _)| node == elsewhere.owner)
+            {
+                cluster.sweeps.add(elsewhere.owner);
+            }
+            if !partitioned
+                || here.is_some()
+                || elsewhere.seen < cluster.lookups_until
+                || cluster.elsewhere.contains_key(&client)
+                || cluster.bringing.contains_key(&client)
+                || self.groups.has_orphans(&client)
+            {
+                cluster.elsewhere.insert(client, elsewhere);
+            }
         }
         if let (Some(id), Some((_, _, false))) = (here, known) {
             self.lose_session(id);

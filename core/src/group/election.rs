@@ -15,6 +15,7 @@ use crate::shard::peer::{GroupJoin, MemberRef, PeerMsg};
 use crate::shard::timers::Timer;
 use crate::store::key::Space;
 use crate::store::port::{CommitResult, Expect, Refusal, Write};
+use crate::store::position::Position;
 use crate::store::position::Seq;
 use crate::time::Mono;
 use alloc::boxed::Box;
@@ -266,14 +267,14 @@ impl Groups {
         }
     }
 
-    /// Handles the loss of a node, of the groups it led and of its members in groups led here. `last_sign` is the sequence
+    /// Handles the loss of a node, of the groups it led and of its members in groups led here. `last_sign` is the position
     /// of its last heartbeat.
     pub(crate) fn forget_node(
         &mut self,
         cx: &mut Context,
         quotas: &mut Quotas,
         node: NodeId,
-        last_sign: Seq,
+        last_sign: &Position,
     ) {
         let numbers: Vec<ShardIx> = cx.links.numbers_of(node);
         for id in self.suspend_members(cx, &numbers) {

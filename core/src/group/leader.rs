@@ -372,7 +372,9 @@ impl Groups {
                 return;
             }
         } else if let Some((partition, seq)) = item.pos
-            && (group.feed.read_pos.covers(partition, seq) || group.feed.behind)
+            && (group.feed.read_pos.covers(partition, seq)
+                || group.feed.behind
+                || group.finished.contains(seq))
         {
             group.feed.leave_to_log((partition, seq));
             return;

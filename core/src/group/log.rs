@@ -2,17 +2,17 @@
 
 use crate::group::Group;
 use crate::group::Groups;
+use crate::ids::TenantId;
 use crate::ids::{OpId, SessionUid};
 use crate::message::Message;
 use crate::session::feed::{Queued, Source};
+use crate::session::reads::{self, Reader};
 use crate::session::record::{CursorRecord, StoredInflight};
 use crate::shard::EMBEDDED;
 use crate::shard::context::Context;
 use crate::shard::ops::Op;
 use crate::store::key::Space;
-use crate::store::port::{
-    Append, CommitResult, Durability, Expect, LogFilter, LogRead, Read, ReadResult, Write,
-};
+use crate::store::port::{Append, CommitResult, Durability, Expect, LogFilter, LogRead, ReadResult, Write};
 use crate::store::position::{Position, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
@@ -24,6 +24,28 @@ use smallvec::SmallVec;
 const PAGE: usize = 256;
 
 impl Groups {
+    /// Makes all groups read the messages that will not be announced.
+    pub(crate) fn read_missed(&mut self, cx: &mut Context) {
+        for id in self.by_name.values().copied().collect::<Vec<_>>() {
+            let Some(group) = self.get(id) else { continue };
+            group.feed.fall_behind(&cx.plane.head);
+            cx.plane.dropped(
+                Drop::LogTrimmed,
+                &group.party(),
+                &Lost::unseen(u64::from(!group.durable), None),
+            );
+            self.read_next(cx, id);
+        }
+    }
+
+    /// The positions of the lagging groups that store no cursor.
+    pub(crate) fn unstored_floors(&self) -> impl Iterator<Item = (TenantId, &Position)> {
+        self.slab
+            .iter()
+            .filter(|(_, _, group)| !group.durable && group.feed.behind)
+            .map(|(_, _, group)| (group.tenant, &group.feed.read_pos))
+    }
+
     /// Asks for the next page, if the group is behind and has room.
     pub(super) fn read_next(&mut self, cx: &mut Context, id: (u32, u32)) {
         let now = cx.plane.now.wall;
@@ -52,7 +74,8 @@ impl Groups {
             max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
             now,
         };
-        let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, Read::Log(read.with_expired()));
+        let read = Reader::new(read, &feed.read_pos, cx.is_partitioned(), false).page();
+        let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, read);
         if let Some(group) = self.get(id) {
             group.feed.reading = Some(op);
         }
@@ -65,7 +88,7 @@ impl Groups {
             return;
         }
         group.feed.reading = None;
-        let ReadResult::Page(page) = result else {
+        let Some(page) = reads::page(result) else {
             // Tried again at the next flush: members keep what they have.
             group.moved = true;
             cx.arm_flush();
@@ -77,11 +100,8 @@ impl Groups {
         let held = group.members.iter().flat_map(|m| m.holds.iter().copied());
         let mut known: Vec<Seq> = outstanding.chain(held).map(|(_, seq)| seq).collect();
         known.sort_unstable();
-        let is_known = |group: &Group, seq: Seq| {
-            let done_before =
-                group.finished.base.covers(EMBEDDED, seq) && !group.finished.unfinished.contains(&seq);
-            done_before || known.binary_search(&seq).is_ok()
-        };
+        let is_known =
+            |group: &Group, seq: Seq| group.finished.contains(seq) || known.binary_search(&seq).is_ok();
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
         for entry in page.entries {
             if is_known(group, entry.seq) {
@@ -92,14 +112,15 @@ impl Groups {
             let retain = entry.message.retain;
             group.feed.push(Queued {
                 message: entry.message,
-                pos: Some((EMBEDDED, entry.seq)),
+                pos: Some(entry.seq.located()),
                 source: Source::Log,
                 qos,
                 retain,
                 sub_ids: SmallVec::new(),
             });
         }
-        group.feed.came_to(page.upto);
+        group.feed.came_to(&page.upto);
+        cx.plane.dropped(Drop::LogTrimmed, &group.party(), &Lost::unseen(page.trimmed, None));
         group.feed.catch_up(&head);
         cx.plane.counters.replayed += replayed;
         cx.plane.dropped(Drop::StoreDamaged, &group.party(), &Lost::unseen(lost as u64, None));

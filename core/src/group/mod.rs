@@ -66,6 +66,12 @@ pub(crate) struct Finished {
     pub unfinished: Vec<Seq>,
 }
 
+impl Finished {
+    fn contains(&self, seq: Seq) -> bool {
+        self.base.covers(seq.partition(), seq) && !self.unfinished.contains(&seq)
+    }
+}
+
 /// A group, at its leader.
 #[derive(Debug)]
 pub(crate) struct Group {
@@ -172,10 +178,10 @@ impl Group {
         feed.pending_bytes += queued.message.size();
         feed.pending_qos0 += usize::from(queued.qos == QoS::AtMostOnce);
         let at = match (queued.source, queued.pos) {
-            (Source::Log, Some((_, seq))) => feed
+            (Source::Log, Some((partition, seq))) => feed
                 .pending
                 .iter()
-                .position(|q| q.pos.is_some_and(|(_, s)| s > seq))
+                .position(|q| q.pos.is_some_and(|(p, s)| p == partition && s > seq))
                 .unwrap_or(feed.pending.len()),
             _ => 0,
         };

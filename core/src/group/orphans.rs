@@ -66,6 +66,10 @@ impl Orphans {
 }
 
 impl Groups {
+    pub(crate) fn has_orphans(&self, client: &ClientKey) -> bool {
+        self.orphans.of.contains_key(client)
+    }
+
     /// Marks a pending join as orphaned because its session is leaving this node.
     pub(crate) fn add_orphan(
         &mut self,

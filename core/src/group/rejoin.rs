@@ -8,11 +8,10 @@ use crate::ids::{NodeId, SessionId, SessionUid, ShardIx};
 use crate::message::QoS;
 use crate::quota::Quotas;
 use crate::session::sharing;
-use crate::shard::EMBEDDED;
 use crate::shard::context::Context;
 use crate::shard::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg};
 use crate::shard::timers::Timer;
-use crate::store::position::{Position, Seq};
+use crate::store::position::Position;
 use crate::topic;
 use crate::topic::Shared;
 use alloc::boxed::Box;
@@ -170,12 +169,12 @@ impl Groups {
     pub(super) fn rejoin(
         &mut self,
         cx: &mut Context,
-        from: Option<Seq>,
+        from: Option<&Position>,
         again: impl Fn(&LocalMember) -> bool,
     ) {
         let mut start = cx.plane.head.clone();
         if let Some(from) = from {
-            start.lower(EMBEDDED, from);
+            start.lower_to(from);
         }
         let mut found: Vec<LocalMember> = Vec::new();
         for (idx, generation, session) in cx.plane.sessions.iter() {

@@ -266,6 +266,13 @@ impl Shard {
         if self.cx.home(message.tenant) != self.cx.me {
             return;
         }
+        if self.cx.is_partitioned() {
+            self.scans.cache().announced(&mut self.cx, seq, message);
+            if !message.payload().is_empty() {
+                self.quotas.unretain(&mut self.cx, message.tenant, message.topic());
+            }
+            return;
+        }
         let Some(tenant) = self.cx.tenants.get_mut(message.tenant.0 as usize) else { return };
         if message.payload().is_empty() {
             // [MQTT-3.3.1-6], [MQTT-3.3.1-7]

@@ -41,6 +41,17 @@ fn counts(topic: &str) -> bool {
 }
 
 impl TenantState {
+    /// The number and size of the tenant's retained messages.
+    pub(crate) fn retained_usage(&self) -> (u64, u64) {
+        self.retained_totals
+            .filter(|_| !self.has_all_retained)
+            .unwrap_or((self.usage.retained_messages, self.usage.retained_bytes))
+    }
+
+    pub(crate) fn recount_retained(&mut self) {
+        self.counters.retained = self.retained_usage().0;
+    }
+
     /// Puts a retained message in its place.
     pub(crate) fn set_retained(&mut self, topic: &str, retained: Retained) {
         let size = retained.message.size() as u64;
@@ -50,7 +61,7 @@ impl TenantState {
             self.usage.retained_bytes += size;
             self.usage.retained_bytes -= old.map_or(0, |o| o.message.size() as u64);
         }
-        self.counters.retained = self.usage.retained_messages;
+        self.recount_retained();
     }
 
     /// Takes a retained message away.
@@ -61,7 +72,7 @@ impl TenantState {
             self.usage.retained_messages -= 1;
             self.usage.retained_bytes -= old.message.size() as u64;
         }
-        self.counters.retained = self.usage.retained_messages;
+        self.recount_retained();
     }
 
     /// What of a message would be new: a topic or none, and how many bytes.
@@ -74,7 +85,7 @@ impl TenantState {
 }
 
 impl Quotas {
-    fn limits_retained(&self, tenant: TenantId) -> bool {
+    pub(crate) fn limits_retained(&self, tenant: TenantId) -> bool {
         self.limit(tenant, Row::RetainedMessages).is_some()
             || self.limit(tenant, Row::RetainedBytes).is_some()
     }
@@ -113,8 +124,6 @@ impl Quotas {
             retaining.count += 1;
             retaining.size = retaining.size.max(size);
         }
-        // Each reservation ends when its message is announced, so none may be skipped.
-        cx.want(tenant, topic);
         self.recount_retaining(cx, tenant, topic);
         (true, false)
     }

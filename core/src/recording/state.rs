@@ -60,7 +60,7 @@ fields! {
     }
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
-        spread, usage,
+        spread, usage, retained_totals, has_all_retained,
     }
     Now { mono, wall }
     Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, owed }
@@ -79,7 +79,7 @@ fields! {
     SessionRecord {
         uid, epoch, owner, node, persistent, expiry_secs, away_since, moved, principal, claims, will, kind,
     }
-    FilterRecord { owner, options, id, start, replay, own_from }
+    FilterRecord { owner, options, id, start, replay, own_from, written }
     StoredInflight { packet_id, pos, qos, retain, released, apart, sub_ids, name }
     StoredReplay { filter, number, fence, after }
     CursorRecord { owner, base, live, inflight, replays_upto, replays }
@@ -90,7 +90,7 @@ fields! {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, durable, finished, moved, inherited,
     }
     Waiting { left, to, reply }
-    Elsewhere { owner, uid, revision, offline }
+    Elsewhere { owner, uid, revision, offline, seen }
     Led { leader, shard, revision, cursor, writing }
     Connecting { conn, session, present, admission, previous }
     InboundId { session, packet_id, again }
@@ -177,7 +177,11 @@ variants! {
         25 Asked { token, then },
         26 Auth { conn },
         27 Expire { session, epoch },
-        28 Count { session, token }
+        28 Count { session, token },
+        29 Owned { node },
+        30 Verify { client },
+        31 Retained { tenant, filter, token },
+        32 LowWater { request }
     }
     Timer {
         0 Idle(conn), 3 Sweep, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -106,7 +106,8 @@ variants! {
     Refusal { 0 Conflict { part, current }, 1 Full, 2 Unavailable, 3 TooLarge }
     Read {
         0 Log(read), 1 At { partition, seqs }, 2 Bound { read, max_count, max_bytes },
-        3 Client { tenant, client, at_least }, 4 Barrier
+        3 Client { tenant, client, at_least }, 4 Barrier,
+        5 Partitioned(query)
     }
     Cast { 0 Route(message), 1 Claim { tenant, client, principal, at }, 2 Used(told) }
     PeerMsg {
@@ -130,7 +131,8 @@ variants! {
         17 GroupSettled { group, delivery, member, outcome },
         18 Quota(msg),
         19 SysReport { tenant, counters },
-        20 GroupAsk { group, member }
+        20 GroupAsk { group, member },
+        21 RetainedLoad { tenant, filters, conn }
     }
     QuotaMsg {
         0 Ask(ask),
@@ -397,6 +399,10 @@ impl Field for ReadResult {
                 out.u8(3);
                 at.put(out);
             }
+            ReadResult::Partitioned(response) => {
+                out.u8(5);
+                response.put(out);
+            }
             ReadResult::Failed(why) => {
                 out.u8(4);
                 why.put(out);
@@ -421,6 +427,7 @@ impl Field for ReadResult {
             }
             3 => ReadResult::Barrier { at: Field::take(from)? },
             4 => ReadResult::Failed(Field::take(from)?),
+            5 => ReadResult::Partitioned(Field::take(from)?),
             _ => return None,
         })
     }

@@ -1,6 +1,7 @@
 //! Removes expired messages from the front of offline sessions' backlogs, so that they are counted as dropped and
 //! the log can be trimmed while the clients stay offline.
 
+use super::reads::{self, Page};
 use crate::ids::{SessionId, TenantId};
 use crate::message::Message;
 use crate::session::Session;
@@ -10,7 +11,8 @@ use crate::shard::EMBEDDED;
 use crate::shard::context::Context;
 use crate::shard::ops::Op;
 use crate::shard::slab::Slab;
-use crate::store::port::{LogPage, Read, ReadResult};
+use crate::store::port::ReadResult;
+use crate::store::position::Position;
 use crate::store::position::Seq;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
@@ -61,14 +63,14 @@ impl ExpirySweep {
     }
 
     /// The session to read next, if a read may start.
-    fn next(&mut self, sessions: &Slab<Session>, head: Seq) -> Option<SessionId> {
+    fn next(&mut self, sessions: &Slab<Session>, head: &Position) -> Option<SessionId> {
         if self.reading || self.reads_left == 0 || self.tenants.is_empty() {
             return None;
         }
         let found = sessions.iter_from(self.slot).find(|(_, _, session)| {
             session.conn.is_none()
                 && session.feed.behind
-                && session.feed.read_pos.get(EMBEDDED) < head
+                && !session.feed.read_pos.covers_all(head)
                 && !session.subscriptions.is_empty()
                 && self.tenants.contains(&session.mount.tenant())
         });
@@ -98,13 +100,11 @@ impl ExpirySweep {
         if cx.draining {
             return;
         }
-        let Some(id) = self.next(&cx.plane.sessions, cx.plane.head.get(EMBEDDED)) else { return };
+        let Some(id) = self.next(&cx.plane.sessions, &cx.plane.head) else { return };
         let epoch = cx.plane.session(id).map_or(0, |session| session.epoch);
-        let Some(mut read) = pages::log_read(cx, id) else { return };
-        if !whole_page {
-            read.max_entries = 1;
-        }
-        cx.read(Op::Expire { session: id, epoch }, Read::Log(read.with_expired()));
+        let Some(read) = pages::log_read(cx, id) else { return };
+
+        cx.read(Op::Expire { session: id, epoch }, if whole_page { read.page() } else { read.first() });
     }
 
     pub(crate) fn backlog_front_read(
@@ -117,8 +117,8 @@ impl ExpirySweep {
     ) {
         let now = cx.plane.now.wall;
         let offline = cx.plane.session(id).filter(|s| s.epoch == epoch && s.conn.is_none());
-        let again = match (offline, result) {
-            (Some(_), ReadResult::Page(page)) => self.skip_expired(cx, persistence, id, &page),
+        let again = match (offline, reads::page(result)) {
+            (Some(_), Some(page)) => self.skip_expired(cx, persistence, id, &page),
             (Some(session), _) => {
                 self.schedule(session.mount.tenant(), now);
                 false
@@ -135,17 +135,17 @@ impl ExpirySweep {
         cx: &mut Context,
         persistence: &mut Persistence,
         id: SessionId,
-        page: &LogPage,
+        page: &Page,
     ) -> bool {
         let (now, clustered) = (cx.plane.now.wall, cx.is_clustered());
         let Some(after) = cx.plane.session(id).map(|s| s.feed.read_pos.get(EMBEDDED)) else { return false };
         // Trimmed and damaged messages are counted when the client returns.
-        if !page.lost.is_empty() || !clustered && page.first.0 > after.0 + 1 {
+        if page.trimmed > 0 || !page.lost.is_empty() || !clustered && page.first.0 > after.0 + 1 {
             return false;
         }
         let expired = page.entries.iter().take_while(|entry| entry.message.is_expired(now)).count();
         for entry in &page.entries[..expired] {
-            let pos = (EMBEDDED, entry.seq);
+            let pos = entry.seq.located();
             if !cx.plane.session(id).is_some_and(|s| s.out.inflight.iter().any(|e| e.is_copy_of(pos))) {
                 let lost = Lost::message(&entry.message, entry.message.qos);
                 cx.plane.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
@@ -155,11 +155,14 @@ impl ExpirySweep {
         if let Some(entry) = front {
             self.note(&entry.message);
         }
-        let upto = front.map_or(page.upto, |entry| Seq(entry.seq.0 - 1));
+        let mut upto = page.upto.clone();
+        for entry in &page.entries[expired..] {
+            upto.lower(entry.seq.partition(), Seq(entry.seq.0 - 1));
+        }
         let Some(session) = cx.plane.session(id) else { return false };
-        session.feed.read_pos.raise(EMBEDDED, upto);
+        session.feed.read_pos.raise_to(&upto);
         // A single node trims its log by this position, so the stored cursor has to follow.
-        if expired > 0 || upto > after && !clustered {
+        if expired > 0 || upto.get(EMBEDDED) > after && !clustered {
             session.stored.swept = true;
             persistence.store_swept(cx, id);
         }

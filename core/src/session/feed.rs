@@ -122,6 +122,10 @@ impl Feed {
             return self.read_pos.clone();
         }
         let mut edge = head.clone();
+        if head.is_partitioned() {
+            // A previous owner may have been ahead of this node.
+            edge.raise_to(&self.read_pos);
+        }
         if let Some((partition, seq)) = self.offered {
             edge.raise(partition, seq);
         }
@@ -138,7 +142,7 @@ impl Feed {
 
     /// A message of the log is left for the receiver to read.
     pub fn leave_to_log(&mut self, pos: (Partition, Seq)) {
-        if self.due.is_none_or(|due| due.1 < pos.1) {
+        if self.due.is_none_or(|due| due.0 != pos.0 || due.1 < pos.1) {
             self.due = Some(pos);
         }
     }
@@ -178,9 +182,9 @@ impl Feed {
     }
 
     /// A page brought it up to `upto`.
-    pub fn came_to(&mut self, upto: Seq) {
-        self.waits = self.spills > 0 && upto <= self.read_pos.get(EMBEDDED);
-        self.read_pos.raise(EMBEDDED, upto);
+    pub fn came_to(&mut self, upto: &Position) {
+        self.waits = self.spills > 0 && self.read_pos.covers_all(upto);
+        self.read_pos.raise_to(upto);
     }
 
     /// Is at the live edge again, if it has read all that the log has for it. `head` = what was offered to all.

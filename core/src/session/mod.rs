@@ -12,6 +12,7 @@ pub(crate) mod outgoing;
 pub(crate) mod pages;
 pub(crate) mod persistence;
 pub(crate) mod plane;
+pub(crate) mod reads;
 pub(crate) mod record;
 pub(crate) mod replays;
 pub(crate) mod restore;
@@ -54,7 +55,7 @@ pub(crate) struct Subscription {
     /// Messages up to here are older than the subscription.
     pub start: Position,
     /// No Local was taken back when the log was here: the client's own messages up to there are none of this subscription's.
-    pub own_from: Seq,
+    pub own_from: Option<Box<Position>>,
     /// Set for `$share` filters once the leader has answered.
     pub group: Option<GroupRef>,
     /// Which SUBSCRIBE made it what it is: the late failure of an earlier one does not concern it.
@@ -152,7 +153,7 @@ pub(crate) struct Session {
     /// Filters for reading the log; made when needed, forgotten when subscriptions change.
     pub log_filters: Option<Arc<[LogFilter]>>,
     /// Messages of the log up to here may be older than one of its subscriptions.
-    pub newest_start: Seq,
+    pub newest_start: Position,
 }
 
 /// An absence. Within a life of the process it is measured by the monotonic clock, so that no step of the
@@ -187,16 +188,26 @@ impl Away {
     }
 }
 
+/// See [`Session::client_type`]. `applications` are client ID patterns.
+pub(crate) fn client_type(claims: &Claims, client_id: &str, applications: &[Box<str>]) -> ClientType {
+    claims.attribute(ClientType::ATTRIBUTE).and_then(ClientType::parse).unwrap_or_else(|| {
+        let matches = applications.iter().any(|pattern| crate::authz::glob_matches(pattern, client_id));
+        if matches { ClientType::Application } else { ClientType::Device }
+    })
+}
+
 impl Session {
     /// The type that the credential names, or else the type that the client ID implies.
     pub fn client_type(&self, settings: &Settings) -> ClientType {
-        self.claims.attribute(ClientType::ATTRIBUTE).and_then(ClientType::parse).unwrap_or_else(|| {
-            let matches = settings
-                .application_clients
-                .iter()
-                .any(|pattern| crate::authz::glob_matches(pattern, &self.client_id));
-            if matches { ClientType::Application } else { ClientType::Device }
-        })
+        client_type(&self.claims, &self.client_id, &settings.application_clients)
+    }
+
+    /// Raises `newest_start` for a new or changed subscription.
+    pub fn note_start(&mut self, subscription: &Subscription) {
+        self.newest_start.raise_to(&subscription.start);
+        if let Some(own_from) = &subscription.own_from {
+            self.newest_start.raise_to(own_from);
+        }
     }
 
     /// Its interval passed while nobody noticed: where a node died, the others wait before they look after its sessions
@@ -239,7 +250,7 @@ impl Session {
             busy: false,
             waiting: None,
             log_filters: None,
-            newest_start: Seq(0),
+            newest_start: Position::start(),
         }
     }
 

@@ -6,6 +6,7 @@
 //! the log itself, at once and every few seconds. What was on its way to the store when a session became full is
 //! kept: nothing that was acknowledged is dropped.
 
+use super::reads;
 use crate::codec::SubOptions;
 use crate::ids::{OpId, SessionId, SessionUid, TenantId};
 use crate::message::Message;
@@ -17,7 +18,9 @@ use crate::shard::context::Context;
 use crate::shard::ops::Op;
 use crate::shard::peer::PeerMsg;
 use crate::shard::timers::Timer;
-use crate::store::port::{Read, ReadResult};
+use crate::store::partitioned::Measured;
+use crate::store::port::ReadResult;
+use crate::store::position::Position;
 use crate::store::position::Seq;
 use crate::time::Mono;
 use crate::topic;
@@ -34,7 +37,7 @@ pub(crate) struct Backlog {
     messages: u64,
     bytes: u64,
     /// The last look has counted everything up to here.
-    upto: Seq,
+    upto: Position,
     /// All shards were told.
     full: bool,
     /// When it is looked at again; a timer that fires before is of an earlier absence.
@@ -137,7 +140,7 @@ fn measure_backlog(cx: &mut Context, id: SessionId) {
         return;
     }
     let Some(read) = pages::log_read(cx, id) else { return };
-    let read = Read::Bound { read, max_count: u64::MAX, max_bytes: u64::MAX };
+    let read = read.bound(u64::MAX, u64::MAX);
     let op = cx.read(Op::Backlog { session: id }, read);
     if let Some(backlog) = cx.plane.session(id).and_then(|s| s.backlog.as_mut()) {
         backlog.look = Some((op, backlog.messages, backlog.bytes));
@@ -158,11 +161,11 @@ pub(crate) fn backlog_read(
     debug_assert_eq!(asked, op);
     backlog.look = None;
     let mut look_again = true;
-    if let ReadResult::Bound { kept, kept_bytes, upto, .. } = result {
+    if let Some(Measured { kept, kept_bytes, upto, .. }) = reads::measured(result) {
         // What was counted since the look began may be in its answer as well: too much, until the next look.
         backlog.messages = kept + (backlog.messages - messages);
         backlog.bytes = kept_bytes + (backlog.bytes - bytes);
-        backlog.upto = backlog.upto.max(upto);
+        backlog.upto.raise_to(&upto);
         let full = backlog.is_over(&limits);
         let newly = full && !backlog.full;
         announce_full(cx, id, full);
@@ -209,7 +212,7 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
         let Some(session) = cx.plane.session(id) else { continue };
         let own = sub.no_local() && session.uid == message.publisher;
         let Some(backlog) = &mut session.backlog else { continue };
-        if own || counted == Some(id) || seq <= backlog.upto {
+        if own || counted == Some(id) || backlog.upto.covers(seq.partition(), seq) {
             continue;
         }
         counted = Some(id);

@@ -1,6 +1,7 @@
 //! Reading the log for a session: after a reconnect, or when it fell behind; page by page until it meets
 //! the live edge.
 
+use super::reads::{self, Page, Reader};
 use crate::ids::{OpId, SessionId};
 use crate::message::{Message, QoS};
 use crate::planted::{Planted, is_planted};
@@ -9,6 +10,7 @@ use crate::session::feed::{Queued, Source};
 use crate::session::flow;
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::Grant;
+use crate::session::plane::Followup;
 use crate::session::rights;
 use crate::session::{Session, SubKey};
 use crate::settings::WhenFull;
@@ -17,9 +19,8 @@ use crate::shard::context::Context;
 use crate::shard::ops::Op;
 use crate::shard::peer::PeerMsg;
 use crate::shard::timers::Timer;
-use crate::store::port::{
-    Append, CommitResult, Durability, LogFilter, LogPage, LogRead, Read, ReadResult, Write,
-};
+use crate::store::partitioned::Measured;
+use crate::store::port::{Append, CommitResult, Durability, LogFilter, LogRead, ReadResult, Write};
 use crate::store::position::{Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
@@ -58,7 +59,9 @@ pub(super) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         session.reviving = true;
         let mut seqs = missing;
         seqs.sort_unstable();
-        let op = cx.read(Op::Revive { session: id }, Read::At { partition: EMBEDDED, seqs });
+        let (Some(reader), Some(session)) = (log_read(cx, id), cx.plane.session(id)) else { return };
+        let read = reader.at(seqs, session.subscriptions.keys().map(|filter| &**filter));
+        let op = cx.read(Op::Revive { session: id }, read);
         if let Some(session) = cx.plane.session(id) {
             session.feed.reading = Some(op);
         }
@@ -119,16 +122,20 @@ fn subscribed_since(cx: &mut Context, id: SessionId) -> bool {
 
 /// The limits of what was kept while away, where the distance makes it possible that they bind.
 fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
-    let head = cx.plane.head.get(EMBEDDED).0;
+    let head = cx.plane.head.clone();
     let limits = quotas.offline_limits(cx, id);
     let least = quotas.unchecked_messages(cx, id);
     let Some(session) = cx.plane.session(id) else { return };
-    let behind = head.saturating_sub(session.feed.read_pos.get(EMBEDDED).0);
+    // Not `distance_to`: this has to be an upper bound even for packs.
+    let behind = head
+        .iter()
+        .map(|(partition, seq)| seq.0.saturating_sub(session.feed.read_pos.get(partition).0))
+        .fold(0, u64::saturating_add);
     if limits.when_full == WhenFull::RefuseNew || !session.feed.behind || behind <= least {
         return;
     }
     let Some(read) = log_read(cx, id) else { return };
-    let read = Read::Bound { read, max_count: limits.max_messages, max_bytes: limits.max_bytes };
+    let read = read.bound(limits.max_messages, limits.max_bytes);
     let op = cx.read(Op::Bound { session: id }, read);
     if let Some(session) = cx.plane.session(id) {
         session.feed.reading = Some(op);
@@ -141,10 +148,10 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     }
     if subscribed_since(cx, id) {
         check_bound(cx, quotas, id);
-    } else if let ReadResult::Bound { floor, dropped, kept, kept_bytes, .. } = result
+    } else if let Some(Measured { floor, dropped, kept, kept_bytes, .. }) = reads::measured(result)
         && let Some(session) = cx.plane.session(id)
     {
-        session.feed.read_pos.raise(EMBEDDED, floor);
+        session.feed.read_pos.raise_to(&floor);
         cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineLimit, &Lost::unseen(dropped, None));
         quotas.observe_backlog(cx, id, kept, kept_bytes);
         if dropped > 0 {
@@ -155,15 +162,15 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     read_next(cx, quotas, id);
 }
 
-pub(crate) fn log_read(cx: &mut Context, id: SessionId) -> Option<LogRead> {
-    let now = cx.plane.now.wall;
+pub(crate) fn log_read(cx: &mut Context, id: SessionId) -> Option<Reader> {
+    let (now, partitioned) = (cx.plane.now.wall, cx.is_partitioned());
     let settings = &cx.plane.settings;
     let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);
     let session = cx.plane.session(id)?;
     let filters = log_filters(session);
     let room = max_messages.saturating_sub(session.feed.pending.len()).clamp(1, PAGE_MESSAGES);
     let bytes = max_bytes.saturating_sub(session.feed.pending_bytes).clamp(1, PAGE_BYTES as usize);
-    Some(LogRead {
+    let read = LogRead {
         tenant: session.mount.tenant(),
         filters,
         spill_of: Some(session.uid),
@@ -172,7 +179,8 @@ pub(crate) fn log_read(cx: &mut Context, id: SessionId) -> Option<LogRead> {
         max_entries: room as u32,
         max_bytes: bytes as u32,
         now,
-    })
+    };
+    Some(Reader::new(read, &session.feed.read_pos, partitioned, session.persistent))
 }
 
 /// Asks for the next page, if the session is behind and has room.
@@ -197,7 +205,7 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         return;
     }
     let Some(read) = log_read(cx, id) else { return };
-    let op = cx.read(Op::Page { session: id }, Read::Log(read.with_expired()));
+    let op = cx.read(Op::Page { session: id }, read.page());
     if let Some(session) = cx.plane.session(id) {
         session.feed.reading = Some(op);
     }
@@ -208,7 +216,7 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
     if !take_read(cx, op, id) {
         return;
     }
-    let ReadResult::Page(page) = result else {
+    let Some(page) = reads::page(result) else {
         let retry_at = cx.plane.now.mono.after_millis(RETRY_MS);
         cx.at(retry_at, Timer::Retry(id));
         return;
@@ -225,7 +233,8 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
     read_next(cx, quotas, id);
 }
 
-fn take_page(cx: &mut Context, id: SessionId, page: LogPage) {
+fn take_page(cx: &mut Context, id: SessionId, page: Page) {
+    cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
     let Some(session) = cx.plane.session(id) else { return };
     let after = session.feed.read_pos.get(EMBEDDED);
     if page.first.0 > after.0 + 1 && session.persistent && !cx.is_clustered() {
@@ -240,7 +249,7 @@ fn take_page(cx: &mut Context, id: SessionId, page: LogPage) {
     }
     for entry in page.entries {
         let Some(session) = cx.plane.session(id) else { return };
-        let pos = (EMBEDDED, entry.seq);
+        let pos = entry.seq.located();
         let comes_as_overflow = !entry.spilled && session.feed.overflows(pos);
         let careless = is_planted(Planted::DuplicateOnResume);
         if comes_as_overflow || !careless && session.out.inflight.iter().any(|e| e.is_copy_of(pos)) {
@@ -270,7 +279,11 @@ fn take_page(cx: &mut Context, id: SessionId, page: LogPage) {
         );
     }
     if let Some(session) = cx.plane.session(id) {
-        session.feed.came_to(page.upto);
+        session.feed.came_to(&page.upto);
+        // Otherwise the next owner would count the same loss again.
+        if page.trimmed > 0 && session.persistent && !core::mem::replace(&mut session.stored.moved, true) {
+            cx.plane.followups.push(Followup::Moved(id));
+        }
     }
 }
 
@@ -297,12 +310,13 @@ fn grant_of(
         }
     };
     // The index does not know since when a subscription is there.
-    let older = !spilled && pos.1 <= session.newest_start;
+    let older = !spilled && session.newest_start.covers(pos.0, pos.1);
     if older || session.subscriptions.len() <= MATCH_ONE_BY_ONE {
         let careless = spilled || is_planted(Planted::FilterStartIgnored);
         for (filter, s) in &session.subscriptions {
             if (careless || !s.start.covers(pos.0, pos.1)) && topic::matches(filter, message.topic()) {
-                let no_local = s.options.no_local || pos.1 <= s.own_from;
+                let no_local =
+                    s.options.no_local || s.own_from.as_ref().is_some_and(|from| from.covers(pos.0, pos.1));
                 add(s.options.qos, no_local, s.options.retain_as_published, s.id);
             }
         }
@@ -366,7 +380,7 @@ pub(crate) fn retained_bodies_read(
         return;
     }
     for entry in &mut session.out.inflight {
-        let body = entries.iter().find(|(seq, _)| entry.pos == Some((EMBEDDED, *seq)));
+        let body = entries.iter().find(|(seq, _)| entry.pos == Some(seq.located()));
         if let (Some((_, message)), Stage::Sent, None) = (body, entry.stage, &entry.message) {
             entry.message = Some(Arc::clone(message));
         }

@@ -209,7 +209,8 @@ impl Persistence {
     fn write_watermark(&mut self, cx: &mut Context) {
         let Flushing { pending, deferred, failed, todo, .. } = &self.flushing;
         let waits = *pending > 0 || *failed || !deferred.is_empty() || !todo.is_empty();
-        if waits || self.watermark.as_ref() == Some(&self.flushing.position) {
+        // A partitioned store is read by subject, so an old cursor costs nothing.
+        if waits || cx.is_partitioned() || self.watermark.as_ref() == Some(&self.flushing.position) {
             return;
         }
         if is_planted(Planted::CursorPastWatermark) {

@@ -22,6 +22,8 @@ const FORMAT_REPLAYS: u8 = 2;
 const FORMAT_CLAIMS: u8 = 2;
 /// Format of a session that a node of a cluster owns, with its claims, and of a group that one leads.
 const FORMAT_NODE: u8 = 3;
+/// Format of filters and cursors that have whole positions in place of single sequences.
+const FORMAT_PARTITIONS: u8 = 4;
 
 /// Value of [`crate::store::key::Space::Session`].
 #[derive(Clone, Debug, PartialEq)]
@@ -57,8 +59,10 @@ pub(crate) struct FilterRecord {
     pub start: Position,
     /// Number of the replay of retained messages that its SUBSCRIBE began; 0 = none.
     pub replay: u64,
-    /// See [`crate::session::Subscription::own_from`]. The last field, left out if it is 0.
-    pub own_from: Seq,
+    /// See [`crate::session::Subscription::own_from`].
+    pub own_from: Option<Box<Position>>,
+    /// The head of a partitioned log when the record was written. Otherwise its revision gives that position.
+    pub written: Option<Position>,
 }
 
 /// A message in flight, as stored.
@@ -84,7 +88,7 @@ pub(crate) struct StoredReplay {
     pub filter: Box<str>,
     pub number: u64,
     /// See [`crate::session::replays::Replay::fence`].
-    pub fence: Option<(Partition, Seq)>,
+    pub fence: Option<Position>,
     /// The last name that left the queue; empty = none.
     pub after: Box<str>,
 }
@@ -149,7 +153,7 @@ pub fn rewritten(space: Space, raw: &[u8]) -> Option<Bytes> {
         Space::Watermark => decode_watermark(raw).map(|(run, position)| encode_watermark(run, &position)),
         Space::Inbound => parse_inbound_tail(raw)
             .map(|(packet_id, owner)| Bytes::copy_from_slice(&inbound_tail(owner, packet_id))),
-        Space::Window | Space::Admin | Space::Node => None,
+        Space::Window | Space::Admin | Space::Node | Space::Outbox | Space::Owner => None,
     }
 }
 
@@ -159,7 +163,7 @@ fn format(input: &mut In<'_>) -> Option<()> {
 }
 
 fn either_format(input: &mut In<'_>) -> Option<u8> {
-    input.u8().filter(|f| matches!(*f, FORMAT | FORMAT_REPLAYS))
+    input.u8().filter(|f| matches!(*f, FORMAT | FORMAT_REPLAYS | FORMAT_PARTITIONS))
 }
 
 impl SessionRecord {
@@ -257,14 +261,18 @@ impl SessionRecord {
 impl FilterRecord {
     pub fn encode(&self) -> Bytes {
         let mut out = Out::default();
-        out.u8(FORMAT_REPLAYS);
+        out.u8(if self.written.is_some() { FORMAT_PARTITIONS } else { FORMAT_REPLAYS });
         out.u64(self.owner.0);
         out.u8(self.options.to_bits());
         out.u32(self.id);
         out.position(&self.start);
         out.u64(self.replay);
-        if self.own_from > Seq(0) {
-            out.u64(self.own_from.0);
+        let own_from = self.own_from.as_deref().cloned().unwrap_or_default();
+        if let Some(written) = &self.written {
+            out.position(&own_from);
+            out.position(written);
+        } else if own_from != Position::start() {
+            out.u64(own_from.get(Partition(0)).0);
         }
         Bytes::from(out.0)
     }
@@ -277,15 +285,22 @@ impl FilterRecord {
         let id = input.u32()?;
         let start = input.position()?;
         let replay = if format == FORMAT { 0 } else { input.u64()? };
-        let own_from = Seq(if input.0.is_empty() { 0 } else { input.u64()? });
-        input.end(FilterRecord { owner, options, id, start, replay, own_from })
+        let (own_from, written) = if format == FORMAT_PARTITIONS {
+            (input.position()?, Some(input.position()?))
+        } else {
+            (Position::at(Partition(0), Seq(if input.0.is_empty() { 0 } else { input.u64()? })), None)
+        };
+        let own_from = (own_from != Position::start()).then(|| Box::new(own_from));
+        input.end(FilterRecord { owner, options, id, start, replay, own_from, written })
     }
 }
 
 impl CursorRecord {
     pub fn encode(&self) -> Bytes {
         let mut out = Out::default();
-        out.u8(FORMAT_REPLAYS);
+        let vectors =
+            self.replays.iter().flat_map(|replay| &replay.fence).any(|fence| fence.iter().count() > 1);
+        out.u8(if vectors { FORMAT_PARTITIONS } else { FORMAT_REPLAYS });
         out.u64(self.owner.0);
         out.u64(self.live);
         out.position(&self.base);
@@ -313,9 +328,14 @@ impl CursorRecord {
             out.bytes(replay.filter.as_bytes());
             out.u64(replay.number);
             // No sequence is 0.
-            let (partition, seq) = replay.fence.unwrap_or_default();
-            out.u16(partition.0);
-            out.u64(seq.0);
+            let fence = replay.fence.clone().unwrap_or_default();
+            if vectors {
+                out.position(&fence);
+            } else {
+                let (partition, seq) = fence.iter().next().unwrap_or_default();
+                out.u16(partition.0);
+                out.u64(seq.0);
+            }
             out.bytes(replay.after.as_bytes());
         }
         Bytes::from(out.0)
@@ -353,8 +373,12 @@ impl CursorRecord {
             replays_upto = input.u64()?;
             for _ in 0..input.u32()? {
                 let (filter, number) = (Box::from(input.str()?), input.u64()?);
-                let fence = (Partition(input.u16()?), Seq(input.u64()?));
-                let fence = (fence.1 > Seq(0)).then_some(fence);
+                let fence = if format == FORMAT_PARTITIONS {
+                    input.position()?
+                } else {
+                    Position::at(Partition(input.u16()?), Seq(input.u64()?))
+                };
+                let fence = (fence != Position::start()).then_some(fence);
                 replays.push(StoredReplay { filter, number, fence, after: Box::from(input.str()?) });
             }
         }
@@ -466,9 +490,11 @@ mod tests {
             id: 268_435_455,
             start: Position::at(Partition(0), Seq(12)),
             replay: 9,
-            own_from: Seq(0),
+            own_from: None,
+            written: None,
         };
-        let changed = FilterRecord { own_from: Seq(13), ..filter.clone() };
+        let changed =
+            FilterRecord { own_from: Some(Box::new(Position::from_iter([Seq(13)]))), ..filter.clone() };
         for filter in [filter, changed] {
             assert_eq!(FilterRecord::decode(&filter.encode()), Some(filter));
         }
@@ -502,7 +528,7 @@ mod tests {
             replays: vec![StoredReplay {
                 filter: Box::from("a/#"),
                 number: 3,
-                fence: Some((Partition(0), Seq(8))),
+                fence: Some(Position::from_iter([Seq(8)])),
                 after: Box::from("a/b"),
             }],
         };

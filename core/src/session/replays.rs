@@ -8,7 +8,7 @@
 use crate::session::feed::Source;
 use crate::session::record::{CursorRecord, StoredReplay};
 use crate::session::{Session, Subscription};
-use crate::store::position::{Partition, Seq};
+use crate::store::position::Position;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -23,7 +23,7 @@ pub(crate) struct Replay {
     pub filter: Box<str>,
     pub number: u64,
     /// What is retained above this comes through the subscription. `None` = its SUBSCRIBE is not answered.
-    pub fence: Option<(Partition, Seq)>,
+    pub fence: Option<Position>,
     /// The last name that left the queue; empty = none.
     pub after: String,
     /// Its messages in the queue.
@@ -50,7 +50,7 @@ pub(crate) struct Replays {
 crate::field::fields! { Replays { all, of, filter_bytes, last, names } }
 
 impl Replays {
-    fn begin(&mut self, filter: &str, number: u64, fence: Option<(Partition, Seq)>, after: String) {
+    fn begin(&mut self, filter: &str, number: u64, fence: Option<Position>, after: String) {
         let filter = Box::from(filter);
         let replay = Replay { filter, number, fence, after, queued: 0, scanned: false };
         self.filter_bytes += replay.filter.len();
@@ -168,7 +168,7 @@ impl Session {
         let stored = |r: &Replay| StoredReplay {
             filter: r.filter.clone(),
             number: r.number,
-            fence: r.fence,
+            fence: r.fence.clone(),
             after: Box::from(&*r.after),
         };
         (replays.last, replays.all.values().map(stored).collect())
@@ -181,7 +181,7 @@ impl Session {
         filter: &str,
         number: u64,
         known: &CursorRecord,
-        revision: (Partition, Seq),
+        revision: Position,
         subscription: &Subscription,
     ) {
         if number == 0 {
@@ -193,7 +193,7 @@ impl Session {
         if !subscription.is_durable() || (listed.is_none() && number <= known.replays_upto) {
             return;
         }
-        let fence = listed.and_then(|r| r.fence).unwrap_or(revision);
+        let fence = listed.and_then(|r| r.fence.clone()).unwrap_or(revision);
         replays.begin(
             filter,
             number,

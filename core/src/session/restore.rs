@@ -57,7 +57,13 @@ impl Parts {
                 self.filters.push((filter, FilterRecord::decode(value)?, revision));
             }
             Space::Inbound => self.inbound.push(parse_inbound_tail(tail)?),
-            Space::Window | Space::Group | Space::Watermark | Space::Admin | Space::Node => {}
+            Space::Window
+            | Space::Group
+            | Space::Watermark
+            | Space::Admin
+            | Space::Node
+            | Space::Outbox
+            | Space::Owner => {}
         }
         Some(())
     }
@@ -127,7 +133,7 @@ impl Shard {
                 return Some(());
             }
             // They are not under a tenant's name, so this one is no record of ours.
-            Space::Admin | Space::Node => return None,
+            Space::Admin | Space::Node | Space::Outbox | Space::Owner => return None,
             Space::Session | Space::Filter | Space::Cursor | Space::Window | Space::Inbound => {}
         }
         let end = rest.iter().position(|b| *b == 0).unwrap_or(rest.len());
@@ -168,6 +174,7 @@ impl Shard {
         }
         self.quotas.answer_early_requests(&mut self.cx);
         self.begin_lease();
+        self.scans.cache().load_limited(&mut self.cx, &self.quotas);
         let ids: Vec<SessionId> =
             self.cx.plane.sessions.iter().map(|(idx, generation, _)| SessionId { idx, generation }).collect();
         for id in ids {
@@ -218,7 +225,8 @@ impl Shard {
             session.inbound = parts.inbound.into_iter().map(|(id, _)| id).collect();
         }
         for (filter, record, revision) in parts.filters {
-            let number = record.replay;
+            let (number, revision) =
+                (record.replay, record.written.clone().unwrap_or_else(|| Position::at(EMBEDDED, revision)));
             self.restore_filter(id, filter.clone(), record, changes);
             self.restore_replay(id, &filter, number, &cursor, revision);
         }
@@ -335,11 +343,11 @@ impl Shard {
         filter: &str,
         number: u64,
         cursor: &CursorRecord,
-        revision: Seq,
+        revision: Position,
     ) {
         let Some(session) = self.cx.plane.session(id) else { return };
         let Some(subscription) = session.subscriptions.get(filter).cloned() else { return };
-        session.restore_replay(filter, number, cursor, (EMBEDDED, revision), &subscription);
+        session.restore_replay(filter, number, cursor, revision, &subscription);
     }
 
     fn restore_filter(
@@ -366,8 +374,7 @@ impl Shard {
             doubtful: false,
         };
         let durable = subscription.is_durable();
-        session.newest_start =
-            session.newest_start.max(subscription.start.get(EMBEDDED)).max(record.own_from);
+        session.note_start(&subscription);
         session.subscriptions.insert(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
         let Some(tenant) = self.cx.tenant(tenant_id) else { return };
@@ -432,5 +439,7 @@ fn space_name(space: Space) -> &'static str {
         Space::Watermark => "watermark",
         Space::Admin => "admin",
         Space::Node => "node",
+        Space::Outbox => "outbox",
+        Space::Owner => "owner",
     }
 }

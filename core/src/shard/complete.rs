@@ -20,8 +20,10 @@ use crate::shard::ops::Op;
 use crate::shard::peer::InterestChange;
 use crate::shard::peer::InterestKind;
 use crate::shard::peer::{MemberRef, PeerMsg, Settled};
+use crate::store::partitioned::Response;
 use crate::store::port::{CommitResult, ReadResult, Refusal};
 use crate::subscribe::amend;
+use crate::subscribe::cache::Waiter;
 use crate::subscribe::scan::PageRequest;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
@@ -117,8 +119,16 @@ impl Shard {
                 }
             }
             Op::Asked { token, then } => self.asked_stored(token, then, &result),
+            Op::LowWater { request } => {
+                if matches!(result, CommitResult::Done { .. }) {
+                    crate::cluster::trimming::report_low_water(&mut self.cx, &self.groups, request);
+                }
+            }
             // Not commits.
-            Op::Page { .. }
+            Op::Owned { .. }
+            | Op::Verify { .. }
+            | Op::Retained { .. }
+            | Op::Page { .. }
             | Op::Bound { .. }
             | Op::Backlog { .. }
             | Op::Expire { .. }
@@ -141,7 +151,12 @@ impl Shard {
     }
 
     pub(crate) fn read_done(&mut self, id: OpId, result: ReadResult) {
-        let Some(op) = self.cx.ops.end(id) else { return };
+        if let Some(op) = self.cx.ops.end(id) {
+            self.complete_read(id, op, result);
+        }
+    }
+
+    fn complete_read(&mut self, id: OpId, op: Op, result: ReadResult) {
         match op {
             Op::Page { session } => pages::page_read(&mut self.cx, &self.quotas, id, session, result),
             Op::Bound { session } => pages::bound_read(&mut self.cx, &mut self.quotas, id, session, result),
@@ -151,17 +166,30 @@ impl Shard {
             Op::Expire { session, epoch } => {
                 self.expiry.backlog_front_read(&mut self.cx, &mut self.persistence, session, epoch, result)
             }
-            Op::Count { session, token } => read::backlog_counted(&mut self.cx, token, session, &result),
+            Op::Count { session, token } => read::backlog_counted(&mut self.cx, token, session, result),
             Op::Revive { session } => pages::bodies_read(&mut self.cx, &self.quotas, id, session, result),
             Op::GroupPage { idx, generation } => {
                 self.groups.page_read(&mut self.cx, id, (idx, generation), result)
             }
             Op::Arrive { conn, admission } => {
-                let at = if let ReadResult::Barrier { at } = result { Some(at) } else { None };
-                self.arrival_told(conn, admission, at);
+                let found = match result {
+                    ReadResult::Barrier { at } => Some((at, false)),
+                    other => match other.into_response() {
+                        Some(Response::Session { at, stored }) => Some((at, stored)),
+                        _ => None,
+                    },
+                };
+                self.arrival_told(conn, admission, found);
             }
             Op::Fence { conn } => self.fence_read(conn),
             Op::Bring { client } => self.brought(client, result),
+            Op::Owned { node } => self.owned_read(node, result),
+            Op::Verify { client } => self.verified(client, result),
+            Op::Retained { tenant, filter, token } => {
+                self.scans.cache().page_read(&mut self.cx, (tenant, filter), token, result);
+                self.serve_retained();
+            }
+            Op::LowWater { .. } => {}
             // Not reads.
             Op::Connect(_)
             | Op::Publish { .. }
@@ -196,37 +224,12 @@ impl Shard {
             | Op::Revive { .. }
             | Op::GroupPage { .. }
             | Op::Arrive { .. }
+            | Op::Owned { .. }
+            | Op::Verify { .. }
+            | Op::Retained { .. }
             | Op::Fence { .. } => {
                 self.cx.plane.counters.store_failures += 1;
-                let failed = ReadResult::Failed(Refusal::Unavailable);
-                match op {
-                    Op::Page { session } => pages::page_read(&mut self.cx, &self.quotas, id, session, failed),
-                    Op::Bound { session } => {
-                        pages::bound_read(&mut self.cx, &mut self.quotas, id, session, failed)
-                    }
-                    Op::Backlog { session } => {
-                        offline::backlog_read(&mut self.cx, &mut self.quotas, id, session, failed)
-                    }
-                    Op::Expire { session, epoch } => self.expiry.backlog_front_read(
-                        &mut self.cx,
-                        &mut self.persistence,
-                        session,
-                        epoch,
-                        failed,
-                    ),
-                    Op::Count { session, token } => {
-                        read::backlog_counted(&mut self.cx, token, session, &failed)
-                    }
-                    Op::Revive { session } => {
-                        pages::bodies_read(&mut self.cx, &self.quotas, id, session, failed)
-                    }
-                    Op::GroupPage { idx, generation } => {
-                        self.groups.page_read(&mut self.cx, id, (idx, generation), failed);
-                    }
-                    Op::Arrive { conn, admission } => self.arrived(conn, admission, None),
-                    Op::Fence { conn } => self.fence_read(conn),
-                    _ => {}
-                }
+                self.complete_read(id, op, ReadResult::Failed(Refusal::Unavailable));
             }
             Op::Auth { conn } => {
                 self.reauthenticated(conn, AuthAnswer::Refuse { reason: Reason::SERVER_BUSY });
@@ -234,6 +237,16 @@ impl Shard {
             // A read or a commit: either way the store is asked again.
             Op::Bring { client } => self.brought(client, ReadResult::Failed(Refusal::Unavailable)),
             op => self.complete(op, CommitResult::Unknown),
+        }
+    }
+
+    /// Repeats the requests that waited for retained messages to be loaded.
+    pub(crate) fn serve_retained(&mut self) {
+        for waiter in self.scans.cache().take_ready() {
+            match waiter {
+                Waiter::Peer(from, msg) => self.peer(from, msg),
+                Waiter::Admin(token, ask) => self.ask(token, ask),
+            }
         }
     }
 
@@ -279,6 +292,9 @@ impl Shard {
             }
             PeerMsg::RetainedGet { tenant, session, fence, names } => {
                 self.scans.retained_get(&mut self.cx, from, tenant, session, fence, names);
+            }
+            PeerMsg::RetainedLoad { tenant, filters, conn } => {
+                self.scans.cache().preload(&mut self.cx, from, tenant, filters, conn)
             }
             PeerMsg::RetainedGot { session, entries } => {
                 pages::retained_bodies_read(&mut self.cx, &self.quotas, session, &entries)
@@ -360,7 +376,9 @@ fn name(op: &Op) -> &'static str {
         Op::Amend { .. } => "filters in doubt",
         Op::Will { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",
-        Op::Watermark => "watermark",
+        Op::Owned { .. } | Op::Verify { .. } => "session lookup",
+        Op::Retained { .. } => "retained messages",
+        Op::LowWater { .. } | Op::Watermark => "watermark",
         Op::Arrive { .. } | Op::Fence { .. } => "barrier",
         Op::Bring { .. } => "session on its way here",
         Op::Lead { .. } | Op::Unlead { .. } => "leader of a group",

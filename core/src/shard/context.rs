@@ -146,7 +146,10 @@ impl Context {
     }
 
     /// Begins a commit.
-    pub(crate) fn commit(&mut self, op: Op, writes: Vec<Write>, class: Durability) -> crate::ids::OpId {
+    pub(crate) fn commit(&mut self, op: Op, mut writes: Vec<Write>, class: Durability) -> crate::ids::OpId {
+        if self.is_partitioned() {
+            crate::cluster::records::index_owner(self.node().unwrap_or_default(), &mut writes);
+        }
         let id = self.begin(op);
         self.effects.push(Effect::Commit { op: id, writes, class });
         id
@@ -227,6 +230,12 @@ impl Context {
     #[inline]
     pub(crate) const fn is_clustered(&self) -> bool {
         self.membership.is_some()
+    }
+
+    /// Whether the store is [partitioned](crate::store::partitioned).
+    #[inline]
+    pub(crate) fn is_partitioned(&self) -> bool {
+        self.plane.head.is_partitioned()
     }
 
     /// The node that takes over a client's session.

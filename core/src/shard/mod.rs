@@ -186,6 +186,7 @@ impl Shard {
                 let rules = core::mem::take(&mut self.cx.tenancy.rules);
                 self.cx.set_tenancy(tenancy);
                 self.quotas.apply_limits(&mut self.cx);
+                self.scans.cache().load_limited(&mut self.cx, &self.quotas);
                 rights::refresh_rights(&mut self.cx, &rules);
                 if changed || limited || self.quotas.has_offline_limits() {
                     offline::offline_limits_changed(&mut self.cx);

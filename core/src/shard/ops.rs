@@ -4,6 +4,7 @@
 use crate::ask::Asked;
 use crate::conn::handshake::Admission;
 use crate::group::GroupName;
+use crate::ids::NodeId;
 use crate::ids::{ConnId, OpId, SessionId, TenantId};
 use crate::message::Message;
 use crate::session::ClientKey;
@@ -112,6 +113,14 @@ pub(crate) enum Op {
     Asked { token: u64, then: Asked },
     /// Re-authentication of a connection.
     Auth { conn: ConnId },
+    /// Reads a page of a departed node's sessions.
+    Owned { node: NodeId },
+    /// Checks for a stored session of a client that was accepted without the store.
+    Verify { client: ClientKey },
+    /// Loads a page of retained messages.
+    Retained { tenant: TenantId, filter: Box<str>, token: u64 },
+    /// Waits for this shard's earlier commits, and then reports its low-water marks.
+    LowWater { request: u64 },
 }
 
 /// The outstanding operations.

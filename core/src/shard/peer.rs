@@ -97,6 +97,15 @@ pub enum Settled {
 /// A message between shards.
 #[derive(Clone, Debug)]
 pub enum PeerMsg {
+    /// Asks the home shard to load the retained messages of a SUBSCRIBE. It responds with [`PeerMsg::Fence`].
+    RetainedLoad {
+        /// The subscriber's tenant.
+        tenant: TenantId,
+        /// The filters that receive retained messages.
+        filters: Vec<Box<str>>,
+        /// The subscriber's connection.
+        conn: ConnId,
+    },
     /// Does a node that is gone still own sessions among the clients of the receiver?
     Remains {
         /// The node.

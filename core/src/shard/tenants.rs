@@ -76,6 +76,10 @@ pub(crate) struct TenantState {
     pub spread: bool,
     /// What its clients have here of what may be limited.
     pub usage: Usage,
+    /// On the home shard: the number and size of the retained messages in a partitioned store.
+    pub retained_totals: Option<(u64, u64)>,
+    /// `retained` holds all of them, so `usage` is more current than `retained_totals`.
+    pub has_all_retained: bool,
 }
 
 impl TenantState {
@@ -97,6 +101,8 @@ impl TenantState {
             sys: SysTree::default(),
             spread: true,
             usage: Usage::default(),
+            retained_totals: None,
+            has_all_retained: false,
         }
     }
 
@@ -241,6 +247,7 @@ impl Context {
         self.tenants.get(tenant.0 as usize).map_or_else(Usage::default, |t| {
             let mut usage = t.usage.clone();
             usage.subscriptions = t.counters.subscriptions;
+            (usage.retained_messages, usage.retained_bytes) = t.retained_usage();
             usage
         })
     }

@@ -107,7 +107,10 @@ impl Shard {
             let own = session.subscriptions.keys().filter(|filter| !filter.starts_with("$share/"));
             own.map(|filter| (session.mount.tenant(), &**filter))
         });
-        self.cx.demand.narrow(self.cx.plane.now.mono, subscribed.chain(self.groups.filters()));
+        self.cx.demand.narrow(
+            self.cx.plane.now.mono,
+            subscribed.chain(self.groups.filters()).chain(self.scans.cache().filters()),
+        );
     }
 
     fn fire(&mut self, timer: Timer) {
@@ -132,6 +135,8 @@ impl Shard {
             Timer::Floor => {
                 self.tell_floors();
                 self.narrow_demand();
+                self.review_directory();
+                self.scans.cache().evict(&mut self.cx, &self.quotas);
                 self.groups.expire_orphans(&mut self.cx);
                 self.scans.sweep_expired(&mut self.cx);
                 self.expiry.sweep_expired(&mut self.cx);
@@ -162,7 +167,10 @@ impl Shard {
                     self.quotas.wake_deliveries(&mut self.cx, tenant);
                 }
             }
-            Timer::Bring => self.bring_due(),
+            Timer::Bring => {
+                self.bring_due();
+                self.scans.cache().retry(&mut self.cx);
+            }
             Timer::Lease => self.lease_due(),
             Timer::Inherit => self.inherit_due(),
             Timer::Unlead => self.groups.retry_resignations(&mut self.cx),

@@ -27,6 +27,10 @@ pub enum Space {
     Admin = 8,
     /// The nodes that share a store, under mast's own name (rest = the node's number, big-endian).
     Node = 9,
+    /// A message that was committed with keys and has yet to reach its partition (rest = client id, NUL, a unique name).
+    Outbox = 10,
+    /// The index of sessions by owner (rest = the node's number in hexadecimal, NUL, client id).
+    Owner = 11,
 }
 
 impl Space {
@@ -49,6 +53,8 @@ impl Space {
             7 => Some(Space::Watermark),
             8 => Some(Space::Admin),
             9 => Some(Space::Node),
+            10 => Some(Space::Outbox),
+            11 => Some(Space::Owner),
             _ => None,
         }
     }

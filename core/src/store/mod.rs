@@ -5,6 +5,8 @@
 //! contract suite.
 
 pub mod key;
+#[doc(hidden)]
+pub mod partitioned;
 pub mod port;
 pub mod position;
 

@@ -147,6 +147,9 @@ pub enum Read {
     /// Answered once the asking shard has been told ([`Committed`]) of everything that any node's commit was reported
     /// as done for before this was asked. Of a store that several nodes share, like [`Read::Client`].
     Barrier,
+    /// A request that only a partitioned store receives.
+    #[doc(hidden)]
+    Partitioned(Box<super::partitioned::Query>),
 }
 
 /// A read of the log by filters.
@@ -219,6 +222,9 @@ pub enum ReadResult {
     },
     /// The store could not read.
     Failed(Refusal),
+    /// The response to [`Read::Partitioned`].
+    #[doc(hidden)]
+    Partitioned(Box<super::partitioned::Response>),
 }
 
 /// A page of the log.

@@ -11,6 +11,62 @@ pub struct Partition(pub u16);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seq(pub u64);
 
+const INDEX_BITS: u32 = 9;
+const PARTITION_SHIFT: u32 = 55;
+
+impl Partition {
+    /// The highest partition number.
+    pub const LAST: Partition = Partition(510);
+
+    /// The sequence before the partition's first message.
+    pub const fn start(self) -> Seq {
+        Seq((self.0 as u64) << PARTITION_SHIFT)
+    }
+
+    /// The sequence at which a closed partition ends.
+    pub const fn end(self) -> Seq {
+        Seq(self.start().0 | ((1 << PARTITION_SHIFT) - 1))
+    }
+}
+
+/// Outside partition 0, a sequence consists of its partition, a stream sequence and an index in that stream message.
+impl Seq {
+    /// The most MQTT messages in one stream message.
+    pub const PACK: usize = 1 << INDEX_BITS;
+
+    /// Message `index` of a stream message.
+    pub const fn packed(partition: Partition, stream_seq: u64, index: usize) -> Seq {
+        Seq(partition.start().0 | stream_seq << INDEX_BITS | index as u64)
+    }
+
+    /// The sequence that covers a whole stream message.
+    pub const fn through(partition: Partition, stream_seq: u64) -> Seq {
+        Seq::packed(partition, stream_seq, Seq::PACK - 1)
+    }
+
+    /// The stream sequence given to [`Seq::packed`].
+    pub const fn in_stream(self) -> u64 {
+        (self.0 - self.partition().start().0) >> INDEX_BITS
+    }
+
+    /// The partition that this sequence belongs to.
+    pub const fn partition(self) -> Partition {
+        Partition((self.0 >> PARTITION_SHIFT) as u16)
+    }
+
+    pub(crate) const fn located(self) -> (Partition, Seq) {
+        (self.partition(), self)
+    }
+}
+
+impl FromIterator<Seq> for Position {
+    fn from_iter<I: IntoIterator<Item = Seq>>(seqs: I) -> Position {
+        let mut position = Position::start();
+        seqs.into_iter().for_each(|seq| position.raise(seq.partition(), seq));
+        position
+    }
+}
+
 /// A vector position: for each partition the last sequence that it covers. A partition that is not
 /// listed stands at 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -80,6 +136,27 @@ impl Position {
             *seq = (*seq).min(other.get(*partition));
         }
         self.parts.retain(|(_, seq)| *seq > Seq(0));
+    }
+
+    /// Raises this position to the larger of both in every partition.
+    pub fn raise_to(&mut self, other: &Position) {
+        other.iter().for_each(|(partition, seq)| self.raise(partition, seq));
+    }
+
+    /// Whether this is a position in a [partitioned store](super::partitioned).
+    #[inline]
+    pub fn is_partitioned(&self) -> bool {
+        self.parts.last().is_some_and(|(partition, _)| partition.0 > 0)
+    }
+
+    /// The number of stored entries from here to `head`. A pack counts as one, and so does a closed partition.
+    pub(crate) fn distance_to(&self, head: &Position) -> u64 {
+        let distance = |(partition, seq): (Partition, Seq)| match self.get(partition) {
+            own if partition.0 == 0 => seq.0.saturating_sub(own.0),
+            own if seq == partition.end() => u64::from(own < seq),
+            own => seq.in_stream().saturating_sub(own.in_stream()),
+        };
+        head.iter().map(distance).sum()
     }
 
     /// The entries, sorted by partition.

@@ -99,6 +99,7 @@ fn amend_later(cx: &mut Context, id: SessionId) {
 
 /// The write of a filter as it is now; `replay` = what its retained messages are sent as.
 pub(super) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: u64) -> Option<Write> {
+    let written = cx.is_partitioned().then(|| cx.plane.head.clone());
     let session = cx.plane.session(id)?;
     session.stored.revision?;
     let subscription = session.subscriptions.get(filter)?;
@@ -108,7 +109,8 @@ pub(super) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: 
         id: subscription.id,
         start: subscription.start.clone(),
         replay,
-        own_from: subscription.own_from,
+        own_from: subscription.own_from.clone(),
+        written,
     };
     let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
     let key = cx.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);

@@ -53,11 +53,13 @@ pub(crate) struct Commits {
     waiting: Vec<(u64, ConnId)>,
     /// CONNECTs that wait in the same way.
     arrivals: Vec<Arrival>,
+    /// Connections whose SUBSCRIBE waits for both its barrier and its retained messages.
+    loading: Vec<ConnId>,
     /// Ends of tenants that wait until so many are delivered, with the question's token.
     pub asked: Vec<(u64, u64, TenantId)>,
 }
 
-crate::field::fields! { Commits { announced, delivered, waiting, arrivals, asked } }
+crate::field::fields! { Commits { announced, delivered, waiting, arrivals, loading, asked } }
 
 /// A CONNECT for which the store has said that everything written before it was announced.
 #[derive(Debug)]
@@ -66,7 +68,8 @@ struct Arrival {
     until: u64,
     conn: ConnId,
     admission: Box<Admission>,
-    at: Seq,
+    /// The barrier's sequence, and whether the store reported a session.
+    at: (Seq, bool),
 }
 
 crate::field::fields! { Arrival { until, conn, admission, at } }
@@ -85,7 +88,7 @@ impl Shard {
         }
         conn.fence = if cut_off { Fence::Alone } else { Fence::Waiting };
         if shared {
-            self.want_filters(id, frame);
+            self.want_filters(id, frame, !cut_off && self.cx.is_partitioned());
         }
         if shared && !cut_off {
             // What was acknowledged on other nodes counts too.
@@ -100,15 +103,21 @@ impl Shard {
     }
 
     /// Requests the filters of a SUBSCRIBE from the cluster, so that they are in effect after its barrier.
-    fn want_filters(&mut self, id: ConnId, frame: &codec::Frame<'_>) {
-        let Some((session, version)) = self.cx.plane.conn(id).map(|conn| (conn.session, conn.version)) else {
+    /// With `preload`, the SUBSCRIBE also waits for their retained messages.
+    fn want_filters(&mut self, id: ConnId, frame: &codec::Frame<'_>, preload: bool) {
+        let Some((session, version, tenant)) =
+            self.cx.plane.conn(id).map(|conn| (conn.session, conn.version, conn.mount.tenant()))
+        else {
             return;
         };
         let Ok(codec::Packet::Subscribe(packet)) = codec::decode(frame, version) else { return };
+        let mut filters = Vec::new();
         for (filter, options) in
             packet.filters.iter().take(self.cx.plane.settings.max_filters_per_subscribe as usize)
         {
-            let filter = topic::split_share(filter).ok().flatten().map_or(filter, |shared| shared.filter);
+            let shared = topic::split_share(filter).ok().flatten();
+            let retained = preload && shared.is_none() && options.retain_handling < 2;
+            let filter = shared.map_or(filter, |shared| shared.filter);
             let valid = topic::check_filter(filter, &self.cx.plane.settings.topic_limits).is_ok();
             let Some(session) = self.cx.plane.session(session).filter(|_| valid) else { continue };
             if session
@@ -116,9 +125,13 @@ impl Shard {
                 .as_ref()
                 .is_none_or(|rights| rights.check(&Request::subscribe(filter, options.qos)).allowed)
             {
-                let tenant = session.mount.tenant();
                 self.cx.want(tenant, filter);
+                filters.extend(retained.then(|| Box::from(filter)));
             }
+        }
+        if !filters.is_empty() {
+            self.commits.loading.push(id);
+            self.cx.send(self.cx.home(tenant), PeerMsg::RetainedLoad { tenant, filters, conn: id });
         }
     }
 
@@ -142,7 +155,7 @@ impl Shard {
 
     /// The store has answered what a CONNECT at one of several nodes waited for. The records that tell where its session is were
     /// announced before that, and may still wait for their turn.
-    pub(crate) fn arrival_told(&mut self, conn: ConnId, admission: Box<Admission>, at: Option<Seq>) {
+    pub(crate) fn arrival_told(&mut self, conn: ConnId, admission: Box<Admission>, at: Option<(Seq, bool)>) {
         let until = self.commits.announced;
         match at {
             Some(at) if until > self.commits.delivered => {
@@ -154,6 +167,10 @@ impl Shard {
 
     /// The mail that was there when a SUBSCRIBE came has been read.
     pub(crate) fn fence_read(&mut self, conn: ConnId) {
+        if let Some(at) = self.commits.loading.iter().position(|id| *id == conn) {
+            self.commits.loading.swap_remove(at);
+            return;
+        }
         self.commits.waiting.push((self.commits.announced, conn));
         self.pass_fences();
     }

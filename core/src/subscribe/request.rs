@@ -11,12 +11,11 @@ use crate::session::persistence;
 use crate::session::rights;
 use crate::session::sharing;
 use crate::session::{Sub, SubKey, Subscription};
+use crate::shard::Shard;
 use crate::shard::ops::Op;
 use crate::shard::peer::{InterestChange, MemberRef, PeerMsg};
-use crate::shard::{EMBEDDED, Shard};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
-use crate::store::position::Seq;
 use crate::subscribe::amend;
 use crate::subscribe::gate::{Gate, GateKind, Stored};
 use crate::subscribe::scan::ScanRequest;
@@ -174,9 +173,9 @@ impl Shard {
         let start =
             existing.as_ref().filter(|e| e.is_durable()).map_or_else(|| head.clone(), |e| e.start.clone());
         let own_from = match &existing {
-            Some(e) if e.options.no_local && !options.no_local => head.get(EMBEDDED),
-            Some(e) => e.own_from,
-            None => Seq(0),
+            Some(e) if e.options.no_local && !options.no_local => Some(Box::new(head.clone())),
+            Some(e) => e.own_from.clone(),
+            None => None,
         };
         let confirmed = existing.as_ref().is_some_and(|e| e.confirmed) || session.stored.revision.is_none();
         let subscription = Subscription {
@@ -196,7 +195,7 @@ impl Shard {
         if existing.as_ref().and_then(read_from) != read_from(&subscription) {
             session.log_filters = None;
         }
-        session.newest_start = session.newest_start.max(subscription.start.get(EMBEDDED)).max(own_from);
+        session.note_start(&subscription);
         session.subscriptions.insert(Box::from(raw), subscription.clone());
         let index = pass.gate.codes.len();
         // [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11]

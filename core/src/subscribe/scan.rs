@@ -1,6 +1,7 @@
 //! Retained messages for new subscriptions: page by page from the tenant's home shard, as fast as the
 //! receiver takes them, in bounded steps; cancelled by UNSUBSCRIBE and by the session's leaving.
 
+use super::cache::{RetainedCache, Waiter};
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::message::{Message, QoS};
 use crate::session::feed::{Queued, Source};
@@ -49,7 +50,7 @@ struct Scan {
     /// Here between pages; travels with the request for one.
     cursor: Option<Box<RetainedCursor>>,
     /// What is retained above this was delivered live: the subscription was in effect before.
-    fence: (Partition, Seq),
+    fence: Position,
 }
 
 crate::field::fields! { Scan { session, request, cursor, fence } }
@@ -85,11 +86,14 @@ pub(crate) struct Scans {
     due: Vec<PageRequest>,
     early_gets: Vec<EarlyGet>,
     racing: RacingUpdates,
+    cache: RetainedCache,
+    /// The end of the last announcement from a partition above 0. All shards receive those in the same order.
+    last_announced: Option<(Partition, Seq)>,
     /// The tenant and topic at which the expiry sweep continues.
     sweep: (u32, Option<Box<RetainedCursor>>),
 }
 
-crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing, sweep } }
+crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing, cache, last_announced, sweep } }
 
 impl Scans {
     pub fn has_ready(&self) -> bool {
@@ -99,6 +103,13 @@ impl Scans {
     /// The store announced commits, which may outdate pages in transit.
     pub fn announced(&mut self, batch: &Committed) {
         self.racing.announced(batch);
+        if batch.partition != EMBEDDED {
+            self.last_announced = Some((batch.partition, batch.upto));
+        }
+    }
+
+    pub const fn cache(&mut self) -> &mut RetainedCache {
+        &mut self.cache
     }
 
     /// What asked too early may ask again.
@@ -181,7 +192,7 @@ impl Scans {
     /// Begins to send retained messages of a subscription that is in effect.
     pub(super) fn begin(&mut self, cx: &mut Context, session: SessionId, request: ScanRequest) {
         // An UNSUBSCRIBE may have overtaken a SUBSCRIBE that the store still had [MQTT-3.10.4-2].
-        let fence = (EMBEDDED, cx.plane.head.get(EMBEDDED));
+        let fence = cx.plane.head.clone();
         let attached = cx.plane.is_attached(session);
         let Some(state) = cx.plane.session(session) else { return };
         if !state.subscriptions.contains_key(&request.filter) {
@@ -191,7 +202,7 @@ impl Scans {
         if request.replay > 0 {
             // Gone: a later SUBSCRIBE was faster.
             let Some(replay) = state.replay(request.replay) else { return };
-            replay.fence = Some(fence);
+            replay.fence = Some(fence.clone());
         }
         // A second SUBSCRIBE of a filter replaces the scan of the first.
         state.end_replays_of(&request.filter, if request.replay == 0 { u64::MAX } else { request.replay });
@@ -208,7 +219,8 @@ impl Scans {
         let Some(session) = cx.plane.session(id) else { return };
         let mut due = Vec::new();
         for replay in session.replays.iter().flat_map(|r| r.all.values()) {
-            let (Some(fence), Some(s)) = (replay.fence, session.subscriptions.get(&replay.filter)) else {
+            let (Some(fence), Some(s)) = (replay.fence.clone(), session.subscriptions.get(&replay.filter))
+            else {
                 continue;
             };
             let (filter, qos, sub_id) = (replay.filter.clone(), s.options.qos, s.id);
@@ -228,7 +240,7 @@ impl Scans {
         session: SessionId,
         request: ScanRequest,
         cursor: RetainedCursor,
-        fence: (Partition, Seq),
+        fence: Position,
     ) {
         let cursor = Some(Box::new(cursor));
         let token = cx.new_token();
@@ -276,8 +288,8 @@ impl Scans {
         }
         let Some(cursor) = scan.cursor.take() else { return };
         // The home shard must have seen every update that this shard has delivered.
-        let fence = (EMBEDDED, cx.plane.head.get(EMBEDDED));
-        self.racing.begin(token, fence.1);
+        let fence = self.last_announced.unwrap_or((EMBEDDED, cx.plane.head.get(EMBEDDED)));
+        self.racing.begin(token);
         let home = cx.home(tenant);
         let max = PAGE.min(room as u32);
         cx.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
@@ -289,6 +301,10 @@ impl Scans {
         if !cx.plane.head.covers(fence.0, fence.1) {
             self.early.push(PageRequest { from, tenant, cursor, fence, max, token });
             return;
+        }
+        if let Some(waiters) = self.cache.waiters(cx, tenant, cursor.filter()) {
+            return waiters
+                .push(Waiter::Peer(from, PeerMsg::RetainedRead { tenant, cursor, fence, max, token }));
         }
         let now = cx.plane.now.wall;
         let Some(state) = cx.tenant(tenant) else { return };
@@ -329,7 +345,7 @@ impl Scans {
         let Some(scan) = self.scans.get_mut(&token) else { return };
         let (session, request) = (scan.session, scan.request.clone());
         scan.cursor = Some(cursor);
-        entries.retain(|(seq, _)| *seq <= scan.fence.1);
+        entries.retain(|(seq, _)| scan.fence.covers(seq.partition(), *seq));
         self.racing.remove_stale(&mut entries);
         self.racing.end(token);
         for (seq, message) in entries {
@@ -365,6 +381,12 @@ impl Scans {
         if cx.restoring || !cx.plane.head.covers(fence.0, fence.1) {
             self.early_gets.push((from, tenant, session, fence, names));
             return;
+        }
+        for name in &names {
+            if let Some(waiters) = self.cache.waiters(cx, tenant, name) {
+                return waiters
+                    .push(Waiter::Peer(from, PeerMsg::RetainedGet { tenant, session, fence, names }));
+            }
         }
         let Some(state) = cx.tenant(tenant) else { return };
         let found = names.iter().filter_map(|name| state.retained.get(name));
@@ -446,7 +468,7 @@ fn queue_retained(
         session,
         Queued {
             message,
-            pos: (qos > QoS::AtMostOnce).then_some((EMBEDDED, seq)),
+            pos: (qos > QoS::AtMostOnce).then_some(seq.located()),
             source: Source::Retained { replay: request.replay },
             qos,
             retain: true,
@@ -494,7 +516,7 @@ mod tests {
         let id = connect(&mut cx, "c");
         let request =
             ScanRequest { filter: "#".into(), qos: QoS::AtLeastOnce, sub_id: 0, replay: 0, resumed: false };
-        scans.start_scan(&mut cx, id, request, RetainedCursor::new("#"), (EMBEDDED, Seq(0)));
+        scans.start_scan(&mut cx, id, request, RetainedCursor::new("#"), Position::start());
         for (queued_bytes, requests) in [(usize::MAX, 0), (0, 1)] {
             cx.plane.session(id).unwrap().feed.pending_bytes = queued_bytes;
             scans.wake(id);

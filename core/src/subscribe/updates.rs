@@ -12,18 +12,21 @@ use alloc::vec::Vec;
 /// The retained updates announced since the oldest outstanding page request.
 #[derive(Debug, Default)]
 pub(crate) struct RacingUpdates {
-    /// The log position that each requested page will reflect, by token.
-    requests: BTreeMap<u64, Seq>,
+    /// The number of updates before each request, by token.
+    requests: BTreeMap<u64, usize>,
     /// The same requests, oldest first.
-    by_position: BTreeSet<(Seq, u64)>,
+    by_position: BTreeSet<(usize, u64)>,
     updates: VecDeque<(Seq, Arc<Message>)>,
+    /// The number of updates that have left `updates`.
+    removed: usize,
 }
 
-crate::field::fields! { RacingUpdates { requests, by_position, updates } }
+crate::field::fields! { RacingUpdates { requests, by_position, updates, removed } }
 
 impl RacingUpdates {
-    /// Registers a request for a page that reflects the log at least up to `head`.
-    pub fn begin(&mut self, token: u64, head: Seq) {
+    /// Registers a request for a page that reflects all updates announced so far.
+    pub fn begin(&mut self, token: u64) {
+        let head = self.removed + self.updates.len();
         self.requests.insert(token, head);
         self.by_position.insert((head, token));
     }
@@ -51,7 +54,8 @@ impl RacingUpdates {
     pub fn end(&mut self, token: u64) {
         let Some(head) = self.requests.remove(&token) else { return };
         self.by_position.remove(&(head, token));
-        let oldest = self.by_position.first().map_or(Seq(u64::MAX), |(head, _)| *head);
-        self.updates.drain(..self.updates.partition_point(|(seq, _)| *seq <= oldest));
+        let oldest = self.by_position.first().map_or(self.removed + self.updates.len(), |(head, _)| *head);
+        self.updates.drain(..oldest - self.removed);
+        self.removed = oldest;
     }
 }

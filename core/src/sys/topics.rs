@@ -52,9 +52,10 @@ pub(crate) fn sys_report(
 /// Updates the tenants' counters that are not maintained per packet.
 fn gather_counters(cx: &mut Context) {
     for (id, tenant) in (0..).map(TenantId).zip(&mut cx.tenants) {
+        (tenant.counters.stored, tenant.counters.stored_bytes) = tenant.retained_usage();
         let (counters, usage) = (&mut tenant.counters, &tenant.usage);
         counters.dropped = cx.plane.drops.of(id).map_or(0, |drops| drops.totals().sum());
-        (counters.stored, counters.stored_bytes) = (usage.retained_messages, usage.retained_bytes);
+
         (counters.inflight, counters.shared_groups) = (0, usage.shared_groups);
     }
     for conn in cx.plane.conns.iter_mut().flatten() {

@@ -168,7 +168,9 @@ impl Node {
             }
             Read::Barrier if self.cluster.is_some() => ReadResult::Barrier { at: Seq(self.head) },
             // No other node has a session that could be taken.
-            Read::Client { .. } | Read::Barrier => ReadResult::Failed(Refusal::Unavailable),
+            Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {
+                ReadResult::Failed(Refusal::Unavailable)
+            }
         }
     }
 }

@@ -133,6 +133,9 @@ impl Control {
         let (rules, limits) = (self.rights().rules(&registry), self.limits(&registry));
         self.store.set_log_limits(&registry, &limits);
         let config = self.config.load();
+        if let Some(log) = self.shared_store().and_then(NatsClient::log) {
+            log.configure(crate::nats::LogSettings::of(&config, self.mailboxes.len()));
+        }
         let settings = crate::config::core_settings::settings_of(&config);
         for mailbox in &self.mailboxes {
             let tenancy =

@@ -112,6 +112,8 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
         quoted(&cluster.name),
         cluster.max_bytes.saturating_add(BESIDE),
     );
+    text +=
+        &format!("server_tags: [ {} ]\n", quoted(&crate::nats::log::placement::tag(&server_name(config))));
     let (bind, tls) = (cluster.members_bind(), tls(cluster));
     if !cluster.cores.is_empty() {
         text += &format!(

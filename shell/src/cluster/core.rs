@@ -135,6 +135,10 @@ impl CoreServer {
         } else {
             check_port("route_port", cluster.members_bind(), cluster.route_port)?;
         }
+        let growth =
+            if cluster.cores.is_empty() { Ok(None) } else { super::growth::Growth::prepare(&home.dir) };
+        let growth =
+            growth.map_err(|error| format!("cannot add cores to {}: {error}", home.dir.display()))?;
         let file = home.write(&conf::core(config, &credentials, &home.dir))?;
         let server = Server::start(program, file).map_err(|e| format!("cannot start a thread: {e}"))?;
         let url = || conf::own_url(cluster);
@@ -155,11 +159,20 @@ impl CoreServer {
                 }
             }),
         ]);
+        let account = Api::new(client, None, "", Patience::fixed(PATIENCE));
+        tasks.extend(growth.map(|growth| {
+            tokio::spawn(growth.run(
+                account.clone(),
+                watch.name.clone(),
+                watch.replicas(),
+                health.register("growth"),
+            ))
+        }));
         Ok(CoreServer {
             server,
             watch,
             members,
-            account: Api::new(client, None, "", Patience::fixed(PATIENCE)),
+            account,
             tasks,
             has_peers: !cluster.cores.is_empty(),
             _home: home,

@@ -225,6 +225,11 @@ async fn ask(api: &Api, link: &mut Link, config: &Config) -> Result<(), String> 
         if told["ready"] != true {
             return Err("JetStream has no leader: a majority of the cores must be running".to_owned());
         }
+        if api.publish(super::growth::GROWING.to_owned(), HeaderMap::new(), Bytes::new()).await
+            != Err(ApiError::Nobody)
+        {
+            return Err("the first core is handing its data to the new cores".to_owned());
+        }
         let replicas = told["replicas"].as_u64().and_then(|n| u8::try_from(n).ok()).unwrap_or(1);
         link.replicas = if cluster.replicas == 0 { replicas } else { cluster.replicas };
         link.max_bytes = told["max_bytes"].as_u64().unwrap_or(cluster.max_bytes);

@@ -308,7 +308,7 @@ impl Watch {
     }
 
     /// Copies that streams should have.
-    fn replicas(&self) -> u8 {
+    pub(super) fn replicas(&self) -> u8 {
         // JetStream counts only those cores that it has met, the configuration those that are to come.
         let cores = self.seen().cores.max(self.cluster.cores.len() as u64);
         match (self.cluster.replicas, cores) {

@@ -89,6 +89,14 @@ section! {
         replicas: u8 = "0", Kind::Int { min: 0, max: 5 };
         /// Disk space on each core for messages and sessions. The cores' value applies. With `nats`, the first edge sets it, and an edge with a value other than the default can raise it.
         max_bytes: u64 = "8GiB", Kind::Size { min: 64 * MIB, max: 1 << 50 };
+        /// On an edge: the number of log partitions of a new or migrated cluster. `mast cluster partitions` raises it later.
+        partitions: u16 = "1", Kind::Int { min: 1, max: 64 };
+        /// On an edge: topic filters whose QoS 1 and 2 messages are stored in packs, for all tenants. Packs cost far less to
+        /// write, but a subscriber to a few of these topics reads all of them.
+        telemetry: Vec<String> = "", Kind::List;
+        /// On an edge: how often the log is trimmed, unless its size requires that earlier. Messages that are still owed move to
+        /// offline queues.
+        trim_interval: Duration = "5m", Kind::Time { min_ms: 1_000, max_ms: 86_400_000 };
         /// Path of nats-server. Empty: search the mast binary's directory, then PATH.
         server: Option<PathBuf> = "", Kind::Text;
         /// Address on which a core listens for other cores and for edges. Empty: all, or only 127.0.0.1 if no secret
@@ -182,8 +190,23 @@ pub fn max_payload(mqtt: &Mqtt) -> u64 {
     (u64::from(mqtt.max_packet_size) + BESIDE_PACKET).max(8 * MIB)
 }
 
+/// Checks the telemetry filters of the key at `path`.
+pub(super) fn check_telemetry(layers: &mut Layers, path: &[&str], filters: &[String]) {
+    let limits = mast_core::topic::Limits { max_bytes: 256, max_levels: 256, max_plus: 256 };
+    for filter in filters {
+        if let Err(error) = mast_core::topic::check_filter(filter, &limits) {
+            invalid(
+                layers,
+                path,
+                format!("{filter:?} is not a topic filter of up to 256 bytes: {}", error.why()),
+            );
+        }
+    }
+}
+
 /// Checks the section.
 pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks: &mut Vec<String>) {
+    check_telemetry(layers, &["cluster", "telemetry"], &cluster.telemetry);
     let mut bad = |key: &str, problem: String| invalid(layers, &["cluster", key], problem);
     let named = |text: &str| {
         !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')

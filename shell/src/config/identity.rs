@@ -38,6 +38,8 @@ section! {
         /// Whether its clients are spread over all shard threads or placed on one. "auto": spread if it is the
         /// default tenant or the only one. Changes require a restart.
         spread: Switch = "auto", Kind::Switch;
+        /// In a cluster: this tenant's telemetry filters, in place of `cluster.telemetry`.
+        telemetry: Vec<String> = "", Kind::List;
     }
 }
 

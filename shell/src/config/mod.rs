@@ -231,6 +231,9 @@ impl Sources {
         let mut remarks: Vec<String> =
             self.place.variables.keys().filter_map(|name| layers::misspelled_variable(name)).collect();
         cluster::check(layers, &cluster, &mqtt, &mut remarks);
+        for (name, tenant) in &tenant_sections {
+            cluster::check_telemetry(layers, &["tenant", name, "telemetry"], &tenant.telemetry);
+        }
         let listeners = match cluster.role.has_clients() {
             true => listeners::build(layers, &shared, self.port, &mut remarks),
             false => Vec::new(),

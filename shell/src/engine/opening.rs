@@ -49,7 +49,12 @@ pub(super) fn open_stream(
         registry = registry_of(config, &state).map_err(|(name, e)| format!("tenant {name:?}: {e:?}"))?;
         Ok(registry.clone())
     };
-    let opened = NatsStore::open(clustered.stream.clone(), &mut tenants, sinks);
+    let opened = NatsStore::open_with(
+        clustered.stream.clone(),
+        Some(crate::nats::LogSettings::of(config, sinks.len() - 1)),
+        &mut tenants,
+        sinks,
+    );
     let (store, restored) = opened.map_err(|e| format!("the cluster's store: {e}"))?;
     Ok((OpenStore::Shared(store), restored, state, registry))
 }

@@ -137,6 +137,20 @@ impl Api {
         Api { client, missed: Arc::default(), prefix, stream: stream.to_owned(), patience }
     }
 
+    /// The same connection, for another stream.
+    pub(crate) fn for_stream(&self, stream: String) -> Api {
+        Api { stream, ..self.clone() }
+    }
+
+    /// Where a message for `subject` is published. KV subjects cross a leaf node only with their domain's prefix.
+    pub(crate) fn address(&self, subject: String) -> String {
+        if subject.starts_with("$KV.") && self.prefix != "$JS.API" {
+            format!("{}.{subject}", self.prefix)
+        } else {
+            subject
+        }
+    }
+
     /// Name of the stream.
     #[must_use]
     pub fn stream(&self) -> &str {
@@ -157,7 +171,7 @@ impl Api {
         let patience = Some(self.patience.now());
         let request = async_nats::Request::new().headers(headers).payload(body).timeout(patience);
         let asked = Instant::now();
-        match self.client.send_request(subject, request).await {
+        match self.client.send_request(self.address(subject), request).await {
             Ok(message) => {
                 self.patience.answered(asked.elapsed());
                 answer_of(&message)

@@ -63,7 +63,7 @@ pub async fn bound(
         Ok(ReadResult::Bound { floor: Seq(floor), dropped, dropped_bytes, kept, kept_bytes, upto: Seq(upto) })
     };
     let exactly = max_count == u64::MAX && max_bytes == u64::MAX;
-    let in_memory = super::reader::is_followed(shared, read, after) && lock(&shared.ring).reaches(after);
+    let in_memory = lock(&shared.ring).reaches(after);
     if !exactly
         && !in_memory
         && let Some(counted) = scan::count(shared, read, after).await

@@ -3,7 +3,6 @@
 
 use super::NatsClient;
 use super::deletions::Deletions;
-use super::interest::Interest;
 use super::packs::{Pack, Packs, unpack};
 use super::peers::Notice;
 use super::shared::{Shared, lock};
@@ -102,7 +101,7 @@ impl Bus {
         // Whoever is told of this node from now on reaches it.
         connection.flush().await.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
         lock(&client.shared.peers).start(node);
-        client.shared.change_interest(Interest::select);
+        client.shared.notices_due.notify_one();
         tokio::spawn(exchange_interest(Arc::clone(&client.shared), notices));
         tokio::spawn(send_all(Arc::clone(&bus), client, connection, waiting));
         Ok(bus)

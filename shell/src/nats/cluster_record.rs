@@ -8,16 +8,22 @@ use serde_json::{Value, json};
 
 const FORMAT_KEY: &str = "mast.format";
 const MAX_BYTES_KEY: &str = "mast.max_bytes";
-/// The newest format level that this version can use.
-const FORMAT: u64 = 1;
+/// The format level of a single stream.
+pub(crate) const SINGLE_STREAM: u64 = 1;
+/// The format level of KV buckets with a partitioned log.
+pub(crate) const PARTITIONED: u64 = 2;
 
 /// The stream was written by a newer version.
 #[derive(Debug, thiserror::Error)]
-#[error("it has format level {0}, but this version supports up to {FORMAT}; upgrade mast on this node")]
-pub(crate) struct NewerFormat(u64);
+#[error("it has format level {0}, but this version supports up to {1}; upgrade mast on this node")]
+pub(crate) struct NewerFormat(u64, u64);
 
 fn number(config: &Value, key: &str) -> Option<u64> {
     config["metadata"][key].as_str()?.parse().ok()
+}
+
+pub(crate) fn level(config: &Value) -> u64 {
+    number(config, FORMAT_KEY).unwrap_or(SINGLE_STREAM)
 }
 
 /// The size limit in a stream configuration. Streams without a record have it in `max_bytes`.
@@ -26,9 +32,9 @@ pub(crate) fn max_bytes(config: &Value) -> Option<u64> {
 }
 
 /// The metadata that a stream with `config` should have once this edge has joined.
-pub(crate) fn metadata(config: &Value, options: &NatsOptions) -> Result<Value, NewerFormat> {
-    if let Some(level) = number(config, FORMAT_KEY).filter(|level| *level > FORMAT) {
-        return Err(NewerFormat(level));
+pub(crate) fn metadata(config: &Value, options: &NatsOptions, format: u64) -> Result<Value, NewerFormat> {
+    if level(config) > format {
+        return Err(NewerFormat(level(config), format));
     }
     let limit = match (max_bytes(config), options.resize) {
         (None, _) | (_, Resize::Set) => options.max_bytes,
@@ -45,7 +51,7 @@ pub(crate) fn metadata(config: &Value, options: &NatsOptions) -> Result<Value, N
         }
     };
     let mut metadata = config["metadata"].clone();
-    metadata[FORMAT_KEY] = json!(FORMAT.to_string());
+    metadata[FORMAT_KEY] = json!(format.to_string());
     metadata[MAX_BYTES_KEY] = json!(limit.to_string());
     Ok(metadata)
 }

@@ -1,7 +1,6 @@
 //! The feed: what every node is told of, in the stream's order. One ordered consumer brings it.
 
 use super::api::ApiError;
-use super::feed_filter::FeedFilter;
 use super::ordered::Ordered;
 use super::plan::LONG_TOMBSTONE;
 use super::ring::Held;
@@ -9,30 +8,25 @@ use super::shared::{Shared, lock, nothing_upto};
 use super::subjects::{Kind, Subjects};
 use super::wire::{Entry, Stored, read};
 use crate::model::records::{TenantObject, decode, tenant_of};
-use crate::nats::retained_copies::RetainedCopies;
-use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::ids::TenantId;
 use mast_core::store::port::{CommittedEntry, CommittedRecord, Restored};
 use mast_core::store::position::Seq;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Messages that are told at once, at most.
 const AT_ONCE: usize = 500;
-/// How long a retained update of an unfollowed topic waits for a later message before a fence is written.
-const RETAINED_DELAY: Duration = Duration::from_millis(100);
 /// How long a message of an unknown tenant waits for that tenant: its record came just before, and whoever reads it
 /// tells the store.
 const ACQUAINTANCE: Duration = Duration::from_secs(2);
 
-/// The subjects of all logged messages, shared keys and a node's fence. The feed itself selects its subjects by interest.
+/// The subjects of all logged messages, shared keys and a node's fence.
 #[must_use]
 pub fn followed(subjects: &Subjects, node: &str) -> Vec<String> {
-    let mut all: Vec<String> = ["log", "spill", "pub"].iter().map(|kind| subjects.all_of(kind)).collect();
+    let kinds = if subjects.is_bucket() { ["sessions", "meta", "cluster"] } else { ["log", "spill", "pub"] };
+    let mut all: Vec<String> = kinds.iter().map(|kind| subjects.all_of(kind)).collect();
     all.push(subjects.fence(node));
     all
 }
@@ -64,70 +58,23 @@ impl Births {
     }
 }
 
-/// Announces the selected part of the stream to all shards until the store closes.
+/// Announces the stream to all shards until the store closes.
 pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
     let fence = shared.subjects.fence(&shared.options.node);
-    let mut ordered = Ordered::new(shared.feed.clone(), Vec::new(), next);
-    let (mut strangers, mut copies, mut following) = (BTreeSet::new(), RetainedCopies::default(), 0);
-    let mut filter = FeedFilter::new(Instant::now(), next);
-    let kept = shared.options.max_age.min(LONG_TOMBSTONE);
-    let trouble = |what| shared.trouble("feed", what);
+    let mut subjects = followed(&shared.subjects, &shared.options.node);
+    subjects.extend((!shared.subjects.is_bucket()).then(|| shared.subjects.usage_reports()));
+    let (mut ordered, mut strangers) = (Ordered::new(shared.feed.clone(), subjects, next), BTreeSet::new());
+    let kept =
+        if shared.subjects.is_bucket() { LONG_TOMBSTONE } else { shared.options.max_age.min(LONG_TOMBSTONE) };
     loop {
-        let (version, selection, since) = lock(&shared.interest).current();
-        if std::mem::replace(&mut following, version) != version {
-            let filters = selection.filters();
-            let fits = serde_json::json!(filters).to_string().len() < shared.api.client.max_payload() / 2;
-            lock(&shared.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
-            shared.notices_due.notify_one();
-            filter.set(selection.subjects(&shared.subjects, &shared.options.node));
-            restart_consumer(&shared, &mut ordered, &mut filter, since + 1).await;
-            // SUBACK and CONNACK wait for the feed, so QoS 0 messages are routed here by the time they are sent.
-            while !lock(&shared.peers).is_settled(Instant::now()) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        }
-        let interrupted = async {
-            if !copies.is_empty() {
-                if tokio::time::timeout(RETAINED_DELAY, outdated(&shared, version)).await.is_ok() {
-                    return;
-                }
-                shared.request_fence();
-            }
-            outdated(&shared, version).await;
-        };
-        let mut some = tokio::select! {
-            some = ordered.next(AT_ONCE, &trouble) => some,
-            () = interrupted => continue,
-        };
+        let some = ordered.next(AT_ONCE, &|what| shared.trouble("feed", what)).await;
         if ordered.longest_silence() > kept {
             let what = "was disconnected for longer than the message retention period: restart this node";
             shared.trouble("feed, former messages", Some(what.to_owned()));
         }
         // Flow control pauses the consumer meanwhile.
         shared.room().await;
-        let restart = filter.apply(&mut some, shared.known.load(Ordering::Relaxed), Instant::now());
-        if some.last().is_some_and(|last| lock(&shared.interest).advance(version, last.seq)) {
-            tell(&shared, &fence, some, (&mut strangers, &mut births), &mut copies).await;
-        }
-        if let Some(next) = restart {
-            restart_consumer(&shared, &mut ordered, &mut filter, next).await;
-        }
-    }
-}
-
-/// Filters that the server does not accept, for example because they exceed its `max_payload`, must not stop the feed.
-async fn restart_consumer(shared: &Shared, ordered: &mut Ordered, filter: &mut FeedFilter, next: u64) {
-    if ordered.follow(filter.on_server(), next).await
-        || filter.bypass(Instant::now()) && ordered.follow(filter.on_server(), next).await
-    {
-        shared.trouble("feed", None);
-    }
-}
-
-/// Waits until the selection is newer than `version`.
-async fn outdated(shared: &Shared, version: u64) {
-    while lock(&shared.interest).current().0 == version {
-        shared.interest_changed.notified().await;
+        tell(&shared, &fence, some, (&mut strangers, &mut births)).await;
     }
 }
 
@@ -136,7 +83,6 @@ async fn tell(
     fence: &str,
     some: Vec<Stored>,
     (strangers, births): (&mut BTreeSet<String>, &mut Births),
-    copies: &mut RetainedCopies,
 ) {
     let Some(last) = some.last().map(|s| s.seq) else { return };
     let mut committed = nothing_upto(last);
@@ -145,7 +91,9 @@ async fn tell(
     let reports = shared.subjects.usage_reports();
     for stored in some {
         let seq = Seq(stored.seq);
-        copies.pass(stored.seq, &mut committed.entries);
+        if let Some(log) = shared.log() {
+            log.record_seen(&stored);
+        }
         if stored.subject == reports {
             super::usage::reported(shared, &stored.body);
             continue;
@@ -169,7 +117,7 @@ async fn tell(
             acquaint(shared, tenant).await;
             entry = read(named.clone(), &stored, &shared.registry.load());
         }
-        copies.hold(named.as_ref(), &stored, &entry, &shared.registry.load());
+
         match entry {
             Entry::Message(append, Kind::Log | Kind::Spill) => {
                 held.extend(Held::new(stored.seq, &append));
@@ -214,6 +162,15 @@ async fn tell(
     shared.announce(committed);
     if let Some(passed) = passed {
         shared.fence.send_replace(passed);
+    }
+}
+
+/// Notes a tenant whose deletion is in progress at startup.
+pub(super) fn note_ending(shared: &Shared, key: &mast_core::store::key::Key, value: &[u8]) {
+    if let Some(tenant) =
+        tenant_of(key).filter(|_| decode(value).is_ok_and(|object: TenantObject| object.ending))
+    {
+        lock(&shared.deletions).deleted(&tenant, shared.registry.load().id(&tenant));
     }
 }
 
@@ -285,9 +242,8 @@ pub async fn fences(shared: Arc<Shared>) {
 }
 
 async fn write_fence(shared: &Shared, number: u64) -> Result<(), ApiError> {
-    let mut headers = HeaderMap::new();
-    headers.insert("Nats-Rollup", "sub");
     let subject = shared.subjects.fence(&shared.options.node);
+    let headers = super::wire::replacing(&subject);
     let body = Bytes::from(format!("{} {number}", shared.life));
     shared.api.publish(subject, headers, body).await.map(|_| ())
 }

@@ -497,6 +497,7 @@ impl Lane {
                 message.headers.insert("Nats-Batch-Commit", "1");
             }
             let Publish { subject, headers, body, .. } = message;
+            let subject = self.shared.api.address(subject);
             // The first one is answered as well: if the server takes no batch now, only that answer says why.
             let sent = if last || i == 0 {
                 let reply = format!("{}.{tries}.{}", self.inbox, if last { "end" } else { "begin" });

@@ -1,4 +1,5 @@
-//! The store of nodes that share one: a JetStream stream, in which each commit is an atomic batch.
+//! The cluster's store on JetStream. An edge keeps its keys in a KV bucket through this module, and its messages in the
+//! partitioned `log`. [`NatsStore::open`] opens format 1 instead: one stream for both, in which each commit is an atomic batch.
 //!
 //! It answers the port in [`mast_core::store::port`] as ADR 5 describes. [`subjects`] and [`wire`] say what lies in the
 //! stream, [`plan`] how commits become a batch, [`lane`] how a batch is sent until its end is known, [`feed`] how every node is
@@ -23,9 +24,8 @@ mod deletions;
 pub mod error;
 pub(crate) mod external;
 pub mod feed;
-mod feed_filter;
-mod interest;
 pub mod lane;
+pub(crate) mod log;
 pub mod open;
 pub mod options;
 pub mod ordered;
@@ -37,7 +37,6 @@ pub mod plan;
 pub mod reader;
 pub mod records;
 mod refusal;
-mod retained_copies;
 pub mod ring;
 pub mod scan;
 pub mod shared;
@@ -50,6 +49,8 @@ pub mod wire;
 
 pub use client::NatsClient;
 pub use error::NatsError;
+#[doc(hidden)]
+pub use log::LogSettings;
 pub use options::NatsOptions;
 
 use crate::store::{Sink, TenantsOf};
@@ -68,7 +69,7 @@ const END: Duration = Duration::from_secs(2);
 
 /// A running store. Dropping it shuts it down.
 pub struct NatsStore {
-    shared: Arc<Shared>,
+    client: NatsClient,
     runtime: Option<Runtime>,
     lanes: Vec<JoinHandle<()>>,
 }
@@ -84,48 +85,79 @@ fn wait<T: Send + 'static>(
     done.recv().map_err(|_| NatsError::Thread(io::Error::other("a task of the store panicked")))
 }
 
-/// Spawns the store's tasks and returns those of the lanes.
-fn start(
-    runtime: &Handle,
+/// What was read at startup.
+struct Startup {
     options: NatsOptions,
+    log: Option<LogSettings>,
     found: open::Found,
-    (registry, restored): (Registry, &[Restored]),
-    sinks: Vec<Box<dyn Sink>>,
-) -> (Arc<Shared>, Vec<JoinHandle<()>>) {
-    let shared = Arc::new(Shared::new(options, found.api, registry, sinks, (found.head, &found.usage)));
-    for record in restored {
-        if let Restored::Key { key, .. } = record {
-            shared::lock(&shared.peers).record_seen(key, true);
-        }
+    records: Vec<wire::Stored>,
+    registry: Registry,
+    restored: Vec<Restored>,
+}
+
+impl Startup {
+    fn new(
+        options: NatsOptions,
+        log: Option<LogSettings>,
+        mut found: open::Found,
+        tenants: TenantsOf<'_>,
+    ) -> Result<Startup, NatsError> {
+        let records = found.kept.values().filter(|_| log.is_some()).cloned().collect();
+        let (registry, restored) = open::restore(&options, &mut found, tenants)?;
+        Ok(Startup { options, log, found, records, registry, restored })
     }
-    let begin = |(ix, last)| {
-        let shared = shared.clone();
-        runtime.spawn(async move {
-            match Lane::open(shared.clone(), ix, last).await {
-                Ok(lane) => lane.run().await,
-                Err(error) => shared.trouble(&format!("lane {ix}"), Some(error.to_string())),
+
+    /// Spawns the store's tasks, and returns those of the lanes.
+    async fn start(
+        self,
+        sinks: Vec<Box<dyn Sink>>,
+    ) -> Result<(NatsClient, Vec<JoinHandle<()>>, Vec<Restored>), NatsError> {
+        let Startup { options, log, found, records, registry, mut restored } = self;
+        let shared = Arc::new(Shared::new(options, found.api, registry, sinks, (found.head, &found.usage)));
+        for record in &restored {
+            if let Restored::Key { key, value, .. } = record {
+                shared::lock(&shared.peers).record_seen(key, true);
+                feed::note_ending(&shared, key, value);
             }
-        })
-    };
-    let lanes = found.markers.into_iter().enumerate().map(begin).collect();
-    runtime.spawn(feed::run(shared.clone(), found.head + 1, feed::Births::read(restored)));
-    runtime.spawn(feed::fences(shared.clone()));
-    runtime.spawn(stream::watch(shared.clone()));
-    runtime.spawn(usage::report(shared.clone()));
-    (shared, lanes)
+        }
+        let log = if let Some(settings) = log {
+            let started = log::Log::start(shared.clone(), settings, &records, &mut restored).await;
+            Some(started.map_err(|error| NatsError::Stream {
+                name: shared.api.stream().to_owned(),
+                reason: error.to_string(),
+            })?)
+        } else {
+            tokio::spawn(stream::watch(shared.clone()));
+            tokio::spawn(usage::report(shared.clone()));
+            None
+        };
+        let begin = |(ix, last)| {
+            let shared = shared.clone();
+            tokio::spawn(async move {
+                match Lane::open(shared.clone(), ix, last).await {
+                    Ok(lane) => lane.run().await,
+                    Err(error) => shared.trouble(&format!("lane {ix}"), Some(error.to_string())),
+                }
+            })
+        };
+        let lanes = found.markers.into_iter().enumerate().map(begin).collect();
+        tokio::spawn(feed::run(shared.clone(), found.head + 1, feed::Births::read(&restored)));
+        tokio::spawn(feed::fences(shared.clone()));
+        Ok((NatsClient { shared, runtime: Handle::current(), log }, lanes, restored))
+    }
 }
 
 /// Opens a store on the current runtime and runs it until that ends. The simulator uses this to control time.
 #[doc(hidden)]
 pub async fn open_on_current_runtime(
     options: NatsOptions,
+    log: Option<LogSettings>,
     registry: Registry,
     sinks: Vec<Box<dyn Sink>>,
 ) -> Result<NatsClient, NatsError> {
-    let (mut found, runtime) = (open::open(&options).await?, Handle::current());
-    let (registry, restored) = open::restore(&options, &mut found, &mut |_| Ok(registry.clone()))?;
-    let (shared, _) = start(&runtime, options, found, (registry, &restored), sinks);
-    Ok(NatsClient { shared, runtime })
+    let found = open::open_with(&options, log.as_ref()).await?;
+    let startup = Startup::new(options, log, found, &mut |_| Ok(registry.clone()))?;
+    Ok(startup.start(sinks).await?.0)
 }
 
 impl NatsStore {
@@ -140,34 +172,38 @@ impl NatsStore {
         tenants: TenantsOf<'_>,
         sinks: Vec<Box<dyn Sink>>,
     ) -> Result<(NatsStore, Vec<Restored>), NatsError> {
+        NatsStore::open_with(options, None, tenants, sinks)
+    }
+
+    /// With `log`, opens a partitioned store, migrating one of format 1.
+    pub(crate) fn open_with(
+        options: NatsOptions,
+        log: Option<LogSettings>,
+        tenants: TenantsOf<'_>,
+        sinks: Vec<Box<dyn Sink>>,
+    ) -> Result<(NatsStore, Vec<Restored>), NatsError> {
         let threads =
             Builder::new_multi_thread().worker_threads(2).thread_name("mast-nats").enable_all().build();
         let runtime = threads.map_err(NatsError::Thread)?;
-        let asked = options.clone();
-        let found = wait(runtime.handle(), async move { open::open(&asked).await });
-        let restored = found.and_then(|found| found).and_then(|mut found| {
-            let (registry, restored) = open::restore(&options, &mut found, tenants)?;
-            Ok((found, registry, restored))
-        });
-        let (found, registry, restored) = match restored {
-            Ok(restored) => restored,
+        let asked = (options.clone(), log.clone());
+        let found = wait(runtime.handle(), async move { open::open_with(&asked.0, asked.1.as_ref()).await })
+            .flatten();
+        match found.and_then(|found| {
+            wait(runtime.handle(), Startup::new(options, log, found, tenants)?.start(sinks))?
+        }) {
+            Ok((client, lanes, restored)) => {
+                Ok((NatsStore { client, runtime: Some(runtime), lanes }, restored))
+            }
             Err(error) => {
                 runtime.shutdown_background();
-                return Err(error);
+                Err(error)
             }
-        };
-        let (shared, lanes) = start(runtime.handle(), options, found, (registry, &restored), sinks);
-        Ok((NatsStore { shared, runtime: Some(runtime), lanes }, restored))
+        }
     }
 
     /// A handle for the shards.
-    ///
-    /// # Panics
-    /// Never: the runtime ends with the store.
-    #[must_use]
     pub fn client(&self) -> NatsClient {
-        let runtime = self.runtime.as_ref().expect("it runs until the store is dropped").handle().clone();
-        NatsClient { shared: self.shared.clone(), runtime }
+        self.client.clone()
     }
 
     /// Takes no more; commits whose end is not known by now are reported as unknown.
@@ -177,7 +213,10 @@ impl NatsStore {
 
     fn stop(&mut self) {
         let Some(runtime) = self.runtime.take() else { return };
-        self.shared.close();
+        self.client.shared.close();
+        if let Some(log) = self.client.log.clone() {
+            drop(wait(runtime.handle(), async move { tokio::time::timeout(END / 2, log.leave()).await }));
+        }
         // The lanes report what they have under way.
         let lanes = std::mem::take(&mut self.lanes);
         let ended = wait(runtime.handle(), async { tokio::time::timeout(END, join_all(lanes)).await });

@@ -11,7 +11,7 @@ use super::subjects::Subjects;
 use super::usage::RECORDS;
 use super::wire::{Entry, Stored, read};
 use crate::store::{AdminRecord, TenantsOf};
-use async_nats::{Client, Event, HeaderMap};
+use async_nats::{Client, Event};
 use bytes::Bytes;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::Restored;
@@ -109,8 +109,7 @@ async fn leave_lame_ducks(client: Client, notice: Arc<tokio::sync::Notify>) {
 async fn mark(api: &Api, subject: String, body: &str) -> Result<u64, NatsError> {
     let mut pause = Pause::default();
     loop {
-        let mut headers = HeaderMap::new();
-        headers.insert("Nats-Rollup", "sub");
+        let headers = super::wire::replacing(&subject);
         match api.publish(subject.clone(), headers, Bytes::copy_from_slice(body.as_bytes())).await {
             Ok(answer) => return Ok(answer["seq"].as_u64().unwrap_or(0)),
             Err(ApiError::Silence | ApiError::Nobody | ApiError::Busy(_)) => pause.wait().await,
@@ -126,8 +125,24 @@ async fn mark(api: &Api, subject: String, body: &str) -> Result<u64, NatsError> 
 /// # Errors
 /// See [`NatsError`].
 pub async fn open(options: &NatsOptions) -> Result<Found, NatsError> {
+    open_with(options, None).await
+}
+
+/// The subjects of the stream that `api` addresses.
+pub(super) fn subjects_of(api: &Api, options: &NatsOptions) -> Subjects {
+    if api.stream() == options.stream() {
+        Subjects::new(&options.root, 0, options.max_subject)
+    } else {
+        Subjects::in_bucket(&options.root, options.max_subject)
+    }
+}
+
+/// Like [`open`]. With `log`, it opens the state bucket of a partitioned store.
+pub(super) async fn open_with(
+    options: &NatsOptions,
+    log: Option<&super::LogSettings>,
+) -> Result<Found, NatsError> {
     options.check().map_err(NatsError::Options)?;
-    let subjects = Subjects::new(&options.root, 0, options.max_subject);
     let patience = Patience::new(options.patience);
     let open = async |purpose| {
         let missed = Arc::default();
@@ -138,7 +153,14 @@ pub async fn open(options: &NatsOptions) -> Result<Found, NatsError> {
     };
     let (api, feed) = (open("writes").await?, open("reads").await?);
     stream::check_version(&api.client.server_info().version)?;
-    stream::prepare(&api, options, &subjects).await?;
+    let name = match log {
+        Some(settings) => super::log::setup::prepare(&api, options, settings).await?,
+        None => {
+            stream::prepare(&api, options, &subjects_of(&api, options)).await.map(|()| options.stream())?
+        }
+    };
+    let (api, feed) = (api.for_stream(name.clone()), feed.for_stream(name));
+    let subjects = subjects_of(&api, options);
     let mut markers = Vec::with_capacity(options.lanes);
     for lane in 0..options.lanes {
         markers.push(mark(&api, subjects.lane(&options.node, lane), "open").await?);
@@ -148,7 +170,8 @@ pub async fn open(options: &NatsOptions) -> Result<Found, NatsError> {
         super::external::check_limits(&api, &fence).await?;
     }
     let head = mark(&api, fence.clone(), "open").await?;
-    let followed = vec![subjects.all_of("ret"), subjects.all_of("pub"), subjects.all_of("usage"), fence];
+    let kinds: &[&str] = if log.is_some() { &["meta", "cluster"] } else { &["ret", "pub", "usage"] };
+    let followed = kinds.iter().map(|kind| subjects.all_of(kind)).chain([fence]).collect();
     let mut kept = BTreeMap::new();
     let mut ordered = Ordered::of_latest(feed.clone(), followed);
     let trouble = |what: Option<String>| {
@@ -181,7 +204,7 @@ pub fn restore(
     found: &mut Found,
     tenants: TenantsOf<'_>,
 ) -> Result<(Registry, Vec<Restored>), NatsError> {
-    let subjects = Subjects::new(&options.root, 0, options.max_subject);
+    let subjects = subjects_of(&found.api.0, options);
     let (mut keys, mut messages): (BTreeMap<Key, (Bytes, Seq)>, Vec<Stored>) = Default::default();
     let nobody = Registry::default();
     for stored in std::mem::take(&mut found.kept).into_values().filter(|s| !s.is_removal()) {

@@ -15,6 +15,7 @@ use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
+use mast_core::store::key::Space;
 use mast_core::store::port::{Append, Expect, Refusal, Write};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
@@ -73,12 +74,12 @@ impl Part {
     }
 
     fn publish(&self) -> Publish {
-        let mut headers = HeaderMap::new();
+        let mut headers = if self.rollup { super::wire::replacing(&self.subject) } else { HeaderMap::new() };
         if let Some(head) = &self.head {
             headers.insert(HEAD, head.as_str());
         }
-        if self.rollup {
-            headers.insert("Nats-Rollup", "sub");
+        if self.is_removal() && self.subject.starts_with("$KV.") {
+            headers.insert("KV-Operation", "DEL");
         }
         if let Some(ttl) = self.ttl {
             headers.insert("Nats-TTL", ttl.as_secs().max(1).to_string());
@@ -265,13 +266,15 @@ impl Commit {
             self.told = Some(self.parts.len());
         }
         let tombstone = if shared { LONG_TOMBSTONE } else { SHORT_TOMBSTONE };
+        // A starting edge finds departed nodes by the tombstones of their leases.
+        let expires = value.is_none() && !(key.space() == Some(Space::Node) && subject.starts_with("$KV."));
         self.parts.push(Part {
             subject,
             head: value.is_none().then(|| REMOVED.to_owned()),
             body: value.cloned().unwrap_or_default(),
             rollup: true,
             logged: None,
-            ttl: value.is_none().then_some(tombstone),
+            ttl: expires.then_some(tombstone),
         });
     }
 

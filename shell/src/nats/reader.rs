@@ -4,7 +4,6 @@ use super::bound::bound;
 use super::records;
 use super::scan::{Scan, entry_of, one};
 use super::shared::{Shared, lock};
-use crate::nats::api::Pause;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
@@ -12,8 +11,6 @@ use mast_core::store::position::Seq;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Messages that are looked at while nobody else may use the ring.
-const SLICE: usize = 512;
 /// Messages that are asked for by their numbers at the same time.
 const AT_ONCE: usize = 16;
 
@@ -28,6 +25,7 @@ pub async fn serve(shared: Arc<Shared>, shard: ShardIx, op: OpId, read: Read) {
                 None => None,
             }
         }
+        Read::Partitioned(_) => None,
         Read::Log(read) => bounded(&shared, log(&shared, &read)).await,
         Read::At { seqs, .. } => bounded(&shared, at(&shared, &seqs)).await,
         Read::Bound { read, max_count, max_bytes } => {
@@ -59,7 +57,8 @@ pub async fn walk(
     let mut after = read.after.0;
     let mut scan = lock(&shared.scans).take(read);
     while after < upto {
-        if let Some((entries, covered)) = from_ring(shared, read, after, upto) {
+        let recent = lock(&shared.ring).page(read, after, upto);
+        if let Some((entries, covered)) = recent {
             // It is further than a scan that began before.
             scan = None;
             for entry in entries {
@@ -88,39 +87,7 @@ pub async fn walk(
     Ok(after)
 }
 
-/// Whether the feed has carried all that `read` wants after `after`.
-pub(super) fn is_followed(shared: &Shared, read: &LogRead, after: u64) -> bool {
-    let (registry, interest) = (shared.registry.load(), lock(&shared.interest));
-    let tenant = registry.name(read.tenant).unwrap_or_default();
-    read.filters.iter().all(|f| {
-        f.filter.starts_with("$SYS/")
-            || interest.has_followed(tenant, &f.filter, after.max(f.start.get(read.partition).0))
-    })
-}
-
-fn from_ring(shared: &Shared, read: &LogRead, after: u64, upto: u64) -> Option<(Vec<LogEntry>, u64)> {
-    if !is_followed(shared, read, after) {
-        return None;
-    }
-    let ring = lock(&shared.ring);
-    let scan = ring.slice(after, SLICE)?;
-    let candidates = ring.select(read, after, SLICE).unwrap_or_else(|| scan.collect());
-    let (mut entries, mut seen, mut last) = (Vec::new(), 0, after);
-    for held in candidates.into_iter().take_while(|held| held.seq <= upto) {
-        entries.extend(held.wanted(read));
-        seen += 1;
-        last = held.seq;
-    }
-    Some((entries, if seen < SLICE { upto } else { last }))
-}
-
 async fn log(shared: &Shared, read: &LogRead) -> Result<ReadResult, Refusal> {
-    // The reader continues live after this page, so the page must reach the point from which the feed has its filters.
-    let (_, _, since) = lock(&shared.interest).current();
-    let mut pause = Pause::default();
-    while shared.told() < since {
-        pause.wait().await;
-    }
     let announced = shared.told();
     let (mut entries, mut bytes) = (Vec::new(), 0u64);
     let max_entries = read.max_entries.max(1) as usize;

@@ -4,7 +4,7 @@ use mast_core::ids::SessionUid;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::store::port::{Append, LogEntry, LogRead};
-use mast_core::store::position::{Partition, Seq};
+use mast_core::store::position::Seq;
 use mast_core::topic::filter::matches;
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 /// What an entry costs beside its message, about.
 const OVERHEAD: usize = 128;
+/// Messages that one read examines while the ring is locked.
+const PAGE: usize = 512;
 /// A read whose filters' literal prefixes span more topics than this scans the ring instead of using the index.
 const INDEXED_TOPICS: usize = 64;
 
@@ -53,7 +55,7 @@ impl Held {
             None => read
                 .filters
                 .iter()
-                .any(|f| !f.start.covers(Partition(0), seq) && matches(&f.filter, message.topic())),
+                .any(|f| !f.start.covers(seq.partition(), seq) && matches(&f.filter, message.topic())),
         };
         hit.then(|| LogEntry { seq, message: message.clone(), spilled })
     }
@@ -140,6 +142,17 @@ impl Ring {
         seqs.sort_unstable();
         seqs.dedup();
         Some(seqs.into_iter().take(count).filter_map(|seq| self.get(seq)).collect())
+    }
+
+    /// Some of what `read` wants between `after` and `upto`, and how far that reaches. `None` if the ring starts later.
+    pub(super) fn page(&self, read: &LogRead, after: u64, upto: u64) -> Option<(Vec<LogEntry>, u64)> {
+        let scan = self.slice(after, PAGE)?;
+        let mut candidates = self.select(read, after, PAGE).unwrap_or_else(|| scan.collect());
+        candidates.retain(|held| held.seq <= upto);
+        Some((
+            candidates.iter().filter_map(|held| held.wanted(read)).collect(),
+            candidates.get(PAGE - 1).map_or(upto, |last| last.seq),
+        ))
     }
 
     /// The message of a sequence.

@@ -2,8 +2,8 @@
 
 use super::api::Api;
 use super::deletions::Deletions;
-use super::interest::Interest;
 use super::lane::MESSAGE_OVERHEAD;
+use super::log::Log;
 use super::options::NatsOptions;
 use super::pace::Pace;
 use super::peers::Peers;
@@ -22,6 +22,7 @@ use mast_core::tenant::registry::Registry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{OnceLock, Weak};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 /// Reads under way at once. More wait.
@@ -130,8 +131,8 @@ pub struct Shared {
     /// Ends the tasks.
     pub closed: watch::Sender<bool>,
     pub(super) deletions: Mutex<Deletions>,
-    pub(super) interest: Mutex<Interest>,
-    pub(super) interest_changed: Notify,
+    /// Set if the stream is the state bucket of a partitioned store.
+    pub(super) log: OnceLock<Weak<Log>>,
     pub(super) peers: Mutex<Peers>,
     pub(super) notices_due: Notify,
     fences: Mutex<Fences>,
@@ -162,12 +163,11 @@ impl Shared {
         let life = api.client.new_inbox().rsplit('.').next().unwrap_or_default().to_owned();
         Shared {
             deletions: Mutex::default(),
-            interest: Mutex::new(Interest::new(head)),
-            interest_changed: Notify::new(),
+            log: OnceLock::new(),
             peers: Mutex::new(Peers::new(crc32fast::hash(life.as_bytes()).into())),
             notices_due: Notify::new(),
             life,
-            subjects: Subjects::new(&options.root, 0, options.max_subject),
+            subjects: super::open::subjects_of(&api, &options),
             api,
             feed,
             registry: ArcSwap::from_pointee(registry),
@@ -195,17 +195,8 @@ impl Shared {
         }
     }
 
-    /// Applies `change`, and restarts the feed if it returns true.
-    pub(super) fn change_interest(&self, change: impl FnOnce(&mut Interest) -> bool) {
-        if change(&mut lock(&self.interest)) {
-            self.interest_changed.notify_one();
-        }
-    }
-
-    /// Makes the feed pass everything that is stored now, without waiting for it.
-    pub(super) fn request_fence(&self) {
-        lock(&self.fences).push(oneshot::channel().0);
-        self.fences_bell.notify_one();
+    pub(super) fn log(&self) -> Option<Arc<Log>> {
+        self.log.get()?.upgrade()
     }
 
     /// Takes a commit.
@@ -214,10 +205,21 @@ impl Shared {
     /// `Full` above a bound, `Unavailable` after the end and for a shard that has no sink.
     pub fn push(&self, request: Request) -> Result<(), Refusal> {
         let shard = usize::from(request.asker.shard.0);
-        if *self.closed.borrow() || shard >= self.sinks.len() {
+        if shard >= self.sinks.len() {
             return Err(Refusal::Unavailable);
         }
-        let bytes = request.asker.bytes;
+        self.reserve(request.asker.bytes)?;
+        let lane = &self.lanes[shard % self.lanes.len()];
+        lock(&lane.queue).push_back(request);
+        lane.bell.notify_one();
+        Ok(())
+    }
+
+    /// Counts a commit against the queue's bounds, until [`Shared::release`].
+    pub(super) fn reserve(&self, bytes: usize) -> Result<(), Refusal> {
+        if *self.closed.borrow() {
+            return Err(Refusal::Unavailable);
+        }
         let count = self.count.fetch_add(1, Ordering::Relaxed);
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let over = count >= self.options.queue_count || before + bytes > self.options.queue_bytes;
@@ -225,13 +227,10 @@ impl Shared {
             self.release(bytes);
             return Err(Refusal::Full);
         }
-        let lane = &self.lanes[shard % self.lanes.len()];
-        lock(&lane.queue).push_back(request);
-        lane.bell.notify_one();
         Ok(())
     }
 
-    fn release(&self, bytes: usize) {
+    pub(super) fn release(&self, bytes: usize) {
         self.count.fetch_sub(1, Ordering::Relaxed);
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -260,7 +259,14 @@ impl Shared {
         self.known.fetch_max(seq, Ordering::AcqRel);
     }
 
-    fn deliver(&self, shard: ShardIx, events: Vec<Event>) {
+    pub(super) fn broadcast(&self, committed: Committed) {
+        let committed = Arc::new(committed);
+        for sink in &self.sinks {
+            lock(sink).deliver(vec![Event::Committed(Arc::clone(&committed))]);
+        }
+    }
+
+    pub(super) fn deliver(&self, shard: ShardIx, events: Vec<Event>) {
         if let Some(sink) = self.sinks.get(usize::from(shard.0)) {
             lock(sink).deliver(events);
         }
@@ -268,8 +274,12 @@ impl Shared {
 
     fn leave(&self, answers: Vec<Answer>) {
         let mut by_shard: BTreeMap<ShardIx, Vec<Event>> = BTreeMap::new();
-        for Answer { asker: Asker { shard, op, bytes, .. }, result, .. } in answers {
+        let log = self.log();
+        for Answer { asker: asker @ Asker { shard, op, bytes, .. }, result, .. } in answers {
             self.release(bytes);
+            if log.as_ref().is_some_and(|log| log.keys_stored(asker, &result)) {
+                continue;
+            }
             by_shard.entry(shard).or_default().push(Event::CommitDone { op, result });
         }
         by_shard.into_iter().for_each(|(shard, events)| self.deliver(shard, events));
@@ -311,10 +321,7 @@ impl Shared {
         for record in committed.records.iter().filter(|record| record.key.space() == Some(Space::Node)) {
             lock(&self.peers).record_seen(&record.key, record.value.is_some());
         }
-        let committed = Arc::new(committed);
-        for sink in &self.sinks {
-            lock(sink).deliver(vec![Event::Committed(committed.clone())]);
-        }
+        self.broadcast(committed);
         let mut told = lock(&self.told);
         told.upto = upto;
         let later = told.parked.split_off(&(upto + 1));

@@ -97,7 +97,7 @@ pub async fn prepare(api: &Api, options: &NatsOptions, subjects: &Subjects) -> R
 async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(), ApiError> {
     let mut wanted = settings(options, subjects);
     let metadata = |config: &Value| {
-        cluster_record::metadata(config, options)
+        cluster_record::metadata(config, options, cluster_record::SINGLE_STREAM)
             .map_err(|e| ApiError::Refused { code: 0, text: e.to_string() })
     };
     let info = match api.ask_stream("STREAM.INFO", &Value::Null).await {

@@ -8,12 +8,13 @@
 //! connection that all sessions of the node share.
 
 use mast_core::store::key::{Key, Space};
+use mast_core::tenant::registry::OWN;
 
 /// The last token of every topic.
 const END: &str = "$";
 
 /// What the token of a space is called.
-const SPACES: [(Space, &str); 9] = [
+const SPACES: [(Space, &str); 11] = [
     (Space::Session, "session"),
     (Space::Filter, "filter"),
     (Space::Cursor, "cursor"),
@@ -23,6 +24,8 @@ const SPACES: [(Space, &str); 9] = [
     (Space::Watermark, "watermark"),
     (Space::Admin, "admin"),
     (Space::Node, "node"),
+    (Space::Outbox, "outbox"),
+    (Space::Owner, "owner"),
 ];
 
 /// What a subject of the stream stands for.
@@ -68,15 +71,17 @@ pub struct Subjects {
     root: String,
     partition: u16,
     max: usize,
+    /// The subjects are keys of the state bucket, which has no messages and no partition token.
+    bucket: bool,
 }
 
 fn is_plain(c: char) -> bool {
     !(c.is_control() || c.is_whitespace() || matches!(c, '.' | '*' | '>' | '%'))
 }
 
-fn push_escaped(out: &mut String, byte: u8) {
+fn push_escaped(out: &mut String, escape: char, byte: u8) {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    out.push('%');
+    out.push(escape);
     out.push(char::from(HEX[usize::from(byte >> 4)]));
     out.push(char::from(HEX[usize::from(byte & 15)]));
 }
@@ -92,10 +97,10 @@ pub fn push_token(out: &mut String, raw: &[u8]) {
         for (at, c) in text.char_indices().filter(|(_, c)| !is_plain(*c)) {
             out.push_str(&text[done..at]);
             done = at + c.len_utf8();
-            text[at..done].bytes().for_each(|byte| push_escaped(out, byte));
+            text[at..done].bytes().for_each(|byte| push_escaped(out, '%', byte));
         }
         out.push_str(&text[done..]);
-        chunk.invalid().iter().for_each(|byte| push_escaped(out, *byte));
+        chunk.invalid().iter().for_each(|byte| push_escaped(out, '%', *byte));
     }
 }
 
@@ -126,6 +131,32 @@ pub fn read_token(token: &str) -> Option<Vec<u8>> {
     (ours == token).then_some(out)
 }
 
+/// Like [`push_token`], with only the characters that a KV key allows: `=` takes the place of `%`.
+pub(super) fn push_key_token(out: &mut String, raw: &[u8]) {
+    if raw.is_empty() {
+        out.push('=');
+    }
+    for byte in raw {
+        if byte.is_ascii_alphanumeric() || b"-_/".contains(byte) {
+            out.push(char::from(*byte));
+        } else {
+            push_escaped(out, '=', *byte);
+        }
+    }
+}
+
+/// The inverse of [`push_key_token`].
+pub(super) fn read_key_token(token: &str) -> Option<Vec<u8>> {
+    let raw: Vec<u8> = if token == "=" {
+        Vec::new()
+    } else {
+        percent_encoding::percent_decode_str(&token.replace('=', "%")).collect()
+    };
+    let mut canonical = String::with_capacity(token.len());
+    push_key_token(&mut canonical, &raw);
+    (canonical == token).then_some(raw)
+}
+
 fn read_text(token: &str) -> Option<String> {
     String::from_utf8(read_token(token)?).ok()
 }
@@ -134,16 +165,55 @@ impl Subjects {
     /// Subjects of `partition` under `root` (letters, digits, `-`, `_`), each at most `max` bytes long.
     #[must_use]
     pub fn new(root: &str, partition: u16, max: usize) -> Subjects {
-        Subjects { root: root.to_owned(), partition, max }
+        Subjects { root: root.to_owned(), partition, max, bucket: false }
+    }
+
+    /// The keys of the state bucket of the cluster `root`.
+    pub(super) fn in_bucket(root: &str, max: usize) -> Subjects {
+        Subjects { root: format!("$KV.{root}_state"), partition: 0, max, bucket: true }
+    }
+
+    pub(super) const fn is_bucket(&self) -> bool {
+        self.bucket
+    }
+
+    fn push(&self, out: &mut String, raw: &[u8]) {
+        out.push('.');
+        if self.bucket { push_key_token(out, raw) } else { push_token(out, raw) }
     }
 
     fn begin(&self, kind: &str, names: &[&str]) -> String {
-        let mut out = format!("{}.{kind}.{}", self.root, self.partition);
-        for name in names {
-            out.push('.');
-            push_token(&mut out, name.as_bytes());
-        }
+        let mut out = match (self.bucket, kind) {
+            (false, _) => format!("{}.{kind}.{}", self.root, self.partition),
+            // The second token of every key is a tenant.
+            (true, "fence" | "lane") => format!("{}.{kind}.{OWN}", self.root),
+            (true, _) => format!("{}.{kind}", self.root),
+        };
+        names.iter().for_each(|name| self.push(&mut out, name.as_bytes()));
         out
+    }
+
+    /// The first token of a space's keys.
+    fn kind_of(&self, space: Space) -> &'static str {
+        match (self.bucket, space) {
+            (true, Space::Session) => "sessions",
+            (true, Space::Outbox) => "outbox",
+            (true, Space::Owner) => "owners",
+            (true, _) if space.is_shared() => "meta",
+            (true, _) => "clients",
+            (false, _) if space.is_shared() => "pub",
+            (false, _) => "key",
+        }
+    }
+
+    /// All outbox entries of a client.
+    pub(super) fn outbox(&self, tenant: &str, client: &str) -> Option<String> {
+        self.bounded(self.begin("outbox", &[tenant, client]) + ".>")
+    }
+
+    /// All leases. A zero byte in a node's number starts another token.
+    pub(super) fn leases(&self) -> [String; 2] {
+        [".*.node", ".*.node.*"].map(|rest| self.begin(self.kind_of(Space::Node), &[OWN]) + rest)
     }
 
     fn bounded(&self, subject: String) -> Option<String> {
@@ -213,7 +283,8 @@ impl Subjects {
     /// All keys under a tenant's name: those of which all nodes are told, and the others.
     #[must_use]
     pub fn keys_of(&self, tenant: &str) -> [String; 2] {
-        ["pub", "key"].map(|token| format!("{}.>", self.begin(token, &[tenant])))
+        (if self.bucket { ["meta", "*"] } else { ["pub", "key"] })
+            .map(|token| format!("{}.>", self.begin(token, &[tenant])))
     }
 
     /// Of a key.
@@ -223,20 +294,18 @@ impl Subjects {
         if rest.len() > self.max {
             return None;
         }
-        let kind = if space.is_shared() { "pub" } else { "key" };
+        let kind = self.kind_of(space);
         let (name, tail) = match rest.iter().position(|b| *b == 0) {
             Some(at) => (&rest[..at], Some(&rest[at + 1..])),
             None => (rest, None),
         };
         let mut out = self.begin(kind, &[tenant]);
-        out.push('.');
-        push_token(&mut out, name);
+        self.push(&mut out, name);
         let (_, token) = SPACES.iter().find(|(s, _)| *s == space)?;
         out.push('.');
         out.push_str(token);
         if let Some(tail) = tail {
-            out.push('.');
-            push_token(&mut out, tail);
+            self.push(&mut out, tail);
         }
         self.bounded(out)
     }
@@ -244,8 +313,9 @@ impl Subjects {
     /// All keys of a client: those that concern all nodes, and the others.
     #[must_use]
     pub fn client(&self, tenant: &str, client: &str) -> Option<[String; 2]> {
-        let shared = self.bounded(self.begin("pub", &[tenant, client]) + ".session")?;
-        let own = self.bounded(self.begin("key", &[tenant, client]) + ".>")?;
+        let shared =
+            self.bounded(self.begin(self.kind_of(Space::Session), &[tenant, client]) + ".session")?;
+        let own = self.bounded(self.begin(self.kind_of(Space::Filter), &[tenant, client]) + ".>")?;
         Some([shared, own])
     }
 
@@ -266,11 +336,6 @@ impl Subjects {
         self.begin("lane", &[]) + ".*.*"
     }
 
-    /// The markers of all lanes of a node.
-    pub(super) fn lanes(&self, node: &str) -> String {
-        self.begin("lane", &[node]) + ".*"
-    }
-
     /// The subject on which each edge reports how much it has logged.
     pub(super) fn usage_reports(&self) -> String {
         self.begin("usage", &["report"])
@@ -287,6 +352,11 @@ impl Subjects {
     pub fn read(&self, subject: &str) -> Option<Named> {
         let rest = subject.strip_prefix(self.root.as_str())?.strip_prefix('.')?;
         let mut tokens = rest.split('.');
+        if self.bucket {
+            let (kind, tenant) = (tokens.next()?, tokens.next()?);
+            let key = read_key(tenant, tokens, read_key_token)?;
+            return (self.kind_of(key.space()?) == kind).then_some(Named::Key(key));
+        }
         let (kind, partition) = (tokens.next()?, tokens.next()?);
         if partition.parse() != Ok(self.partition) || partition.starts_with(['+', '0']) && partition != "0" {
             return None;
@@ -297,7 +367,7 @@ impl Subjects {
             "spill" => Kind::Spill,
             "ret" => Kind::Retained,
             "pub" | "key" => {
-                let key = read_key(&tenant, tokens)?;
+                let key = read_key(&tenant, tokens, read_token)?;
                 let shared = key.space().is_some_and(Space::is_shared);
                 return (shared == (kind == "pub")).then_some(Named::Key(key));
             }
@@ -314,7 +384,11 @@ impl Subjects {
     }
 }
 
-fn read_key<'a>(tenant: &str, mut tokens: impl Iterator<Item = &'a str>) -> Option<Key> {
+fn read_key<'a>(
+    tenant: &str,
+    mut tokens: impl Iterator<Item = &'a str>,
+    read_token: fn(&str) -> Option<Vec<u8>>,
+) -> Option<Key> {
     // A NUL ends the name, so none is in it.
     let name = read_token(tokens.next()?).filter(|name| !name.contains(&0))?;
     let token = tokens.next()?;

@@ -61,6 +61,15 @@ impl Stored {
     }
 }
 
+/// The headers of a message that replaces its subject's previous one. A bucket does that by itself.
+pub(super) fn replacing(subject: &str) -> async_nats::HeaderMap {
+    let mut headers = async_nats::HeaderMap::new();
+    if !subject.starts_with("$KV.") {
+        headers.insert("Nats-Rollup", "sub");
+    }
+    headers
+}
+
 /// The header of an append.
 #[must_use]
 pub fn head_of(append: &Append) -> String {
@@ -104,7 +113,7 @@ fn hex(field: &str) -> Option<u64> {
     u64::from_str_radix(field, 16).ok()
 }
 
-fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8]) -> Option<Append> {
+pub(super) fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8]) -> Option<Append> {
     let mut fields = head.split(' ');
     let format = fields.next().filter(|format| [FORMAT, FORMAT_LARGE_PROPS].contains(format))?;
     let flags = hex(fields.next()?)?;

@@ -33,7 +33,7 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
         Read::At { seqs, .. } => at(shared, &seqs),
         Read::Bound { read, max_count, max_bytes } => bound(shared, &read, announced, max_count, max_bytes),
         // For stores that several nodes share.
-        Read::Client { .. } | Read::Barrier => Err(Refusal::Unavailable),
+        Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => Err(Refusal::Unavailable),
     };
     let result = result.unwrap_or_else(ReadResult::Failed);
     add(&shared.counters.reads, 1);

@@ -45,7 +45,7 @@ pub fn scenario_of(data: &[u8]) -> Scenario {
     let (ops, faults, end) = script(s, &clients);
     Scenario {
         seed,
-        topology: Topology { nodes: 1, shards, tenants: 3, one_shard: Vec::new(), clients },
+        topology: Topology { nodes: 1, partitions: 0, shards, tenants: 3, one_shard: Vec::new(), clients },
         knobs,
         world,
         ops,

@@ -97,7 +97,7 @@ pub fn generate(seed: u64, nodes: u16, shards: u16) -> Scenario {
     knobs.keep_qos0 = Draw::of(seed, Stream::KeepQos0).chance(30);
     let mut scenario = Scenario {
         seed,
-        topology: Topology { nodes: 1, shards, tenants: 3, one_shard: Vec::new(), clients },
+        topology: Topology { nodes: 1, partitions: 0, shards, tenants: 3, one_shard: Vec::new(), clients },
         knobs,
         world: world(d, &mut later, swarm),
         ops,

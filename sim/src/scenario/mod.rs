@@ -53,6 +53,9 @@ pub struct Topology {
     /// Nodes; more than one share a store.
     #[serde(default = "one")]
     pub nodes: u16,
+    /// Log partitions of a cluster's store; 0 for the single stream of format 1.
+    #[serde(default)]
+    pub partitions: u8,
     /// Shards of each node.
     pub shards: u16,
     /// Tenants; their clients have equal names.

@@ -138,7 +138,7 @@ pub fn quiet(seed: u64, nodes: u16, shards: u16) -> Scenario {
     let one_shard = (0..tenants).map(|_| d.chance(40)).collect();
     Scenario {
         seed,
-        topology: Topology { nodes, shards, tenants, one_shard, clients },
+        topology: Topology { nodes, partitions: 4, shards, tenants, one_shard, clients },
         knobs: Knobs { keep_qos0: Draw::of(seed, Stream::QuietKeepQos0).chance(30), ..knobs(d, swarm) },
         world: world(d),
         ops,

@@ -61,6 +61,8 @@ pub enum Event {
     Apply { life: u32 },
     /// The store's batch is done.
     Applied { life: u32, synced: bool },
+    /// A lagging feed catches up.
+    CatchUp { node: usize, partition: u16 },
     /// A read is looked up.
     Look { life: u32, shard: u16, op: OpId, read: Box<Read> },
     /// The next of a shard's inbox reaches it; see `Lane`.
@@ -97,6 +99,7 @@ impl Event {
             Event::Reconnect { .. } => "reconnect",
             Event::Apply { .. } => "apply",
             Event::Applied { .. } => "applied",
+            Event::CatchUp { .. } => "catch up",
             Event::Look { .. } => "look",
             Event::Tell { .. } => "tell",
             Event::Wake { .. } => "wake",

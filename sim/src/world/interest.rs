@@ -6,29 +6,37 @@ use mast_core::message::Message;
 use mast_core::shard::input::Input;
 use mast_core::topic::Shapes;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The shapes of one shard.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Interest(BTreeMap<TenantId, Shapes>);
+pub(super) struct Interest {
+    shapes: BTreeMap<TenantId, Shapes>,
+    /// Tenants all of whose retained updates are announced.
+    retained: BTreeSet<TenantId>,
+}
 
 impl Interest {
     pub fn update(&mut self, changes: Vec<(TenantId, Shapes)>) {
-        self.0.extend(changes);
+        self.shapes.extend(changes);
+    }
+
+    pub fn follow_retained(&mut self, tenant: TenantId) {
+        self.retained.insert(tenant);
     }
 
     fn wants(&self, message: &Message) -> bool {
-        self.0.get(&message.tenant).is_some_and(|shapes| shapes.covers(message.topic()))
+        self.shapes.get(&message.tenant).is_some_and(|shapes| shapes.covers(message.topic()))
     }
 
-    /// Removes the messages that the shard has not requested. Retained updates remain, but not as log entries.
+    /// Removes the messages that the shard has not requested.
     pub fn filter(&self, input: &mut Input<'_>) {
         match input {
             Input::Committed(batch) if !batch.entries.is_empty() => {
-                Arc::make_mut(batch).entries.retain_mut(|entry| {
-                    let wanted = self.wants(&entry.append.message);
-                    entry.append.log &= wanted;
-                    wanted || entry.append.retain
+                Arc::make_mut(batch).entries.retain(|entry| {
+                    self.wants(&entry.append.message)
+                        || entry.append.retain && self.retained.contains(&entry.append.message.tenant)
                 })
             }
             Input::Cast { cast: Cast::Route(message), .. } if !self.wants(message) => *input = Input::Tick,

@@ -12,6 +12,7 @@ mod link;
 mod net;
 mod node;
 mod ops;
+mod partitions;
 mod places;
 mod probe;
 pub mod state;
@@ -366,12 +367,13 @@ impl World {
             | Event::Look { .. }
             | Event::Tell { .. }
             | Event::Wake { .. } => {}
+            Event::CatchUp { node, partition } => self.catch_up(node, partition),
             Event::Final(step) => self.final_step(step),
         }
     }
 
     fn look(&mut self, shard: u16, op: mast_core::ids::OpId, read: &mast_core::store::port::Read) {
-        let result = self.store.read(self.now, read);
+        let result = self.read_partitioned(shard, read).unwrap_or_else(|| self.store.read(self.now, read));
         if matches!(result, ReadResult::Failed(_)) {
             self.marks.hit("a read met a store that was down");
         }

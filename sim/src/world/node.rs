@@ -18,6 +18,7 @@ use mast_core::shard::ShardConfig;
 use mast_core::shard::input::{Effect, Input, LogEvent, Outbox, Step};
 use mast_core::shard::peer::PeerMsg;
 use mast_core::store::key::Key;
+use mast_core::store::partitioned::Query;
 use mast_core::store::port::{CommitResult, Read, Restored, Write};
 use mast_core::tenant::Tenancy;
 use mast_core::tenant::registry::Registry;
@@ -61,7 +62,8 @@ pub struct Node {
     pub segments: Vec<Segments>,
     /// Earliest wake that is scheduled, by shard.
     wakes: Vec<u64>,
-    interest: Vec<Interest>,
+    pub(super) interest: Vec<Interest>,
+    pub(super) feeds: super::partitions::Feeds,
 }
 
 impl World {
@@ -141,6 +143,7 @@ impl World {
             segments: vec![Vec::new(); count as usize],
             wakes: vec![u64::MAX; count as usize],
             interest: vec![Interest::default(); count as usize],
+            feeds: super::partitions::Feeds::default(),
         });
         self.limits_unsettled();
         let first = node as u16 * count;
@@ -149,11 +152,13 @@ impl World {
         if self.is_clustered() {
             records.retain(|record| !matches!(record, Restored::Key { key, .. } if !shared(key)));
         }
+        let head =
+            self.restore_partitioned(node, &mut records).unwrap_or_else(|| self.store.state.position());
         for i in (1..records.len()).rev() {
             let other = self.draw.below(i as u64 + 1) as usize;
             records.swap(i, other);
         }
-        let end = Restored::End { head: self.store.state.position() };
+        let end = Restored::End { head };
         for shard in first..first + count {
             for record in &records {
                 self.feed(shard, Input::Restore(record.clone()));
@@ -344,6 +349,15 @@ impl World {
                 self.store.barrier(shard, op);
                 self.begin_batch();
             }
+            Effect::Read { op, read: Read::Partitioned(query) }
+                if matches!(*query, Query::Session { .. }) =>
+            {
+                if let Some((node, _)) = self.at(shard) {
+                    node.feeds.expect_lookup(shard, op, *query);
+                }
+                self.store.barrier(shard, op);
+                self.begin_batch();
+            }
             Effect::Read { op, read } => {
                 self.marks.read(&read);
                 let at = self.now + self.draw.delay(self.scenario.world.store_delay_us);
@@ -443,11 +457,11 @@ impl World {
     }
 
     fn tell_by(&mut self, lane: Lane, mut told: Told) {
-        let clustered = self.is_clustered();
+        let partitioned = self.layout().is_some();
         let delay = self.draw.delay(self.scenario.world.peer_delay_us);
         let now = self.now;
         let Some((node, local)) = self.at(told.shard) else { return };
-        if clustered {
+        if partitioned {
             node.interest[local].filter(&mut told.input);
         }
         let (queue, last) = &mut node.told[local][lane as usize];
@@ -505,9 +519,7 @@ impl World {
 
     pub(super) fn batch_applied(&mut self, synced: bool) {
         let told = self.store.finish_batch(synced, self.shards());
-        for told in told {
-            self.tell(told);
-        }
+        self.announce(told);
         self.store.busy = false;
         self.begin_batch();
     }

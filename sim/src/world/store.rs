@@ -254,7 +254,9 @@ impl SimStore {
                 ReadResult::Client { records: self.state.of_client(&format!("tenant{}", tenant.0), client) }
             }
             // A barrier goes its own way; a store with one node is asked for no client.
-            Read::Client { .. } | Read::Barrier => ReadResult::Failed(Refusal::Unavailable),
+            Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {
+                ReadResult::Failed(Refusal::Unavailable)
+            }
         }
     }
 

@@ -69,7 +69,7 @@ fn main() -> ExitCode {
 /// Consumers of all kinds on the stream.
 fn consumers(cluster: &Cluster) -> u64 {
     let mut server = NatsClient::to(&cluster.cores[0]).expect("a core");
-    let answer = server.ask("$JS.API.STREAM.INFO.MAST_0", "").expect("an answer");
+    let answer = server.ask("$JS.API.STREAM.INFO.MAST_LOG_1", "").expect("an answer");
     let info: Value = serde_json::from_str(&answer).expect("JSON");
     info["state"]["consumer_count"].as_u64().unwrap_or_else(|| panic!("{answer}"))
 }

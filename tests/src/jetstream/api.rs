@@ -26,6 +26,10 @@ fn texts(list: &Value) -> Vec<String> {
 }
 
 impl JetStream {
+    pub fn takes(&self, subject: &str) -> bool {
+        texts(&self.config["subjects"]).iter().any(|filter| matches(filter, subject))
+    }
+
     /// Responds to a request. Direct gets are served by a replica that has reached `applied`.
     pub fn request(&mut self, verb: &str, body: &[u8], applied: u64) -> Vec<Message> {
         let request: Value = serde_json::from_slice(body).unwrap_or_default();
@@ -44,7 +48,9 @@ impl JetStream {
                     .into_iter()
                     .map(|(_, message)| (&message.subject, 1))
                     .collect();
-                response = json!({ "config": self.config, "state": { "subjects": subjects } });
+                let cluster = json!({ "leader": "model" });
+                response =
+                    json!({ "config": self.config, "state": { "subjects": subjects }, "cluster": cluster });
             }
             ["STREAM", "CREATE" | "UPDATE", _] => self.config = request.clone(),
             ["STREAM", "PURGE", _] => self.stream.purge(text("filter").unwrap_or(">"), seq),
@@ -52,6 +58,11 @@ impl JetStream {
                 let Some((seq, message)) = stored(text("last_by_subj"))
                     .pop()
                     .or_else(|| stored(text("next_by_subj")).first().copied())
+                    .or_else(|| {
+                        stored((request == json!({ "seq": seq })).then_some(">"))
+                            .into_iter()
+                            .find(|found| found.0 == seq)
+                    })
                 else {
                     return vec![Message::error(10037)];
                 };

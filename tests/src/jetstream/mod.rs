@@ -1,4 +1,4 @@
-//! A message-level model of a NATS server with one JetStream stream, and a simulation of mast's NATS store against it.
+//! A message-level model of a NATS server with JetStream, and a simulation of mast's NATS store against it.
 //!
 //! The model speaks the client protocol, so the store and its NATS client run unchanged. The store's contract suite runs
 //! against both the model and nats-server. Message TTLs are not modelled.

@@ -1,12 +1,13 @@
-//! Compares what the store reported to one edge with what the stream contains.
+//! Compares what the store reported to one edge with the state bucket, and with the log as it is read in the end.
 
-use super::protocol::Message;
 use super::stream::Stream;
-use mast::nats::subjects::{Kind, Named, Subjects};
 use mast::store::Event;
 use mast_core::ids::OpId;
 use mast_core::ids::ShardIx;
-use mast_core::store::port::{CommitResult, CommittedEntry, ReadResult, Refusal, Write};
+use mast_core::store::partitioned::{Notice, Response};
+use mast_core::store::port::LogEntry;
+use mast_core::store::port::{CommitResult, CommittedEntry, ReadResult, Write};
+use mast_core::store::position::{Position, Seq};
 use mast_core::topic::matches;
 use std::collections::BTreeMap;
 
@@ -15,18 +16,22 @@ pub(super) enum Request {
     /// Replays a filter, which is then followed until the next such request.
     Resume {
         filter: &'static str,
-        after: u64,
+        from: Position,
     },
+    /// A read whose result is checked elsewhere.
+    Other,
 }
 
 #[derive(Default)]
 pub(super) struct History {
     /// Each request with the feed's position at that time, by operation.
-    requests: Vec<(Request, u64)>,
+    requests: Vec<(Request, Position)>,
     commits: BTreeMap<u32, CommitResult>,
     reads: BTreeMap<u32, ReadResult>,
     announced: Vec<CommittedEntry>,
-    position: u64,
+    pub position: Position,
+    /// The latest request for low-water marks, until it has a reply.
+    pub low_water: Option<u64>,
     rewound: bool,
 }
 
@@ -34,20 +39,9 @@ fn ensure(holds: bool, violation: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(violation.to_owned()) }
 }
 
-fn messages(stream: &Stream, wanted: Kind) -> Vec<(u64, String, &Message)> {
-    let subjects = Subjects::new("mast", 0, usize::MAX);
-    stream
-        .view(1, stream.head())
-        .filter_map(|(seq, message)| match subjects.read(&message.subject)? {
-            Named::Message { topic, kind, .. } if kind == wanted => Some((seq, topic, message)),
-            _ => None,
-        })
-        .collect()
-}
-
 impl History {
     pub fn request(&mut self, request: Request) -> OpId {
-        self.requests.push((request, self.position));
+        self.requests.push((request, self.position.clone()));
         OpId { idx: self.requests.len() as u32 - 1, generation: 0 }
     }
 
@@ -55,11 +49,17 @@ impl History {
         match event {
             Event::CommitDone { op, result } => self.commits.extend([(op.idx, result)]),
             Event::ReadDone { op, result } => self.reads.extend([(op.idx, result)]),
+            Event::Committed(batch) if batch.partition.0 == 0 => {
+                if let Some(Notice::ReportLowWater(request)) = batch.records.first().and_then(Notice::parse) {
+                    self.low_water = Some(request);
+                }
+            }
             Event::Committed(batch) if shard == ShardIx(0) => {
-                self.rewound |= batch.upto.0 < self.position
-                    || batch.entries.iter().any(|entry| entry.seq.0 <= self.position);
+                let position = self.position.get(batch.partition);
+                self.rewound |=
+                    batch.upto < position || batch.entries.iter().any(|entry| entry.seq <= position);
                 self.announced.extend_from_slice(&batch.entries);
-                self.position = batch.upto.0;
+                self.position.raise(batch.partition, batch.upto);
             }
             Event::Committed(_) => {}
         }
@@ -69,22 +69,67 @@ impl History {
         self.commits.len() + self.reads.len() == self.requests.len()
     }
 
-    pub fn check(&self, stream: &Stream) -> Result<(), String> {
-        self.check_commits(stream)?;
-        self.check_replays(stream)?;
-        ensure(
-            !self.rewound && self.announced.is_sorted_by(|a, b| a.seq < b.seq),
-            "the feed is out of order",
-        )?;
-        for (seq, topic, copy) in messages(stream, Kind::Retained) {
-            let last = self
-                .announced
-                .iter()
-                .rfind(|entry| entry.append.retain && entry.append.message.topic() == topic);
-            ensure(
-                last.map(|entry| entry.seq.0) == copy.number("Mast-Offset").map(|offset| seq + offset),
-                "a retained message is stale",
-            )?;
+    pub fn result(&self, op: OpId) -> Option<ReadResult> {
+        self.reads.get(&op.idx).cloned()
+    }
+
+    /// `log` is sorted by sequence.
+    pub fn check(&self, state: &Stream, log: &[LogEntry], retained: &[LogEntry]) -> Result<(), String> {
+        self.check_commits(state, log)?;
+        self.check_replays(log)?;
+        let mut latest = BTreeMap::new();
+        let ordered = self
+            .announced
+            .iter()
+            .all(|entry| latest.insert(entry.append.message.topic(), entry.seq) < Some(entry.seq));
+        ensure(!self.rewound && ordered, "the feed is out of order")?;
+        let newest = |entries: &[LogEntry]| {
+            let mut entries = entries.to_vec();
+            entries.sort_by_key(|entry| entry.seq);
+            BTreeMap::from_iter(
+                entries
+                    .into_iter()
+                    .filter(|entry| entry.message.retain)
+                    .map(|entry| (entry.message.topic().to_owned(), entry)),
+            )
+        };
+        ensure(newest(log) == newest(retained), "a retained message is stale")
+    }
+
+    fn check_commits(&self, state: &Stream, log: &[LogEntry]) -> Result<(), String> {
+        let mut latest = BTreeMap::new();
+        for (op, result) in &self.commits {
+            let (Request::Commit(shard, writes), _) = &self.requests[*op as usize] else { continue };
+            for (from_end, write) in writes.iter().rev().enumerate() {
+                let stored: Vec<Seq> = match write {
+                    Write::Append(append) => log
+                        .iter()
+                        .filter(|entry| entry.message == append.message)
+                        .map(|entry| entry.seq)
+                        .collect(),
+                    Write::Put { value, .. } => state
+                        .view(1, state.head())
+                        .filter(|(_, message)| message.body == *value)
+                        .map(|(seq, _)| Seq(seq))
+                        .collect(),
+                    Write::Delete { .. } | Write::Check { .. } => continue,
+                };
+                ensure(stored.len() <= 1, "a write is duplicated")?;
+                match result {
+                    CommitResult::Done { last } => {
+                        ensure(!stored.is_empty(), "an acknowledged write is lost")?;
+                        ensure(from_end > 0 || stored == [*last], "a write is misnumbered")?;
+                    }
+                    CommitResult::Refused(_) => ensure(stored.is_empty(), "a refused write is stored")?,
+                    CommitResult::Unknown => {}
+                }
+                if let (Write::Append(append), [seq]) = (write, &stored[..]) {
+                    ensure(
+                        latest.insert((shard, append.message.topic()), *seq) < Some(*seq),
+                        "a topic's messages are reordered",
+                    )?;
+                }
+            }
         }
         ensure(
             !self.commits.values().any(|result| *result == CommitResult::Unknown),
@@ -92,73 +137,37 @@ impl History {
         )
     }
 
-    fn check_commits(&self, stream: &Stream) -> Result<(), String> {
-        let (log, subjects, mut latest) =
-            (messages(stream, Kind::Log), Subjects::new("mast", 0, usize::MAX), BTreeMap::new());
-        for (op, result) in &self.commits {
-            let (Request::Commit(shard, writes), _) = &self.requests[*op as usize] else { continue };
-            for (from_end, write) in (0..).zip(writes.iter().rev()) {
-                let stored: Vec<u64> = match write {
-                    Write::Append(append) => log
-                        .iter()
-                        .filter(|entry| entry.2.body == append.message.payload())
-                        .map(|entry| entry.0)
-                        .collect(),
-                    Write::Put { key, .. } | Write::Delete { key, .. } | Write::Check { key, .. } => {
-                        let subject = subjects.key(key);
-                        stream
-                            .view(1, stream.head())
-                            .filter(|entry| Some(&entry.1.subject) == subject.as_ref())
-                            .map(|entry| entry.0)
-                            .collect()
-                    }
-                };
-                match (result, write) {
-                    (CommitResult::Done { last }, _) => {
-                        ensure(!stored.is_empty(), "an acknowledged write is lost")?;
-                        ensure(stored == [last.0 - from_end], "a write is duplicated or misnumbered")?;
-                    }
-                    (CommitResult::Refused(_), Write::Append(_)) => {
-                        ensure(stored.is_empty(), "a refused message is stored")?
-                    }
-                    (CommitResult::Refused(Refusal::Conflict { current, .. }), _) => ensure(
-                        stored == [current.unwrap_or_default().0],
-                        "a conflict names the wrong revision",
-                    )?,
-                    _ => {}
-                }
-            }
-            if let CommitResult::Done { last } = result {
-                ensure(latest.insert(shard, last) < Some(last), "a shard's commits are reordered")?;
-            }
-        }
-        Ok(())
-    }
-
-    /// A page has exactly the matching messages up to its end, and the feed has all later ones.
-    fn check_replays(&self, stream: &Stream) -> Result<(), String> {
-        let (log, mut followed_until) = (messages(stream, Kind::Log), self.position);
+    /// A page has exactly the matching messages up to its end, and the feed has all that were announced after the request.
+    fn check_replays(&self, log: &[LogEntry]) -> Result<(), String> {
+        let mut followed_until = &self.position;
         for (op, result) in self.reads.iter().rev() {
-            let ((Request::Resume { filter, after }, position), ReadResult::Page(page)) =
-                (&self.requests[*op as usize], result)
-            else {
-                return Err("a read failed".to_owned());
+            let (Request::Resume { filter, from }, position) = &self.requests[*op as usize] else { continue };
+            let ReadResult::Partitioned(response) = result else { return Err("a read failed".to_owned()) };
+            let Response::Log { entries, upto, trimmed: 0 } = &**response else {
+                return Err("a replay lost messages".to_owned());
             };
-            let owed = |after: u64, upto: u64| {
-                log.iter()
-                    .filter(move |(seq, topic, _)| after < *seq && *seq <= upto && matches(filter, topic))
-                    .map(|entry| entry.0)
+            let owed = |from: &Position, upto: &Position| -> Vec<Seq> {
+                let matching =
+                    log.iter().filter(|entry| matches(filter, entry.message.topic())).map(|entry| entry.seq);
+                matching
+                    .filter(|seq| !from.covers(seq.partition(), *seq) && upto.covers(seq.partition(), *seq))
+                    .collect()
             };
+            let (mut seqs, mut latest) =
+                (Vec::from_iter(entries.iter().map(|entry| entry.seq)), BTreeMap::new());
+            seqs.sort_unstable();
+            ensure(owed(from, upto) == seqs, "a replay is incomplete")?;
             ensure(
-                owed(*after, page.upto.0).eq(page.entries.iter().map(|entry| entry.seq.0)),
-                "a replay is incomplete",
+                entries.iter().all(|entry| latest.insert(entry.message.topic(), entry.seq) < Some(entry.seq)),
+                "a replay is out of order",
             )?;
             ensure(
-                owed(page.upto.0, followed_until)
-                    .all(|seq| self.announced.iter().any(|entry| entry.seq.0 == seq && entry.append.log)),
+                owed(position, followed_until)
+                    .iter()
+                    .all(|seq| self.announced.iter().any(|entry| entry.seq == *seq)),
                 "the feed skipped a message",
             )?;
-            followed_until = *position;
+            followed_until = position;
         }
         Ok(())
     }

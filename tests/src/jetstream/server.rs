@@ -18,7 +18,7 @@ pub(super) struct Server {
     pub faulty: bool,
     /// The injected bug: the lane index is removed from batch IDs.
     pub colliding_batch_ids: bool,
-    pub jetstream: JetStream,
+    pub streams: BTreeMap<String, JetStream>,
     draw: Draw,
     now_ms: u64,
     leaderless_until: u64,
@@ -29,11 +29,11 @@ pub(super) struct Server {
 
 impl Server {
     pub fn new(seed: u64) -> Server {
-        let (jetstream, clients, subscriptions, flows) = Default::default();
+        let (streams, clients, subscriptions, flows) = Default::default();
         Server {
             faulty: false,
             colliding_batch_ids: false,
-            jetstream,
+            streams,
             draw: Draw::new(seed, 0),
             now_ms: 0,
             leaderless_until: 0,
@@ -72,16 +72,15 @@ impl Server {
     /// Starts or ends an outage in which JetStream rejects all requests. No consumer survives it.
     pub fn set_down(&mut self, down: bool) {
         self.leaderless_until = if down { u64::MAX } else { 0 };
-        self.jetstream.lose_consumers();
+        self.streams.values_mut().for_each(JetStream::lose_consumers);
     }
 
     fn fault(&mut self, one_in: u64) -> bool {
         self.faulty && self.draw.below(one_in) == 0
     }
 
-    fn replica_position(&mut self) -> u64 {
-        let lag = if self.fault(3) { self.draw.below(30) } else { 0 };
-        self.jetstream.stream.head().saturating_sub(lag)
+    fn replica_lag(&mut self) -> u64 {
+        if self.fault(3) { self.draw.below(30) } else { 0 }
     }
 
     /// Advances by a millisecond and handles the waiting messages, interleaving the flows at random.
@@ -89,9 +88,9 @@ impl Server {
         self.now_ms += 1;
         if self.fault(500) {
             self.leaderless_until = self.now_ms + self.draw.below(50);
-            self.jetstream.stream.change_leader();
+            self.streams.values_mut().for_each(|one| one.stream.change_leader());
             if self.fault(4) {
-                self.jetstream.lose_consumers();
+                self.streams.values_mut().for_each(JetStream::lose_consumers);
             }
         }
         loop {
@@ -111,19 +110,33 @@ impl Server {
                 self.handle(message);
             }
         }
-        let upto = self.replica_position();
+        let (lag, heartbeat) = (self.replica_lag(), self.now_ms.is_multiple_of(250));
         let subscribed = |inbox: &str| self.subscriptions.values().any(|filter| filter == inbox);
-        for (inbox, message) in self.jetstream.deliveries(upto, self.now_ms.is_multiple_of(250), subscribed) {
+        let deliveries: Vec<_> = self
+            .streams
+            .values_mut()
+            .flat_map(|one| one.deliveries(one.stream.head().saturating_sub(lag), heartbeat, subscribed))
+            .collect();
+        for (inbox, message) in deliveries {
             self.send(&inbox, &message);
         }
     }
 
     fn handle(&mut self, message: Message) {
-        let (reply, applied) = (message.reply.clone(), self.replica_position());
+        let (reply, lag) = (message.reply.clone(), self.replica_lag());
         let responses = match message.subject.strip_prefix("$JS.API.") {
             _ if self.now_ms < self.leaderless_until => vec![Message::status(503)],
-            Some(verb) => self.jetstream.request(verb, &message.body, applied),
-            None => vec![self.jetstream.stream.publish(message)],
+            Some(verb) => {
+                let name = verb.rsplit('.').nth(verb.starts_with("CONSUMER").into()).unwrap_or_default();
+                let one = self.streams.entry(name.to_owned()).or_default();
+                one.request(verb, &message.body, one.stream.head().saturating_sub(lag))
+            }
+            None => vec![
+                self.streams
+                    .values_mut()
+                    .find(|one| one.takes(&message.subject))
+                    .map_or(Message::status(503), |one| one.stream.publish(message)),
+            ],
         };
         responses.iter().filter(|_| !reply.is_empty()).for_each(|response| self.send(&reply, response));
     }

@@ -1,15 +1,21 @@
 //! Two edges with eight lanes each run the real NATS store against the faulty model, on one thread and a paused clock.
+//! Meanwhile the log is trimmed and gets more partitions, and each edge forwards the other's outbox.
 
 use super::oracle::{History, Request};
 use super::protocol::serve;
 use super::server::Server;
 use crate::contract::{ACME, TENANTS, log_read, message, put};
+use mast::nats::LogSettings;
 use mast::nats::shared::lock;
 use mast::nats::{NatsClient, NatsOptions, open_on_current_runtime};
 use mast::store::{Event, Sink};
+use mast_core::ids::OpId;
 use mast_core::ids::ShardIx;
+use mast_core::store::partitioned::{Query, Response};
 use mast_core::store::port::{Append, Durability, Expect, LogRead, Read, Write};
+use mast_core::store::port::{LogEntry, ReadResult};
 use mast_core::store::position::Partition;
+use mast_core::store::position::{Position, Seq};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use mast_core::topic::Shapes;
@@ -31,6 +37,7 @@ impl Sink for Recorder {
     }
 }
 
+#[derive(Clone)]
 struct Edge {
     store: NatsClient,
     history: Arc<Mutex<History>>,
@@ -42,47 +49,125 @@ impl Edge {
         let options = NatsOptions {
             patience: Duration::from_millis(100),
             ring_bytes,
+            replicas: 1,
             ..NatsOptions::new(&[url], name, Arc::new(|| Wall(1)))
+        };
+        let telemetry = [(String::new(), vec![if name == "a" { "a/+" } else { "+/1" }.to_owned()])].into();
+        let log = LogSettings {
+            partitions: 2,
+            shards: 1,
+            trim_interval: Duration::from_millis(200),
+            telemetry,
+            ..LogSettings::default()
         };
         let sinks = (0..SHARDS)
             .map(|shard| Box::new(Recorder(ShardIx(shard), Arc::clone(&history))) as Box<dyn Sink>)
             .collect();
         Edge {
-            store: open_on_current_runtime(options, Registry::new(&TENANTS).expect("valid names"), sinks)
-                .await
-                .expect("the store opens"),
+            store: open_on_current_runtime(
+                options,
+                Some(log),
+                Registry::new(&TENANTS).expect("valid names"),
+                sinks,
+            )
+            .await
+            .expect("the store opens"),
             history,
         }
     }
 
-    /// Commits one or two messages. Some commits compete to create the round's key.
+    /// Commits a message, a key or both. Some commits compete to create the round's key.
     fn commit(&self, shard: ShardIx, round: u64, draw: &mut Draw) {
-        let append = |draw: &mut Draw| {
-            let message = message(ACME, draw.pick::<&str>(&TOPICS), &draw.bits().to_be_bytes());
-            Write::Append(Append {
-                message,
-                partition: Partition(0),
-                log: true,
-                retain: draw.chance(15),
-                spill: None,
-            })
+        let (id, retain) = (draw.bits().to_string(), draw.chance(15));
+        let mut message = message(ACME, draw.pick::<&str>(&TOPICS), id.as_bytes());
+        Arc::make_mut(&mut message).retain = retain;
+        let append =
+            Write::Append(Append { message, partition: Partition(0), log: true, retain, spill: None });
+        let writes = match draw.below(5) {
+            0 => vec![append, put(&format!("round{round}"), &id, Expect::Absent)],
+            1 => vec![append, put(&id, &id, Expect::Absent)],
+            2 => vec![put(&id, &id, Expect::Any)],
+            _ => vec![append],
         };
-        let mut writes: Vec<Write> = (0..=draw.below(2)).map(|_| append(draw)).collect();
-        if draw.chance(25) {
-            writes.push(put(&format!("round{round}"), "taken", Expect::Absent));
-        }
         let op = lock(&self.history).request(Request::Commit(shard, writes.clone()));
         self.store.commit(shard, op, writes, Durability::Synced).expect("the queue has room");
     }
 
+    fn request(&self, request: Request, read: impl Into<Read>) -> OpId {
+        let op = lock(&self.history).request(request);
+        self.store.read(ShardIx(0), op, read.into()).expect("the store runs");
+        op
+    }
+
+    async fn read(&self, read: impl Into<Read>) -> Option<Response> {
+        let op = self.request(Request::Other, read);
+        loop {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            match lock(&self.history).result(op) {
+                Some(ReadResult::Partitioned(response)) => return Some(*response),
+                Some(_) => return None,
+                None => {}
+            }
+        }
+    }
+
+    /// Reports a reader that needs everything, so that trimming must keep all messages.
+    async fn report_low_water(self) {
+        loop {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            let request = lock(&self.history).low_water.take();
+            if let Some(request) = request {
+                self.request(
+                    Request::Other,
+                    Query::LowWater { request, floors: vec![(ACME, Position::start())] },
+                );
+            }
+        }
+    }
+
+    /// The whole log, read in small pages, and the retained messages.
+    async fn contents(&self) -> Option<(Vec<LogEntry>, Vec<LogEntry>)> {
+        self.read(Read::Barrier).await;
+        let (mut log, mut from, end) = (Vec::new(), Position::start(), lock(&self.history).position.clone());
+        while !from.covers_all(&end) {
+            let Response::Log { entries, upto, .. } = self
+                .read(Query::Log {
+                    read: LogRead { max_entries: 7, ..log_read(&["#"], 0) },
+                    from,
+                    stored: false,
+                })
+                .await?
+            else {
+                return None;
+            };
+            log.extend(entries);
+            from = upto;
+        }
+        log.sort_by_key(|entry| entry.seq);
+        let Response::Retained { entries, next: None } =
+            self.read(Query::Retained { tenant: ACME, filter: "#".into(), after: None }).await?
+        else {
+            return None;
+        };
+        Some((log, entries))
+    }
+
     /// Changes the edge's interest and replays the new filter, as a session does that moves here.
-    fn resume(&self, head: u64, draw: &mut Draw) {
+    fn resume(&self, draw: &mut Draw) {
         let filter = *draw.pick(&FILTERS);
         self.store.set_interest(ShardIx(0), ACME, Shapes::from_iter([filter]));
-        let read =
-            LogRead { max_entries: u32::MAX, max_bytes: u32::MAX, ..log_read(&[filter], draw.below(head)) };
-        let op = lock(&self.history).request(Request::Resume { filter, after: read.after.0 });
-        self.store.read(ShardIx(0), op, Read::Log(read)).expect("the store runs");
+        let read = LogRead { max_entries: u32::MAX, max_bytes: u32::MAX, ..log_read(&[filter], 0) };
+        let from: Position = lock(&self.history)
+            .position
+            .iter()
+            .map(|(partition, seq)| {
+                Seq::packed(partition, draw.below(seq.in_stream().min(99) + 1), draw.below(3) as usize)
+            })
+            .collect();
+        self.request(
+            Request::Resume { filter, from: from.clone() },
+            Query::Log { read, from, stored: false },
+        );
     }
 }
 
@@ -92,6 +177,9 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
     let (server, mut draw) = (Arc::new(Mutex::new(Server::new(seed))), Draw::new(seed, 1));
     tokio::spawn(serve(listener, Arc::clone(&server)));
     let edges = [Edge::open(&url, "a", 1 << 20).await, Edge::open(&url, "b", 2 << 10).await];
+    for edge in &edges {
+        tokio::spawn(edge.clone().report_low_water());
+    }
     lock(&server).faulty = true;
     lock(&server).colliding_batch_ids = colliding_batch_ids;
     for round in 0..ROUNDS {
@@ -102,14 +190,24 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
                 }
             }
             if draw.chance(30) {
-                edge.resume(lock(&server).jetstream.stream.head(), &mut draw);
+                edge.resume(&mut draw);
+            }
+            if draw.chance(40) {
+                edge.request(
+                    Request::Other,
+                    Query::Session { tenant: ACME, client: format!("round{round}").into() },
+                );
+            }
+            if draw.chance(5) {
+                let store = edge.store.clone();
+                tokio::spawn(async move { while !store.set_partitions(4).await {} });
             }
             if draw.chance(10) {
                 let store = edge.store.clone();
                 tokio::spawn(async move { store.fence_lanes(&BTreeSet::new()).await });
             }
         }
-        tokio::time::sleep(Duration::from_millis(draw.below(100))).await;
+        tokio::time::sleep(Duration::from_millis(draw.below(500))).await;
     }
     lock(&server).faulty = false;
     if seed.is_multiple_of(10) {
@@ -117,19 +215,19 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
         lock(&server).set_down(true);
         tokio::time::sleep(Duration::from_secs(4)).await;
         lock(&server).set_down(false);
-        edges[0].resume(1, &mut draw);
+        edges[0].resume(&mut draw);
     }
     while !edges.iter().all(|edge| lock(&edge.history).is_complete()) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     for edge in &edges {
-        edge.store.barrier().await;
+        let (log, retained) = edge.contents().await.ok_or("the final read failed")?;
+        lock(&edge.history).check(&lock(&server).streams["KV_mast_state"].stream, &log, &retained)?;
         if let Some(reason) = edge.store.health().reason.filter(|reason| reason.starts_with("feed")) {
             return Err(format!("a working feed is reported as failed: {reason}"));
         }
     }
-    let stream = &lock(&server).jetstream.stream;
-    edges.iter().try_for_each(|edge| lock(&edge.history).check(stream))
+    Ok(())
 }
 
 /// Runs one seed. `colliding_batch_ids` injects a bug.

@@ -77,7 +77,9 @@ impl Stream {
         let (count, last) = (batch.len(), self.head() + batch.len() as u64);
         for mut message in batch {
             let previous = self.latest.insert(message.subject.clone(), self.head() + 1);
-            if let Some(previous) = previous.filter(|_| message.headers.contains_key("Nats-Rollup")) {
+            if let Some(previous) = previous.filter(|_| {
+                message.headers.contains_key("Nats-Rollup") || message.subject.starts_with("$KV.")
+            }) {
                 self.messages[previous as usize - 1].1 = self.head() + 1;
             }
             message.reply.clear();

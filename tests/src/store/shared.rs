@@ -259,7 +259,7 @@ impl Relative {
                 ReadResult::Client { records: records.into_iter().map(record).collect() }
             }
             ReadResult::Barrier { at } => ReadResult::Barrier { at: self.rule_number(at) },
-            failed @ ReadResult::Failed(_) => failed,
+            other @ (ReadResult::Failed(_) | ReadResult::Partitioned(_)) => other,
         }
     }
 
@@ -329,7 +329,7 @@ impl StoreUnderTest for Relative {
             Read::Client { tenant, client, at_least } => {
                 Read::Client { tenant, client, at_least: self.stream_number(at_least) }
             }
-            Read::Barrier => Read::Barrier,
+            other @ (Read::Barrier | Read::Partitioned(_)) => other,
         };
         self.node.read(shard, op, read);
     }

@@ -63,7 +63,7 @@ fn the_three_cores_of_the_example_keep_three_copies_and_edges_find_them() {
     // Whoever leads hands over first; the others go on.
     let mut leader = None;
     cores[0].until("a leader of the stream", || {
-        leader = cores.iter().position(|core| core.metric("mast_cluster_streams_led") == 1.0);
+        leader = cores.iter().position(|core| core.metric("mast_cluster_streams_led") >= 1.0);
         leader.is_some()
     });
     let mut leader = cores.remove(leader.expect("just seen"));

@@ -1,14 +1,8 @@
 //! The messages that offline sessions are owed.
 
-use crate::support::node_and_cluster;
+use crate::support::{node_and_cluster, subscribe_and_leave};
 use mast_tests::client::Out;
 use mast_tests::{Api, Broker, Connect, Property};
-
-fn subscribe_and_leave(broker: &Broker, client: &str, filter: &str) {
-    let mut client = Connect::v5(client).lasting().open(broker);
-    client.subscribe(filter, 1);
-    client.disconnect();
-}
 
 fn expire_backlogs(broker: &Broker) {
     for (client, filter) in [("device", "t"), ("worker", "$share/g/t"), ("unrelated", "u")] {

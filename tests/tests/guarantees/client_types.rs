@@ -18,14 +18,7 @@ fn an_application_gets_its_whole_backlog_and_a_device_the_last_10000() {
             client.subscribe(filter, 1);
             client.disconnect();
         }
-        let mut writer = broker.client("writer");
-        let window = writer.connack().props().receive_maximum().map_or(1000, usize::from);
-        for numbers in Vec::from_iter(0..total).chunks(window) {
-            writer.send_bytes(
-                &(1..).zip(numbers).flat_map(|(id, n)| publish("t", id, &n.to_string())).collect::<Vec<_>>(),
-            );
-            (1..=numbers.len() as u16).for_each(|id| assert_eq!(writer.finish_publish(id, 1), 0));
-        }
+        publish_many(&mut broker.client("writer"), total, |n, id| publish("t", id, &n.to_string()));
         for (client, _, first) in readers {
             let mut reader = Connect::v5(client).lasting().open(&broker);
             (first..total).for_each(|n| assert_eq!(reader.message().text(), n.to_string(), "{client}"));

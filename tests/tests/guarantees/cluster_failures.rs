@@ -25,7 +25,7 @@ fn acknowledged_bursts_survive_the_loss_of_the_leader_and_of_an_edge() {
             socket.half_close();
             client
         };
-        let leader = servers.leader("MAST_0");
+        let leader = servers.leader("MAST_LOG_1");
         let mut clients: Vec<_> = (0..16).map(start).collect();
         clients[0].expect(PacketType::ConnAck);
         if round == 1 {

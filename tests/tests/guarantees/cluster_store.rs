@@ -75,7 +75,7 @@ fn the_size_limit_is_the_clusters_and_is_not_set_on_the_stream() {
         edge(&servers, name, 1, config).terminate();
         assert_eq!(limit(), mib << 20, "{name}");
     }
-    assert_eq!(servers.ask(0, "STREAM.INFO.MAST_0").expect("info")["config"]["max_bytes"], -1);
+    assert_eq!(servers.ask(0, "STREAM.INFO.KV_mast_state").expect("info")["config"]["max_bytes"], -1);
 }
 
 #[test]
@@ -83,9 +83,9 @@ fn an_edge_refuses_a_stream_of_a_newer_format() {
     let servers = Servers::start(1);
     let mut edge = edge(&servers, "a", 1, "max_bytes = '64MiB'");
     edge.terminate();
-    let mut config = servers.ask(0, "STREAM.INFO.MAST_0").expect("info")["config"].clone();
+    let mut config = servers.ask(0, "STREAM.INFO.KV_mast_state").expect("info")["config"].clone();
     config["metadata"]["mast.format"] = "99".into();
-    servers.tell(0, "STREAM.UPDATE.MAST_0", &config.to_string()).expect("updated");
+    servers.tell(0, "STREAM.UPDATE.KV_mast_state", &config.to_string()).expect("updated");
     edge.spawn();
     assert!(!edge.wait_exit().success() && edge.log().contains("format level 99"));
 }

@@ -3,6 +3,7 @@
 use crate::support::{assert_contains, sh, start_after, try_sh};
 use mast_tests::{Api, Broker, Connect, nats};
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 
@@ -26,10 +27,19 @@ fn check_tenant(broker: &Broker, tenant: &str) {
     assert_contains(&Api::first(broker).get(&format!("/api/v1/tenants/{tenant}/limits")).text, &[":50"]);
 }
 
+fn settings(more: &str) -> String {
+    format!("{}[node]\nname = 'fixture'\nshards = 8\n{more}", include_str!("../../fixtures/settings.toml"))
+}
+
+fn cluster_section() -> String {
+    format!(
+        "[cluster]\nrole = 'core,edge'\nbind = '{{ip}}'\nclient_bind = '{{ip}}'\nserver = {:?}",
+        nats::binary()
+    )
+}
+
 fn opens_whole(kind: &str, config: &str) {
-    let settings = include_str!("../../fixtures/settings.toml");
-    let broker =
-        start_after(&unpack(kind), &format!("{settings}[node]\nname = 'fixture'\nshards = 8\n{config}"));
+    let broker = start_after(&unpack(kind), &settings(config));
     check_tenant(&broker, "acme");
     check_tenant(&broker, "globex");
     let released = std::fs::read_to_string(format!("{FIXTURES}/e80f533/{kind}.txt")).expect("the list");
@@ -51,13 +61,29 @@ fn a_single_node_keeps_its_data_routes_flags_keys_and_metrics() {
 
 #[test]
 fn a_cluster_keeps_its_data_and_metrics() {
-    let server = nats::binary().display().to_string();
-    opens_whole(
-        "cluster",
-        &format!(
-            "[cluster]\nrole = 'core,edge'\nbind = '{{ip}}'\nclient_bind = '{{ip}}'\nserver = '{server}'"
-        ),
-    );
+    opens_whole("cluster", &cluster_section());
+}
+
+#[test]
+fn a_migration_that_is_killed_at_each_stage_completes() {
+    let mut broker = Broker::prepared();
+    sh(&broker, &unpack("cluster"));
+    broker.configure(&settings(&format!("{}\npartitions = 4", cluster_section())));
+    for stage in
+        ["sealed the stream", "migrating the cluster's data", "copying offline queues", "migration complete"]
+    {
+        broker.spawn();
+        // A stage takes only milliseconds.
+        let end = Instant::now() + mast_tests::broker::DEADLINE;
+        while ![stage, "is ready"].iter().any(|text| broker.log().contains(text)) {
+            assert!(Instant::now() < end, "{stage}");
+            std::thread::sleep(Duration::from_micros(200));
+        }
+        broker.kill();
+    }
+    broker.launch();
+    check_tenant(&broker, "acme");
+    check_tenant(&broker, "globex");
 }
 
 #[test]

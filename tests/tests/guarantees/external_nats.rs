@@ -96,7 +96,7 @@ fn an_edge_skips_a_dead_url_and_leaves_a_server_in_lame_duck_mode() {
     assert_delivers(&edge);
     servers.lame_duck(0);
     edge.until("the notice", || edge.log().contains("lame duck mode; reconnecting"));
-    assert_ne!(servers.leader("MAST_0"), 0);
+    assert_ne!(servers.leader("MAST_LOG_1"), 0);
     assert_delivers(&edge);
 }
 

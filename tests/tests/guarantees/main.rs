@@ -1,9 +1,11 @@
 //! Black-box tests of mast's guarantees with many shards, untidy clients and default settings.
 
 mod backlog;
+mod buckets;
 mod cli;
 mod client_types;
 mod cluster_failures;
+mod cluster_growth;
 mod cluster_handover;
 mod cluster_store;
 mod compatibility;
@@ -19,3 +21,4 @@ mod protocol;
 mod resources;
 mod support;
 mod tls;
+mod trimming;

@@ -1,5 +1,6 @@
 //! Setup shared by the modules of this test binary.
 
+use mast_tests::Client;
 use mast_tests::nats::Servers;
 use mast_tests::{Broker, Connect, raw};
 use std::process::Command;
@@ -94,4 +95,30 @@ pub fn start_after(script: &str, config: &str) -> Broker {
     broker.configure(config);
     broker.launch();
     broker
+}
+
+/// Creates an offline session with one QoS 1 subscription.
+pub fn subscribe_and_leave(broker: &Broker, client: &str, filter: &str) {
+    let mut client = Connect::v5(client).lasting().open(broker);
+    client.subscribe(filter, 1);
+    client.disconnect();
+}
+
+/// Sends QoS 1 messages in pipelined bursts. `packet` gets the message's number and its packet ID.
+pub fn publish_many(writer: &mut Client, count: usize, packet: impl Fn(usize, u16) -> Vec<u8>) {
+    let window = writer.connack().props().receive_maximum().map_or(1000, usize::from);
+    for numbers in Vec::from_iter(0..count).chunks(window) {
+        writer.send_bytes(&(1..).zip(numbers).flat_map(|(id, n)| packet(*n, id)).collect::<Vec<_>>());
+        (1..=numbers.len() as u16).for_each(|id| assert_eq!(writer.finish_publish(id, 1), 0));
+    }
+}
+
+/// The number of messages in all log partitions, including markers.
+pub fn logged(api: &mast_tests::Api) -> u64 {
+    let status = api.get("/api/v1/cluster").ok();
+    let streams = status["streams"].as_array().expect("streams").iter();
+    streams
+        .filter(|stream| stream["name"].to_string().contains("_LOG_"))
+        .filter_map(|stream| stream["messages"].as_u64())
+        .sum()
 }

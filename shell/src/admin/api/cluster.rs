@@ -6,6 +6,8 @@ use super::wire::{Body, Caller, Names, answer, done};
 use crate::admin::edge::Edge;
 use crate::admin::problem::Problem;
 use crate::cluster::members::{Members, Part, Question, Whom};
+use crate::nats::NatsClient;
+use crate::nats::log::{GrowError, Log};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -30,14 +32,18 @@ const SILENCE: u64 = 2_000_000_000;
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct ClusterView {
     pub nodes: Vec<NodeView>,
-    /// What keeps messages and sessions; absent: nobody answers for it.
+    /// The state bucket, with the messages and bytes of all streams together. Absent if it does not respond.
     pub stream: Option<StreamView>,
+    /// The buckets and log partitions that respond. They share the `max_bytes` of `stream`.
+    pub streams: Vec<StreamView>,
+    /// The number of open log partitions.
+    pub partitions: u16,
     /// What is wrong, in words.
     pub problems: Vec<String>,
 }
 
-/// The stream of messages and sessions.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+/// A bucket or a log partition.
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct StreamView {
     pub name: String,
     /// The core that leads it; absent: none does, and nothing is acknowledged.
@@ -52,7 +58,7 @@ pub struct StreamView {
 }
 
 /// A copy of the stream beside the leader's.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct ReplicaView {
     pub name: String,
     /// It has what the leader has, but for what is on its way to it.
@@ -152,7 +158,12 @@ async fn nodes(edge: &Edge) -> Vec<NodeView> {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(status)).routes(routes!(remove)).routes(routes!(drain, undo_drain))
+    Routes::new()
+        .routes(routes!(status))
+        .routes(routes!(remove))
+        .routes(routes!(set_partitions))
+        .routes(routes!(rebalance))
+        .routes(routes!(drain, undo_drain))
 }
 
 /// Returns the cluster status: members, the stream with its leader and replicas, and any problems.
@@ -161,20 +172,105 @@ pub(super) fn routes() -> Routes {
 pub async fn status(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
     let edge = edge_of(&caller)?;
-    let (nodes, stream) = tokio::join!(nodes(edge), caller.admin.control.stream_info());
-    let stream = stream.map(|info| StreamView::read(&info));
-    let mut problems = Vec::new();
-    match &stream {
-        Ok(stream) => problems.extend(stream.problems()),
-        Err(error) => {
-            problems.push(format!("publishes are not acknowledged: the stream is not responding ({error})"))
+    let log = log_of(&caller)?;
+    let (nodes, infos) = tokio::join!(nodes(edge), log.stream_infos());
+    let (mut streams, mut problems) = (Vec::new(), Vec::new());
+    for (name, info) in &infos {
+        match info {
+            Ok(info) => streams.push(StreamView::read(info)),
+            Err(error) => problems.push(format!(
+                "publishes are not acknowledged: the stream {name} is not responding ({error})"
+            )),
+        }
+    }
+    let (messages, bytes) =
+        (streams.iter().map(|stream| stream.messages).sum(), streams.iter().map(|stream| stream.bytes).sum());
+    let stream = streams.iter().find(|stream| stream.name == infos[0].0).map(|state| StreamView {
+        messages,
+        bytes,
+        ..state.clone()
+    });
+    for problem in
+        stream.iter().chain(streams.iter().skip(stream.iter().len())).flat_map(StreamView::problems)
+    {
+        if !problems.contains(&problem) {
+            problems.push(problem);
         }
     }
     for node in &nodes {
         let of = if node.role == Part::Core { "core" } else { "edge" };
         problems.extend(node.problems.iter().map(|problem| format!("{of} {}: {problem}", node.name)));
     }
-    Ok(answer(200, &ClusterView { nodes, stream: stream.ok(), problems }))
+    Ok(answer(200, &ClusterView { nodes, stream, streams, partitions: log.partitions(), problems }))
+}
+
+fn log_of(caller: &Caller) -> Result<&Log, Problem> {
+    edge_of(caller)?;
+    caller.admin.control.shared_store().and_then(NatsClient::log).ok_or_else(Problem::slow)
+}
+
+/// The number of log partitions.
+#[derive(Debug, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PartitionCount {
+    #[schema(minimum = 1, maximum = 64)]
+    count: u16,
+}
+
+/// Raises the number of log partitions while clients continue. The request can be repeated.
+#[utoipa::path(put, path = "/api/v1/cluster/partitions", tag = "cluster", request_body = PartitionCount,
+    responses((status = 204), (status = "4XX", body = Problem)))]
+async fn set_partitions(
+    caller: Caller,
+    Body(PartitionCount { count }): Body<PartitionCount>,
+) -> Result<Response, Problem> {
+    caller.is_global()?;
+    caller.may_write()?;
+    if !(1..=64).contains(&count) {
+        return Err(Problem::invalid("count must be 1 to 64", "send a number in that range"));
+    }
+    log_of(&caller)?.set_partitions(count).await.map_err(|error| match error {
+        GrowError::Lower(_) | GrowError::Exhausted(_) => {
+            Problem::invalid(error.to_string(), "choose another number")
+        }
+        GrowError::Store(_) => cores_failed(&error),
+    })?;
+    caller.note("set partitions", format!("partitions/{count}")).await?;
+    Ok(done())
+}
+
+fn cores_failed(error: &impl std::fmt::Display) -> Problem {
+    Problem::new(
+        503,
+        "no_answer",
+        format!("the cores did not complete the request: {error}"),
+        "check `mast cluster status` and try again",
+    )
+}
+
+/// The progress of a rebalancing.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub(crate) struct Rebalancing {
+    /// What is in progress. Absent once replicas and leaders are spread.
+    step: Option<String>,
+}
+
+/// Takes one step towards spreading replicas and leaders evenly over the running cores. Repeat it until `step` is absent.
+#[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "cluster",
+    responses((status = 200, body = Rebalancing), (status = "4XX", body = Problem)))]
+async fn rebalance(caller: Caller) -> Result<Response, Problem> {
+    caller.is_global()?;
+    caller.may_write()?;
+    let running = nodes(edge_of(&caller)?)
+        .await
+        .into_iter()
+        .filter(|node| node.role == Part::Core && node.version.is_some());
+    let cores: Vec<String> = running.map(|node| crate::cluster::members::token_of(&node.name)).collect();
+    let step = log_of(&caller)?.rebalance(&cores).await.map_err(|error| cores_failed(&error))?;
+    if step.is_none() {
+        caller.note("rebalance", "cluster".to_owned()).await?;
+    }
+    Ok(answer(200, &Rebalancing { step }))
 }
 
 /// How an edge is drained.

@@ -21,8 +21,16 @@ pub struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Show the members, the stream's leader and replicas, and any problems.
+    /// Show the members, the streams with their leaders and replicas, and any problems.
     Status,
+    /// Raise the number of log partitions. Clients stay connected.
+    Partitions {
+        /// The new number. It cannot be lowered again.
+        #[arg(value_parser = clap::value_parser!(u16).range(1..=64))]
+        count: u16,
+    },
+    /// Spread replicas and leaders evenly over the cores, for example after adding one, and wait until they are current.
+    Rebalance,
     /// Remove a permanently lost or renamed core, so that it no longer counts towards the quorum.
     Remove {
         /// Name of the core, as `mast cluster status` shows it.
@@ -52,11 +60,31 @@ pub struct DrainArgs {
 
 pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    if let ClusterCommand::Remove { core } = &args.command {
-        return job.send("DELETE", &format!("/api/v1/cluster/nodes/{}", escape(core)), None);
+    match &args.command {
+        ClusterCommand::Remove { core } => {
+            job.send("DELETE", &format!("/api/v1/cluster/nodes/{}", escape(core)), None)
+        }
+        ClusterCommand::Partitions { count } => {
+            job.send("PUT", "/api/v1/cluster/partitions", Some(&json!({ "count": count })))
+        }
+        ClusterCommand::Rebalance => rebalance(&job),
+        ClusterCommand::Status => {
+            let status = job.client.send("GET", "/api/v1/cluster", None)?;
+            if job.json { job.show(&status) } else { print(text(&status).as_bytes()) }
+        }
     }
-    let status = job.client.send("GET", "/api/v1/cluster", None)?;
-    if job.json { job.show(&status) } else { print(text(&status).as_bytes()) }
+}
+
+fn rebalance(job: &Job) -> Result<(), Failure> {
+    let mut shown = String::new();
+    while let Some(step) = job.client.send("POST", "/api/v1/cluster/rebalance", None)?["step"].as_str() {
+        if shown != step && !job.json {
+            print(format!("{step}\n").as_bytes())?;
+        }
+        step.clone_into(&mut shown);
+        std::thread::sleep(LOOK);
+    }
+    Ok(())
 }
 
 /// The whole answer for people.
@@ -67,17 +95,27 @@ fn text(status: &Value) -> String {
     let stream = &status["stream"];
     if !stream.is_null() {
         out += &format!(
-            "\nstream {}: led by {}, {} messages, {} of {} bytes\n",
-            stream["name"].as_str().unwrap_or_default(),
-            stream["leader"].as_str().unwrap_or("nobody"),
-            stream["messages"],
-            stream["bytes"],
-            stream["max_bytes"],
+            "\nlog partitions: {}; {} of {} bytes used\n",
+            status["partitions"], stream["bytes"], stream["max_bytes"]
         );
-        let replicas = list(&stream["replicas"]);
-        if !replicas.is_empty() {
-            out += &show::table(&replicas, &["name", "current", "lag", "offline"]);
-        }
+    }
+    let mut streams = list(&status["streams"]);
+    for stream in &mut streams {
+        let describe = |replica: &Value| {
+            let state = if replica["offline"] == true {
+                "offline".to_owned()
+            } else if replica["current"] == true {
+                "current".to_owned()
+            } else {
+                format!("{} behind", replica["lag"])
+            };
+            format!("{} ({state})", show::cell(&replica["name"]))
+        };
+        stream["replicas"] =
+            json!(list(&stream["replicas"]).iter().map(describe).collect::<Vec<_>>().join(", "));
+    }
+    if !streams.is_empty() {
+        out += &show::table(&streams, &["name", "leader", "messages", "bytes", "replicas"]);
     }
     for problem in list(&status["problems"]) {
         out += &format!("\n! {}", show::cell(&problem));
@@ -119,13 +157,17 @@ mod tests {
     fn a_status_is_told_with_what_is_wrong() {
         let status = json!({
             "nodes": [ { "name": "e1", "role": "edge", "state": "draining", "clients": 2 } ],
-            "stream": { "name": "MAST_0", "leader": null, "messages": 1, "bytes": 2, "max_bytes": 3, "replicas": [] },
+            "partitions": 1,
+            "stream": { "bytes": 2, "max_bytes": 3 },
+            "streams": [ { "name": "MAST_LOG_1", "replicas": [ { "name": "c2", "lag": 7 } ] } ],
             "problems": ["core c2: last seen 9 s ago"],
         });
         let text = text(&status);
         assert!(text.contains("e1    edge  draining"), "{text}");
         assert!(
-            text.contains("led by nobody, 1 messages, 2 of 3 bytes") && text.ends_with("9 s ago\n"),
+            text.contains("log partitions: 1; 2 of 3 bytes used")
+                && text.contains("c2 (7 behind)")
+                && text.ends_with("9 s ago\n"),
             "{text}"
         );
     }

@@ -1,10 +1,12 @@
 //! The topics that this edge receives: the union of its shards' shapes, and since when the feed has carried them.
 
-use super::subjects::Kind;
-use crate::nats::subjects::Subjects;
+use super::names::{Names, tenant_name};
+use super::records::{Epoch, Generation};
 use mast_core::ids::ShardIx;
 use mast_core::ids::TenantId;
+use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::topic::Shapes;
+use std::collections::BTreeSet;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ const MAX_FILTERS: usize = 256;
 /// The number of past selections that are remembered. Reads from before them go to the stream.
 const HISTORY: usize = 256;
 
-/// Shapes by tenant name, or `None` for everything.
+/// Shapes by tenant token, or `None` for everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Selection(Option<BTreeMap<String, Shapes>>);
 
@@ -27,24 +29,10 @@ impl Selection {
         let Some(tenants) = &self.0 else { return vec!["#".to_owned()] };
         tenants
             .iter()
-            .flat_map(|(tenant, shapes)| shapes.iter().map(move |shape| format!("{tenant}/{shape}")))
+            .flat_map(|(tenant, shapes)| {
+                shapes.iter().map(move |shape| format!("{}/{shape}", tenant_name(tenant)))
+            })
             .collect()
-    }
-
-    /// The filter subjects of the feed's consumer. None is a subset of another, which JetStream would reject.
-    pub fn subjects(&self, subjects: &Subjects, node: &str) -> Vec<String> {
-        let mut all = Vec::from(["spill", "pub", "ret"].map(|kind| subjects.all_of(kind)));
-        all.extend([subjects.fence(node), subjects.usage_reports()]);
-        let Some(tenants) = &self.0 else {
-            all.push(subjects.all_of("log"));
-            return all;
-        };
-        // A commit is acknowledged once the feed has passed it, and its marker may be all that the feed sees of it.
-        all.push(subjects.lanes(node));
-        for (tenant, shapes) in tenants {
-            all.extend(shapes.iter().filter_map(|shape| subjects.filter(Kind::Log, tenant, shape)));
-        }
-        all
     }
 }
 
@@ -60,31 +48,38 @@ struct TenantInterest {
 pub(super) struct Interest {
     tenants: BTreeMap<TenantId, TenantInterest>,
     /// Each selection with the sequence after which it applies, oldest first. Never empty.
-    history: VecDeque<(u64, Arc<Selection>)>,
+    history: VecDeque<(Position, Arc<Selection>)>,
     version: u64,
-    /// The last sequence that the feed has accepted.
-    position: u64,
+    /// The tenants all of whose retained updates are selected.
+    retained: BTreeSet<String>,
 }
 
 impl Interest {
-    /// Selects everything after `head`, until [`Interest::select`] is called.
-    pub fn new(head: u64) -> Interest {
+    /// Selects nothing.
+    pub fn new() -> Interest {
+        let nothing = Arc::new(Selection(Some(BTreeMap::new())));
         Interest {
             tenants: BTreeMap::new(),
-            history: [(head, Arc::default())].into(),
-            version: 1,
-            position: head,
+            history: [(Position::start(), nothing)].into(),
+            version: 2,
+            retained: BTreeSet::new(),
         }
     }
 
-    /// The version of the selection, the selection, and the sequence after which it applies.
-    pub fn current(&self) -> (u64, Arc<Selection>, u64) {
-        let (since, selection) = self.history.back().cloned().unwrap_or_default();
-        (self.version, selection, since)
+    /// The selection and its version. Version 1 is what peers assume at first: everything.
+    pub fn current(&self) -> (u64, Arc<Selection>) {
+        (self.version, self.history.back().map(|(_, selection)| Arc::clone(selection)).unwrap_or_default())
     }
 
     /// Replaces a shard's shapes; `name` is `None` for a deleted tenant. Returns true if the selection changed.
-    pub fn set(&mut self, shard: ShardIx, id: TenantId, name: Option<&str>, shapes: Shapes) -> bool {
+    pub fn set(
+        &mut self,
+        shard: ShardIx,
+        id: TenantId,
+        name: Option<&str>,
+        shapes: Shapes,
+        position: &Position,
+    ) -> bool {
         let tenant = self.tenants.entry(id).or_default();
         let widened = tenant.shards.get(&shard).is_none_or(|before| shapes.covers_all(before));
         let unchanged = widened && !shapes.is_empty() && tenant.union.covers_all(&shapes);
@@ -97,15 +92,15 @@ impl Interest {
             Some(name) => name.clone_into(&mut tenant.name),
             None => drop(self.tenants.remove(&id)),
         }
-        self.select()
+        self.select(position)
     }
 
     /// Selects what the shards need. Returns true if that is a change.
-    pub fn select(&mut self) -> bool {
+    fn select(&mut self, position: &Position) -> bool {
         let selection = Selection((self.tenants.len() <= MAX_FILTERS).then(|| {
             let exact =
                 self.tenants.values().map(|tenant| tenant.union.iter().len()).sum::<usize>() <= MAX_FILTERS;
-            // Only tenants above an equal share lose precision. Of two tenants with one name, the later is the current one.
+            // Only tenants above an equal share lose precision.
             let shapes = |union: &Shapes| {
                 if exact || union.iter().len() * self.tenants.len() <= MAX_FILTERS {
                     union.clone()
@@ -118,30 +113,52 @@ impl Interest {
         if *self.current().1 == selection {
             return false;
         }
-        self.history.pop_back_if(|(since, _)| *since == self.position);
+        self.history.pop_back_if(|(since, _)| since == position);
         if self.history.len() == HISTORY {
             self.history.pop_front();
         }
-        self.history.push_back((self.position, Arc::new(selection)));
+        self.history.push_back((position.clone(), Arc::new(selection)));
         self.version += 1;
         true
     }
 
-    /// Accepts the messages up to `last`, unless they were read with an outdated selection.
-    pub fn advance(&mut self, version: u64, last: u64) -> bool {
-        if version == self.version {
-            self.position = last;
+    /// Also selects all retained updates of a tenant. Returns true if that is a change.
+    pub fn follow_retained(&mut self, token: &str) -> bool {
+        let added = self.retained.insert(token.to_owned());
+        self.version += u64::from(added);
+        added
+    }
+
+    /// The message subjects of a partition's consumer. None is a subset of another, which JetStream would reject.
+    pub fn subjects(
+        &self,
+        names: &Names,
+        generation: Generation,
+        partition: Partition,
+        epoch: &Epoch,
+    ) -> BTreeSet<String> {
+        let (_, selection) = self.current();
+        let Some(tenants) = selection.0.as_ref().filter(|_| self.retained.len() <= MAX_FILTERS) else {
+            return ["msg.>", "pack.>"].map(|rest| names.in_partition(partition, rest)).into();
+        };
+        let retained = self.retained.iter().filter(|token| !selection.covers(token, "#"));
+        let mut subjects: BTreeSet<String> =
+            retained.filter_map(|token| names.messages(partition, Some(true), token, "#")).collect();
+        for (token, shapes) in tenants {
+            for shape in shapes.iter().filter(|shape| generation.may_hold(partition, token, shape)) {
+                subjects.extend(epoch.subjects(names, partition, token, shape));
+            }
         }
-        version == self.version
+        subjects
     }
 
     /// Whether the feed has carried every message of `filter` after the sequence `after`.
-    pub fn has_followed(&self, tenant: &str, filter: &str, after: u64) -> bool {
+    pub fn has_followed(&self, tenant: &str, filter: &str, after: Seq) -> bool {
         self.history
             .iter()
             .rev()
             .take_while(|(_, selection)| selection.covers(tenant, filter))
-            .any(|(since, _)| *since <= after)
+            .any(|(since, _)| since.get(after.partition()) <= after)
     }
 }
 
@@ -152,33 +169,44 @@ mod tests {
     use mast_core::ids::TenantId;
     use mast_core::topic::Shapes;
 
-    fn set(interest: &mut Interest, shard: u16, filter: &str) -> bool {
-        interest.set(ShardIx(shard), TenantId(0), Some("t"), Shapes::from_iter([filter]))
+    fn set(interest: &mut Interest, shard: u16, filter: &str, at: u64) -> bool {
+        interest.set(
+            ShardIx(shard),
+            TenantId(0),
+            Some("t"),
+            Shapes::from_iter([filter]),
+            &Position::from_iter([Seq(at)]),
+        )
     }
 
     #[test]
     fn a_filter_counts_as_followed_only_since_its_last_gap() {
-        let mut interest = Interest::new(0);
+        let mut interest = Interest::new();
         for (filter, upto) in [("a/b", 10), ("x", 20), ("a/b", 30), ("a/#", 40)] {
-            let outdated = interest.current().0;
-            assert!(set(&mut interest, 0, filter));
-            assert!(!interest.advance(outdated, 99) && interest.advance(outdated + 1, upto));
+            assert!(set(&mut interest, 0, filter, upto - 10));
         }
-        assert!(!set(&mut interest, 1, "a/c"));
+        assert!(!set(&mut interest, 1, "a/c", 40));
         for (filter, since) in [("a/b", 20), ("a/c", 30)] {
             assert!(
-                interest.has_followed("t", filter, since) && !interest.has_followed("t", filter, since - 1)
+                interest.has_followed("t", filter, Seq(since))
+                    && !interest.has_followed("t", filter, Seq(since - 1))
             );
         }
-        assert!(!interest.has_followed("other", "a/b", 40));
+        assert!(!interest.has_followed("other", "a/b", Seq(40)));
     }
 
     #[test]
     fn many_tenants_widen_the_selection_instead_of_growing_it() {
-        let mut interest = Interest::new(0);
+        let mut interest = Interest::new();
         for n in 0..300 {
             let name = n.to_string();
-            interest.set(ShardIx(0), TenantId(n), Some(&name), Shapes::from_iter(["a", "b", "c"]));
+            interest.set(
+                ShardIx(0),
+                TenantId(n),
+                Some(&name),
+                Shapes::from_iter(["a", "b", "c"]),
+                &Position::start(),
+            );
             let selection = interest.current().1;
             assert!(
                 selection.filters().len() <= MAX_FILTERS

@@ -4,7 +4,7 @@
 //! consumer falls further behind. An unfiltered consumer has a constant cost. The edge therefore reads the whole stream
 //! while it wants most of it anyway, or while it lags.
 
-use super::wire::Stored;
+use crate::nats::wire::Stored;
 use std::time::Duration;
 use tokio::time::Instant;
 

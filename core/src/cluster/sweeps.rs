@@ -1,0 +1,99 @@
+//! Finds the sessions of departed nodes in a partitioned store's owner index. A node's index is read again until none of this
+//! shard's clients is left in it.
+
+use crate::cluster::ClientKey;
+use crate::cluster::membership::Membership;
+use crate::ids::NodeId;
+use crate::shard::context::Context;
+use crate::shard::ops::Op;
+use crate::store::partitioned::{Query, Response};
+use crate::store::port::ReadResult;
+use crate::store::position::Seq;
+use crate::time::Mono;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// What a pass over the index found.
+#[derive(Clone, Copy, Debug, Default)]
+struct Found {
+    any: bool,
+    /// Some are due for takeover, here or on another node.
+    due: bool,
+}
+
+#[derive(Debug, Default)]
+struct Sweep {
+    /// Earlier pages have none of this shard's clients.
+    first: Seq,
+    after: Seq,
+    reading: bool,
+    current: Found,
+    /// `None` before the first pass ends.
+    last: Option<Found>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Sweeps {
+    nodes: BTreeMap<NodeId, Sweep>,
+}
+
+crate::field::fields! {
+    Found { any, due }
+    Sweep { first, after, reading, current, last }
+    Sweeps { nodes }
+}
+
+impl Sweeps {
+    /// Records that a departed node may own a session that no pass has seen.
+    pub fn add(&mut self, node: NodeId) {
+        let sweep = self.nodes.entry(node).or_default();
+        sweep.last = None;
+        if sweep.reading {
+            sweep.current = Found { any: true, due: true };
+        }
+    }
+
+    /// The nodes that may still own sessions.
+    pub fn owners(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|(_, sweep)| sweep.last.is_none_or(|found| found.any)).map(|(node, _)| *node)
+    }
+
+    /// Whether a session may be waiting for its takeover.
+    pub fn is_busy(&self) -> bool {
+        self.nodes.values().any(|sweep| sweep.last.is_none_or(|found| found.due))
+    }
+
+    /// Reads the next page of each index that may have sessions to take over.
+    pub fn read(&mut self, cx: &mut Context) {
+        let departed: BTreeMap<NodeId, Mono> = cx.membership.iter().flat_map(Membership::departed).collect();
+        self.nodes.retain(|node, sweep| sweep.reading || departed.contains_key(node));
+        for (node, sweep) in self.nodes.iter_mut().filter(|(_, sweep)| !sweep.reading) {
+            if sweep.last.is_none_or(|found| found.due || found.any && departed[node] <= cx.plane.now.mono) {
+                sweep.reading = true;
+                cx.read(Op::Owned { node: *node }, Query::Owned { node: *node, after: sweep.after }.into());
+            }
+        }
+    }
+
+    /// Returns the clients that are due for takeover, and whether the pass continues.
+    pub fn page_read(
+        &mut self,
+        cx: &Context,
+        node: NodeId,
+        result: ReadResult,
+    ) -> Option<(Vec<ClientKey>, bool)> {
+        let (sweep, membership) = (self.nodes.get_mut(&node)?, cx.membership.as_ref()?);
+        sweep.reading = false;
+        let Response::Owned { mut sessions, next } = result.into_response()? else { return None };
+        sessions.retain(|((tenant, client), _)| cx.serves(*tenant) && cx.shard_for(*tenant, client) == cx.me);
+        sweep.current.any |= !sessions.is_empty();
+        sessions.retain(|(_, offline)| membership.may_take_over(node, *offline, cx.plane.now.mono));
+        sweep.current.due |= !sessions.is_empty();
+        match next {
+            Some(next) if sweep.current.any => sweep.after = next,
+            Some(next) => (sweep.first, sweep.after) = (next, next),
+            None => (sweep.after, sweep.last) = (sweep.first, Some(core::mem::take(&mut sweep.current))),
+        }
+        Some((sessions.into_iter().map(|(client, _)| client).collect(), next.is_some()))
+    }
+}

@@ -1,0 +1,52 @@
+//! A shard's part in trimming a partitioned log. The store finds stored cursors by itself.
+
+use crate::group::Groups;
+use crate::ids::SessionId;
+use crate::ids::TenantId;
+use crate::quota::Quotas;
+use crate::session::Subscription;
+use crate::session::pages;
+use crate::shard::context::Context;
+use crate::shard::ops::Op;
+use crate::store::partitioned::Query;
+use crate::store::position::Position;
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Role};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// Reports what lagging readers without a stored cursor still need.
+pub(crate) fn report_low_water(cx: &mut Context, groups: &Groups, request: u64) {
+    let lagging =
+        cx.plane.sessions.iter().filter(|(_, _, session)| !session.persistent && session.feed.behind);
+    let sessions = lagging.map(|(_, _, session)| (session.mount.tenant(), &session.feed.read_pos));
+    let mut floors: BTreeMap<TenantId, Position> = BTreeMap::new();
+    for (tenant, floor) in sessions.chain(groups.unstored_floors()) {
+        floors.entry(tenant).or_insert_with(|| floor.clone()).lower_to(floor);
+    }
+    cx.read(
+        Op::LowWater { request },
+        Query::LowWater { request, floors: floors.into_iter().collect() }.into(),
+    );
+}
+
+/// Moves the head to `end`. Persistent sessions read the skipped messages from their offline queues. How many a clean session
+/// has lost is unknown, so it counts as one.
+pub(crate) fn skip_gap(cx: &mut Context, quotas: &Quotas, groups: &mut Groups, end: &Position) {
+    let head = cx.plane.head.clone();
+    let readers = cx
+        .plane
+        .sessions
+        .iter()
+        .filter(|(_, _, session)| session.subscriptions.values().any(Subscription::is_durable));
+    for id in readers.map(|(idx, generation, _)| SessionId { idx, generation }).collect::<Vec<_>>() {
+        let Some(session) = cx.plane.session(id) else { continue };
+        session.feed.fall_behind(&head);
+        if !session.persistent {
+            cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
+        }
+        pages::read_next(cx, quotas, id);
+    }
+    groups.read_missed(cx);
+    cx.plane.head.raise_to(end);
+}

@@ -1,0 +1,88 @@
+//! Log reads and their results in one form for both kinds of store, with one partition or with several.
+
+use crate::store::partitioned::{Measured, Query, Response};
+use crate::store::port::LogFilter;
+use crate::store::port::LogPage;
+use crate::store::port::{LogEntry, LogRead, Read, ReadResult};
+use crate::store::position::Position;
+use crate::store::position::Seq;
+use alloc::vec::Vec;
+
+/// A reader's filters and position.
+pub(crate) struct Reader {
+    read: LogRead,
+    /// Set for a partitioned store.
+    from: Option<Position>,
+    stored: bool,
+}
+
+impl Reader {
+    /// `stored` is true for a persistent session.
+    pub fn new(read: LogRead, from: &Position, partitioned: bool, stored: bool) -> Reader {
+        Reader { read, from: partitioned.then(|| from.clone()), stored }
+    }
+
+    /// Reads the next page, including expired messages.
+    pub fn page(self) -> Read {
+        let (read, stored) = (self.read.with_expired(), self.stored);
+        match self.from {
+            Some(from) => Query::Log { read, from, stored }.into(),
+            None => Read::Log(read),
+        }
+    }
+
+    /// Reads only the next message.
+    pub fn first(mut self) -> Read {
+        self.read.max_entries = 1;
+        self.page()
+    }
+
+    pub fn bound(self, max_count: u64, max_bytes: u64) -> Read {
+        let read = self.read;
+        match self.from {
+            Some(from) => Query::Bound { read, from, max_count, max_bytes }.into(),
+            None => Read::Bound { read, max_count, max_bytes },
+        }
+    }
+
+    /// Reads single messages that a session received through these subscriptions.
+    pub fn at<'a>(self, seqs: Vec<Seq>, subscriptions: impl Iterator<Item = &'a str>) -> Read {
+        if self.from.is_none() {
+            return Read::At { partition: self.read.partition, seqs };
+        }
+        let inner = subscriptions.map(|filter| {
+            crate::topic::split_share(filter).ok().flatten().map_or(filter, |shared| shared.filter)
+        });
+        let filters =
+            inner.map(|filter| LogFilter { filter: filter.into(), start: Position::start() }).collect();
+        Query::At { read: LogRead { filters, ..self.read.with_expired() }, seqs }.into()
+    }
+}
+
+/// See [`crate::store::port::LogPage`] and [`Response::Log`].
+pub(crate) struct Page {
+    pub entries: Vec<LogEntry>,
+    pub lost: Vec<Seq>,
+    pub upto: Position,
+    pub first: Seq,
+    pub trimmed: u64,
+}
+
+/// `None` if the read failed.
+pub(crate) fn page(result: ReadResult) -> Option<Page> {
+    if let ReadResult::Page(LogPage { entries, lost, upto, first }) = result {
+        return Some(Page { entries, lost, upto: Position::from_iter([upto]), first, trimmed: 0 });
+    }
+    let Response::Log { entries, upto, trimmed } = result.into_response()? else { return None };
+    Some(Page { entries, lost: Vec::new(), upto, first: Seq(0), trimmed })
+}
+
+/// `None` if the read failed.
+pub(crate) fn measured(result: ReadResult) -> Option<Measured> {
+    if let ReadResult::Bound { floor, dropped, kept, kept_bytes, upto, .. } = result {
+        let [floor, upto] = [floor, upto].map(|seq| Position::from_iter([seq]));
+        return Some(Measured { floor, dropped, kept, kept_bytes, upto });
+    }
+    let Response::Bound(measured) = result.into_response()? else { return None };
+    Some(measured)
+}

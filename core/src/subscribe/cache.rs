@@ -1,0 +1,283 @@
+//! With a partitioned store, a home shard's retained index is a cache. It holds the filters that were requested recently, and
+//! the log keeps them current. A tenant with a retained limit is cached whole, so that its usage is exact.
+
+use crate::ask::Ask;
+use crate::cluster::demand::is_local;
+use crate::ids::ConnId;
+use crate::ids::ShardIx;
+use crate::ids::TenantId;
+use crate::message::Message;
+use crate::quota::Quotas;
+use crate::shard::context::Context;
+use crate::shard::ops::Op;
+use crate::shard::peer::PeerMsg;
+use crate::shard::tenants::{Refs, Retained};
+use crate::store::partitioned::{ALL_TOPICS, Query, Response};
+use crate::store::port::ReadResult;
+use crate::store::position::Seq;
+use crate::time::Mono;
+use crate::topic::{RetainedCursor, TopicIndex};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::ops::ControlFlow;
+
+/// How long an unused filter stays cached.
+const IDLE_MS: u64 = 30_000;
+
+/// A request that is repeated once the load it waits for has progressed.
+#[derive(Debug)]
+pub(crate) enum Waiter {
+    Peer(ShardIx, PeerMsg),
+    Admin(u64, Ask),
+}
+
+#[derive(Debug)]
+struct Load {
+    token: u64,
+    after: Option<Seq>,
+    reading: bool,
+    /// The store has responded, or failed to.
+    started: bool,
+    waiters: Vec<Waiter>,
+}
+
+#[derive(Debug)]
+struct TenantCache {
+    /// The cached filters, with their last use.
+    used: BTreeMap<Box<str>, Mono>,
+    index: TopicIndex<Refs>,
+    loads: BTreeMap<Box<str>, Load>,
+    /// Recent deletions. A page or an announcement may still bring an older value.
+    deleted: BTreeMap<Box<str>, Seq>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RetainedCache {
+    tenants: BTreeMap<TenantId, TenantCache>,
+    ready: Vec<Waiter>,
+}
+
+crate::field::variants! { Waiter { 0 Peer(from, msg), 1 Admin(token, ask) } }
+crate::field::fields! {
+    Load { token, after, reading, started, waiters }
+    TenantCache { used, index, loads, deleted }
+    RetainedCache { tenants, ready }
+}
+
+impl Load {
+    fn read(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) {
+        self.reading = true;
+        let query = Query::Retained { tenant, filter: filter.into(), after: self.after };
+        cx.read(Op::Retained { tenant, filter: filter.into(), token: self.token }, query.into());
+    }
+}
+
+impl TenantCache {
+    fn covers(&self, topic: &str) -> bool {
+        let mut lists = Vec::new();
+        self.index.matches(topic, &mut lists);
+        !lists.is_empty() || self.used.contains_key(ALL_TOPICS)
+    }
+
+    /// Applies an update unless a newer one is known.
+    fn apply(&mut self, cx: &mut Context, seq: Seq, message: &Arc<Message>) {
+        let (Some(tenant), topic) = (cx.tenant(message.tenant), message.topic()) else { return };
+        if tenant.retained.get(topic).map(|known| known.seq).max(self.deleted.get(topic).copied())
+            >= Some(seq)
+        {
+            return;
+        }
+        if message.payload().is_empty() {
+            tenant.remove_retained(topic);
+            if !self.loads.is_empty() {
+                self.deleted.insert(topic.into(), seq);
+            }
+        } else {
+            tenant.set_retained(
+                topic,
+                Retained { partition: seq.partition(), seq, message: Arc::clone(message) },
+            );
+        }
+    }
+
+    /// Removes a filter, and the messages that no other filter covers.
+    fn remove(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) {
+        self.used.remove(filter);
+        let Some(tenant) = cx.tenant(tenant) else { return };
+        let mut topics: Vec<Box<str>> = Vec::new();
+        if filter == ALL_TOPICS {
+            tenant.has_all_retained = false;
+            topics.extend(tenant.retained.iter().map(|(topic, _)| topic.into()));
+        } else {
+            self.index.remove(filter, ());
+            let mut budget = u32::MAX;
+            let _done =
+                tenant.retained.scan_with(&mut RetainedCursor::new(filter), &mut budget, |topic, _| {
+                    topics.push(topic.into());
+                    ControlFlow::Continue(())
+                });
+        }
+        for topic in topics.iter().filter(|topic| !is_local(topic) && !self.covers(topic)) {
+            tenant.remove_retained(topic);
+        }
+    }
+}
+
+impl RetainedCache {
+    /// Marks a filter as used and starts loading it if necessary. Returns its load until that is complete.
+    fn require(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) -> Option<&mut Load> {
+        if !cx.is_partitioned() || is_local(filter) || !cx.serves(tenant) {
+            return None;
+        }
+        let cache = self.tenants.entry(tenant).or_insert_with(|| {
+            let (used, loads, deleted) = Default::default();
+            TenantCache { used, index: TopicIndex::new(cx.hash_seed), loads, deleted }
+        });
+        if cx.tenant(tenant)?.has_all_retained && filter != ALL_TOPICS {
+            return None;
+        }
+        if cache.used.insert(filter.into(), cx.plane.now.mono).is_none() {
+            if filter != ALL_TOPICS {
+                cache.index.insert(filter, Refs(1));
+                cx.want(tenant, filter);
+            }
+            let mut load = Load {
+                token: cx.new_token(),
+                after: None,
+                reading: false,
+                started: false,
+                waiters: Vec::new(),
+            };
+            load.read(cx, tenant, filter);
+            cache.loads.insert(filter.into(), load);
+        }
+        cache.loads.get_mut(filter)
+    }
+
+    /// `None` if the index has all messages of `filter`; otherwise the list in which to wait for them.
+    pub fn waiters(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) -> Option<&mut Vec<Waiter>> {
+        self.require(cx, tenant, filter).map(|load| &mut load.waiters)
+    }
+
+    /// Lets a SUBSCRIBE continue once each filter's first page has arrived, so that retained messages follow SUBACK directly.
+    pub fn preload(
+        &mut self,
+        cx: &mut Context,
+        from: ShardIx,
+        tenant: TenantId,
+        mut filters: Vec<Box<str>>,
+        conn: ConnId,
+    ) {
+        filters.retain(|filter| self.require(cx, tenant, filter).is_some_and(|load| !load.started));
+        match filters.last().and_then(|filter| self.waiters(cx, tenant, filter)) {
+            Some(waiters) => {
+                waiters.push(Waiter::Peer(from, PeerMsg::RetainedLoad { tenant, filters, conn }))
+            }
+            None => cx.send(from, PeerMsg::Fence { conn }),
+        }
+    }
+
+    pub fn page_read(
+        &mut self,
+        cx: &mut Context,
+        (tenant, filter): (TenantId, Box<str>),
+        token: u64,
+        result: ReadResult,
+    ) {
+        let Some(cache) = self.tenants.get_mut(&tenant) else { return };
+        let Some(load) = cache.loads.get_mut(&filter).filter(|load| load.token == token) else { return };
+        if !core::mem::replace(&mut load.started, true) {
+            self.ready.append(&mut load.waiters);
+        }
+        let Some(Response::Retained { entries, next }) = result.into_response() else {
+            load.reading = false;
+            return cx.arm_retry();
+        };
+        load.after = next;
+        if next.is_some() {
+            load.read(cx, tenant, &filter);
+        }
+        for entry in &entries {
+            cache.apply(cx, entry.seq, &entry.message);
+        }
+        if next.is_none() {
+            self.ready.extend(cache.loads.remove(&filter).into_iter().flat_map(|load| load.waiters));
+            if let Some(tenant) = cx.tenant(tenant).filter(|_| *filter == *ALL_TOPICS) {
+                tenant.has_all_retained = true;
+                tenant.recount_retained();
+            }
+        }
+    }
+
+    pub fn take_ready(&mut self) -> Vec<Waiter> {
+        core::mem::take(&mut self.ready)
+    }
+
+    /// Repeats the reads that failed.
+    pub fn retry(&mut self, cx: &mut Context) {
+        for (tenant, cache) in &mut self.tenants {
+            for (filter, load) in cache.loads.iter_mut().filter(|(_, load)| !load.reading) {
+                load.read(cx, *tenant, filter);
+            }
+        }
+    }
+
+    pub fn announced(&mut self, cx: &mut Context, seq: Seq, message: &Arc<Message>) {
+        if let Some(cache) =
+            self.tenants.get_mut(&message.tenant).filter(|cache| cache.covers(message.topic()))
+        {
+            cache.apply(cx, seq, message);
+        }
+    }
+
+    /// The filters whose updates the shard needs.
+    pub fn filters(&self) -> impl Iterator<Item = (TenantId, &str)> {
+        let all = self
+            .tenants
+            .iter()
+            .flat_map(|(tenant, cache)| cache.used.keys().map(|filter| (*tenant, &**filter)));
+        all.filter(|(_, filter)| *filter != ALL_TOPICS)
+    }
+
+    /// Caches the tenants that have a retained limit.
+    pub fn load_limited(&mut self, cx: &mut Context, quotas: &Quotas) {
+        for tenant in (0..cx.tenants.len() as u32).map(TenantId) {
+            if quotas.limits_retained(tenant) && cx.home(tenant) == cx.me {
+                self.require(cx, tenant, ALL_TOPICS);
+            }
+        }
+    }
+
+    /// The number of tenants that are being loaded whole.
+    pub fn loading_tenants(&self) -> usize {
+        self.tenants.values().filter(|cache| cache.loads.contains_key(ALL_TOPICS)).count()
+    }
+
+    /// Removes the filters that have not been used recently.
+    pub fn evict(&mut self, cx: &mut Context, quotas: &Quotas) {
+        self.load_limited(cx, quotas);
+        self.tenants.retain(|tenant, cache| {
+            let idle = cache.used.iter().filter(|(filter, used)| {
+                used.after_millis(IDLE_MS) < cx.plane.now.mono && !cache.loads.contains_key(*filter)
+            });
+            for filter in idle.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {
+                cache.remove(cx, *tenant, &filter);
+            }
+            if cache.loads.is_empty() {
+                cache.deleted.retain(|_, seq| !cx.plane.head.covers(seq.partition(), *seq));
+            }
+            !cache.used.is_empty() && cx.serves(*tenant)
+        });
+    }
+
+    /// Empties the cache after updates were missed.
+    pub fn clear(&mut self, cx: &mut Context) {
+        for (tenant, mut cache) in core::mem::take(&mut self.tenants) {
+            cache.index = TopicIndex::new(cx.hash_seed);
+            cache.remove(cx, tenant, ALL_TOPICS);
+            self.ready.extend(cache.loads.into_values().flat_map(|load| load.waiters));
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! Reads a session's or group's backlog from memory, from its offline queues or from the partitions.
+
+use super::Log;
+use super::pack;
+use super::queues::{self, Chunk};
+use super::scan::Scan;
+use super::scan::retry;
+use crate::nats::api::ApiError;
+use crate::nats::ring::Held;
+use crate::nats::shared::lock;
+use futures_util::future::try_join_all;
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::partitioned::Response;
+use mast_core::store::port::CommittedEntry;
+use mast_core::store::port::LogEntry;
+use mast_core::store::port::LogRead;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Position;
+use mast_core::store::position::Seq;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Limits on the readers that are kept between two pages.
+const PAUSED_READERS: usize = 256;
+const PAUSED_BYTES: usize = 32 << 20;
+const PAUSED_TIME: Duration = Duration::from_secs(10);
+
+/// What a reader finds at a sequence.
+#[derive(Default)]
+pub(super) struct Found {
+    pub entry: Option<LogEntry>,
+    /// Messages up to here that a limit has deleted.
+    pub trimmed: u64,
+}
+
+enum Source {
+    None,
+    /// Unread chunks, the first last, and where the queues end.
+    Queues(Vec<Chunk>, Seq),
+    Stream(Scan),
+}
+
+/// Reads one partition in order.
+pub(super) struct Reader {
+    token: Arc<str>,
+    read: LogRead,
+    /// The filters that can match in this partition, with their starts.
+    filters: Vec<(Box<str>, Seq)>,
+    /// The reader has a stored cursor, so its filters have queues.
+    stored: bool,
+    /// Everything up to here was returned.
+    position: Seq,
+    /// `found` is complete up to here.
+    covered: Seq,
+    found: BTreeMap<Seq, Found>,
+    source: Source,
+}
+
+impl Reader {
+    /// Starts after `after`, which names the partition.
+    pub fn new(log: &Log, read: &LogRead, after: Seq, stored: bool) -> Result<Reader, ApiError> {
+        let (token, partition) = (log.token(read.tenant)?, after.partition());
+        let generation = log.layout.borrow().generation_of(partition);
+        let filters = read.filters.iter().filter(|f| generation.may_hold(partition, &token, &f.filter));
+        let filters: Vec<_> =
+            filters.map(|f| (f.filter.clone(), f.start.get(partition).max(after))).collect();
+        let covered = filters.iter().map(|(_, start)| *start).min().unwrap_or(partition.end());
+        Ok(Reader {
+            token,
+            read: LogRead { after: Seq(0), ..read.clone() },
+            filters,
+            stored,
+            position: after,
+            covered,
+            found: BTreeMap::new(),
+            source: Source::None,
+        })
+    }
+
+    /// The stream subjects to read, each with the stream sequence before its first message.
+    pub fn subjects(&self, log: &Log, after: Seq) -> BTreeMap<String, u64> {
+        let (partition, mut subjects) = (after.partition(), BTreeMap::new());
+        for (filter, start) in &self.filters {
+            // A position can be inside a pack.
+            let before = Seq((after.max(*start).0 + 1).min(partition.end().0)).in_stream().saturating_sub(1);
+            for subject in log.feeds.epoch(partition).subjects(log.names(), partition, &self.token, filter) {
+                subjects.entry(subject).and_modify(|known| *known = before.min(*known)).or_insert(before);
+            }
+        }
+        subjects
+    }
+
+    /// The unread chunks of the offline queues, and where the queues end.
+    pub async fn chunks(&self, log: &Log) -> Result<(Vec<Chunk>, Seq), ApiError> {
+        let mut filters: Vec<(&str, Seq)> =
+            self.filters.iter().map(|(filter, start)| (&**filter, self.covered.max(*start))).collect();
+        filters.extend((!self.stored).then_some((ALL_TOPICS, self.covered)));
+        queues::list(log, &self.token, self.position.partition(), &filters).await
+    }
+
+    pub fn wanted(&self, entry: &CommittedEntry) -> Option<LogEntry> {
+        Held::new(entry.seq.0, &entry.append).filter(|_| entry.seq > self.covered)?.wanted(&self.read)
+    }
+
+    fn add(&mut self, entries: Vec<CommittedEntry>) {
+        for entry in entries {
+            if let Some(wanted) = self.wanted(&entry) {
+                self.found.entry(entry.seq).or_default().entry = Some(wanted);
+            }
+        }
+    }
+
+    /// Reads further towards `upto`.
+    async fn fill(&mut self, log: &Log, upto: Seq) -> Result<(), ApiError> {
+        let partition = upto.partition();
+        let source = std::mem::replace(&mut self.source, Source::None);
+        // Limits apply to the queues, so memory serves only the untrimmed log.
+        let is_trimmed = self.covered < log.trimmed().get(partition);
+        if !is_trimmed
+            && let Some((entries, covered)) = log.feeds.recent(&self.token, &self.read, self.covered, upto)
+        {
+            self.found.extend(
+                entries.into_iter().map(|entry| (entry.seq, Found { entry: Some(entry), trimmed: 0 })),
+            );
+            self.covered = covered;
+            return Ok(());
+        }
+        match source {
+            Source::Queues(mut chunks, end) => {
+                if let Some(chunk) = chunks.pop() {
+                    match chunk.load(log).await? {
+                        Some(body) => self.add(pack::unpack(&body, self.read.tenant, Seq(0)).collect()),
+                        None => self.found.entry(chunk.last()).or_default().trimmed += chunk.lost(),
+                    }
+                }
+                self.covered = self.covered.max(chunks.last().map_or(end, |next| Seq(next.first().0 - 1)));
+                if !chunks.is_empty() {
+                    self.source = Source::Queues(chunks, end);
+                }
+            }
+            _ if is_trimmed => {
+                self.source = self.chunks(log).await.map(|(chunks, end)| Source::Queues(chunks, end))?
+            }
+            // After the migrated messages, partition 0 has only keys.
+            _ if partition == Partition(0) => self.covered = upto,
+            Source::None => {
+                let mut scan = Scan::new(
+                    &log.reads.partition(partition),
+                    self.subjects(log, self.covered),
+                    upto.in_stream(),
+                );
+                scan.narrow(&log.names().marker(partition, log.node(), "fence")).await;
+                self.source = Source::Stream(scan);
+            }
+            Source::Stream(mut scan) => {
+                if let Some(count) = scan.long_page() {
+                    tokio::time::sleep_until(log.state.pace.page(count)).await;
+                }
+                let page = scan.next().await?.unwrap_or_default();
+                // The page is complete only if its range has not been trimmed meanwhile.
+                log.readers.registered().await;
+                if self.covered >= log.trimmed().get(partition) {
+                    self.add(pack::decode_all(partition, &page, self.read.tenant));
+                    self.covered = self.covered.max(Seq::through(partition, scan.covered()));
+                    if !scan.is_done() {
+                        self.source = Source::Stream(scan);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// What comes next, or `None` once `upto` is reached.
+    pub async fn next(&mut self, log: &Log, upto: Seq) -> Result<Option<Found>, ApiError> {
+        loop {
+            if let Some(first) =
+                self.found.first_entry().filter(|first| *first.key() <= self.covered.min(upto))
+            {
+                self.position = *first.key();
+                return Ok(Some(first.remove()));
+            }
+            if self.covered >= upto {
+                self.position = self.position.max(upto);
+                return Ok(None);
+            }
+            self.fill(log, upto).await?;
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let ahead = match &self.source {
+            Source::Stream(scan) => scan.buffered_bytes(),
+            Source::Queues(chunks, _) => 256 * chunks.len(),
+            Source::None => 0,
+        };
+        self.found
+            .values()
+            .flat_map(|found| &found.entry)
+            .map(|entry| entry.message.size() + 128)
+            .sum::<usize>()
+            + ahead
+    }
+}
+
+/// Readers that have read ahead and wait for their next page.
+#[derive(Default)]
+pub(super) struct Paused {
+    readers: Mutex<VecDeque<(Instant, usize, Reader)>>,
+    /// Rotates the partition at which a page starts.
+    turn: AtomicUsize,
+}
+
+impl Paused {
+    fn take(&self, read: &LogRead, after: Seq, stored: bool) -> Option<Reader> {
+        let mut readers = lock(&self.readers);
+        let at = readers.iter().position(|(_, _, reader)| {
+            (reader.position, reader.read.tenant, reader.stored) == (after, read.tenant, stored)
+                && reader.read.filters == read.filters
+        })?;
+        readers.remove(at).map(|(_, _, reader)| reader)
+    }
+
+    fn put(&self, reader: Reader) {
+        let bytes = reader.bytes();
+        lock(&self.readers).push_back((Instant::now(), bytes, reader));
+        self.expire();
+    }
+
+    pub fn expire(&self) {
+        let mut readers = lock(&self.readers);
+        while readers.len() > PAUSED_READERS
+            || readers.iter().map(|(_, bytes, _)| bytes).sum::<usize>() > PAUSED_BYTES
+            || readers.front().is_some_and(|(since, ..)| since.elapsed() > PAUSED_TIME)
+        {
+            readers.pop_front();
+        }
+    }
+}
+
+/// The ranges between `from` and `head`, oldest partition first.
+pub(super) fn ranges(from: &Position, head: &Position) -> Vec<(Seq, Seq)> {
+    head.iter()
+        .map(|(partition, upto)| (from.get(partition).max(partition.start()), upto))
+        .filter(|(after, upto)| after < upto)
+        .collect()
+}
+
+/// Responds to [`Query::Log`]. Older generations come first; the partitions of the newest take turns.
+pub(super) async fn page(
+    log: &Log,
+    read: &LogRead,
+    from: &Position,
+    stored: bool,
+) -> Result<Response, ApiError> {
+    let (mut entries, mut upto, mut trimmed, mut bytes) = (Vec::new(), from.clone(), 0, 0);
+    let mut ranges = ranges(from, &log.head());
+    let newest = Partition(log.layout.borrow().newest().first);
+    let older = ranges.partition_point(|(after, _)| after.partition() < newest);
+    // Hashed, so that readers in lockstep do not always start at the same partition.
+    let turn = crc32fast::hash(&log.paused.turn.fetch_add(1, Ordering::Relaxed).to_be_bytes()) as usize
+        % (ranges.len() - older).max(1);
+    ranges[older..].rotate_left(turn);
+    for (after, end) in ranges {
+        let mut reader =
+            log.paused.take(read, after, stored).map_or_else(|| Reader::new(log, read, after, stored), Ok)?;
+        let started = Instant::now();
+        loop {
+            // A sparse reader of packs or chunks reports its progress before the shard times out.
+            let slow = started.elapsed() > Duration::from_secs(1) && reader.position > after;
+            if slow || entries.len() >= read.max_entries.max(1) as usize || bytes > read.max_bytes as usize {
+                upto.raise(end.partition(), reader.position);
+                log.paused.put(reader);
+                return Ok(Response::Log { entries, upto, trimmed });
+            }
+            match reader.next(log, end.min(reader.covered)).await? {
+                Some(found) => {
+                    trimmed += found.trimmed;
+                    bytes += found.entry.as_ref().map_or(0, |entry| entry.message.size());
+                    entries.extend(found.entry);
+                }
+                None if reader.covered >= end => break,
+                None => reader.fill(log, end).await?,
+            }
+        }
+        upto.raise(end.partition(), end);
+    }
+    Ok(Response::Log { entries, upto, trimmed })
+}
+
+/// Responds to [`Query::At`].
+pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<LogEntry>, ApiError> {
+    let (token, mut entries) = (&log.token(read.tenant)?, Vec::new());
+    let stored: BTreeSet<_> = seqs
+        .iter()
+        .filter(|seq| !log.trimmed().covers(seq.partition(), **seq) && seq.partition().0 > 0)
+        .map(|seq| (seq.partition(), seq.in_stream()))
+        .collect();
+    let fetch = |(partition, seq): (Partition, u64)| async move {
+        let (api, request, mut entries) = (log.reads.partition(partition), json!({ "seq": seq }), Vec::new());
+        if let Some(stored) = retry(|| api.one_of_leader(&request)).await? {
+            pack::decode(
+                partition,
+                &stored,
+                |owner| (*owner == **token).then_some(read.tenant),
+                &mut entries,
+            );
+        }
+        Ok::<_, ApiError>(entries)
+    };
+    let mut found = BTreeMap::new();
+    for some in Vec::from_iter(stored).chunks(16) {
+        found.extend(
+            try_join_all(some.to_vec().into_iter().map(fetch))
+                .await?
+                .into_iter()
+                .flatten()
+                .map(|entry| (entry.seq, entry.append.message)),
+        );
+    }
+    log.readers.registered().await;
+    let mut queued: Option<Reader> = None;
+    for seq in seqs {
+        if let Some(message) = found.remove(seq) {
+            entries.push(LogEntry { seq: *seq, message, spilled: false });
+        } else if log.trimmed().covers(seq.partition(), *seq) {
+            let mut reader = queued
+                .take()
+                .filter(|reader| reader.covered >= *seq)
+                .map_or_else(|| Reader::new(log, read, Seq(seq.0 - 1), false), Ok)?;
+            while let Some(next) = reader.next(log, *seq).await? {
+                entries.extend(next.entry.filter(|entry| entry.seq == *seq));
+            }
+            queued = Some(reader);
+        }
+    }
+    Ok(entries)
+}

@@ -1,0 +1,211 @@
+//! Conditional, atomic writes to one stream.
+
+use super::records::parse;
+use super::scan::last_of;
+use super::scan::retry;
+use crate::nats::api::Api;
+use crate::nats::api::ApiError;
+use crate::nats::refusal::classify;
+use crate::nats::wire::Stored;
+use crate::nats::wire::{HEAD, OFFSET, REMOVED, body_of, head_of};
+use async_nats::HeaderMap;
+use bytes::Bytes;
+use mast_core::store::port::Append;
+use mast_core::store::position::Seq;
+use mast_core::time::Wall;
+use serde::Serialize;
+use serde_json::Value;
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// Limits on a batch, which leave room for its marker.
+pub(super) const MAX_PUTS: usize = 990;
+pub(super) const MAX_BYTES: usize = 1 << 20;
+/// The server has lost the start of the batch, for example to a leader change.
+pub(super) const INCOMPLETE: u64 = 10176;
+/// A tombstone has to outlast a read from a lagging replica.
+const TOMBSTONE_SECS: u64 = 60;
+
+/// Whether a condition failed, or its subject has another write in progress.
+pub(super) const fn is_conflict(error: &ApiError) -> bool {
+    matches!(error, ApiError::Refused { code: 10071 | 10164, .. })
+}
+
+/// Whether the same request may succeed later.
+pub(super) fn is_transient(error: &ApiError) -> bool {
+    match error {
+        ApiError::Refused { code, text } => *code == INCOMPLETE || classify(*code, text).is_none(),
+        ApiError::TooMany => false,
+        ApiError::Silence | ApiError::Nobody | ApiError::Busy(_) => true,
+    }
+}
+
+/// One message to store.
+#[derive(Clone, Debug)]
+pub(super) struct Put {
+    subject: String,
+    headers: HeaderMap,
+    body: Bytes,
+    size: usize,
+}
+
+impl Put {
+    pub fn new(subject: String, body: impl Into<Bytes>) -> Put {
+        let body = body.into();
+        Put { size: subject.len() + body.len(), subject, headers: HeaderMap::new(), body }
+    }
+
+    pub fn json(subject: String, value: &impl Serialize) -> Put {
+        Put::new(subject, json!(value).to_string())
+    }
+
+    pub fn message(subject: String, append: &Append) -> Put {
+        Put::new(subject, body_of(&append.message)).with(HEAD, head_of(append))
+    }
+
+    /// A KV deletion that stays until it is replaced.
+    pub fn tombstone(subject: String, body: &'static str) -> Put {
+        Put::new(subject, body).with(HEAD, REMOVED).with("KV-Operation", "DEL")
+    }
+
+    pub fn delete(subject: String) -> Put {
+        Put::tombstone(subject, "").expiring(TOMBSTONE_SECS)
+    }
+
+    /// A topic's entry in the retained bucket, numbered like its log entry.
+    pub fn retained(subject: String, seq: Seq, append: &Append, now: Wall) -> Put {
+        let put = match append.message.expires {
+            _ if append.message.payload().is_empty() => {
+                Put::message(subject, append).with("KV-Operation", "DEL").expiring(TOMBSTONE_SECS)
+            }
+            Some(at) => {
+                Put::message(subject, append).expiring(at.millis_since(now).div_ceil(1000) + TOMBSTONE_SECS)
+            }
+            None => Put::message(subject, append),
+        };
+        put.with(OFFSET, seq.0.to_string())
+    }
+
+    fn with(mut self, header: &'static str, value: impl Into<String>) -> Put {
+        let value = value.into();
+        self.size += value.len();
+        self.headers.insert(header, value);
+        self
+    }
+
+    pub fn expiring(self, secs: u64) -> Put {
+        self.with("Nats-TTL", secs.to_string())
+    }
+
+    /// Requires the subject's last message to have this sequence; 0 for none.
+    pub fn after(self, seq: u64) -> Put {
+        self.with("Nats-Expected-Last-Subject-Sequence", seq.to_string())
+    }
+
+    /// Like [`Put::after`], for another subject.
+    pub fn provided(self, subject: String, seq: u64) -> Put {
+        self.after(seq).with("Nats-Expected-Last-Subject-Sequence-Subject", subject)
+    }
+
+    /// Stores the message, retrying after transient errors. A lost response can then appear as a conflict.
+    pub async fn store(self, api: &Api) -> Result<u64, ApiError> {
+        retry(|| send(api, std::slice::from_ref(&self))).await
+    }
+}
+
+/// A name that no other process uses.
+pub(super) fn unique_id(api: &Api) -> String {
+    api.client.new_inbox().rsplit('.').next().unwrap_or_default().to_owned()
+}
+
+/// Sends a batch once and returns the sequence of its last message.
+pub(super) async fn send(api: &Api, puts: &[Put]) -> Result<u64, ApiError> {
+    let id = unique_id(api);
+    for (number, Put { subject, mut headers, body, .. }) in (1..).zip(puts.iter().cloned()) {
+        if puts.len() > 1 {
+            headers.insert("Nats-Batch-Id", id.as_str());
+            headers.insert("Nats-Batch-Sequence", number.to_string());
+        }
+        if number < puts.len() {
+            let sent = api.client.publish_with_headers(api.address(subject), headers, body).await;
+            sent.map_err(|error| ApiError::Refused { code: 0, text: error.to_string() })?;
+            continue;
+        }
+        if puts.len() > 1 {
+            headers.insert("Nats-Batch-Commit", "1");
+        }
+        let ack = api.publish(subject, headers, body).await?;
+        return ack["seq"].as_u64().ok_or(ApiError::Silence);
+    }
+    Ok(0)
+}
+
+/// Writes to a bucket for as long as nobody else writes one key of it. Each batch rewrites that key conditionally, so the
+/// batches of a replaced writer cannot apply late.
+pub(super) struct Fenced {
+    api: Api,
+    key: String,
+    revision: u64,
+    value: Value,
+    pending: BTreeMap<String, Put>,
+    bytes: usize,
+}
+
+impl Fenced {
+    /// Reads the key. The first [`Fenced::flush`] replaces the previous writer.
+    pub async fn open(api: &Api, key: String) -> Result<Fenced, ApiError> {
+        let stored = last_of(api, &key).await?.unwrap_or_default();
+        Ok(Fenced {
+            api: api.clone(),
+            key,
+            revision: stored.seq,
+            value: Fenced::value_in(&stored),
+            pending: BTreeMap::new(),
+            bytes: 0,
+        })
+    }
+
+    /// The value that was stored with the key.
+    pub fn value_in(stored: &Stored) -> Value {
+        parse::<Value>(stored).unwrap_or_default()["value"].clone()
+    }
+
+    pub const fn value(&self) -> &Value {
+        &self.value
+    }
+
+    /// Sets the value that later batches store with the key.
+    pub fn set_value(&mut self, value: Value) {
+        self.value = value;
+    }
+
+    pub async fn push(&mut self, put: Put) -> Result<(), ApiError> {
+        if self.pending.len() >= MAX_PUTS || self.bytes >= MAX_BYTES {
+            self.flush().await?;
+        }
+        self.bytes += put.size;
+        self.pending.insert(put.subject.clone(), put);
+        Ok(())
+    }
+
+    /// Stores what is pending and returns the key's new revision.
+    pub async fn flush(&mut self) -> Result<u64, ApiError> {
+        let marker =
+            Put::json(self.key.clone(), &json!({ "batch": unique_id(&self.api), "value": self.value }))
+                .after(self.revision);
+        let puts: Vec<Put> =
+            std::mem::take(&mut self.pending).into_values().chain([marker.clone()]).collect();
+        self.bytes = 0;
+        self.revision = match retry(|| send(&self.api, &puts)).await {
+            Err(error) if is_conflict(&error) => {
+                last_of(&self.api, &self.key)
+                    .await?
+                    .filter(|stored| stored.body == marker.body)
+                    .ok_or(error)?
+                    .seq
+            }
+            result => result?,
+        };
+        Ok(self.revision)
+    }
+}

@@ -1,0 +1,99 @@
+//! Splits a commit between the state bucket and the log.
+
+use super::Log;
+use super::batch::unique_id;
+use super::writer::Item;
+use super::{pack, tenants};
+use crate::model::records::tenant_of;
+use crate::nats::refusal::needs_space;
+use crate::nats::shared::lock;
+use crate::nats::shared::{Asker, Request};
+use crate::store::Event;
+use mast_core::ids::ShardIx;
+use mast_core::store::port::Append;
+use mast_core::store::port::CommitResult;
+use mast_core::store::port::Refusal;
+use mast_core::store::port::Write;
+use mast_core::store::position::Partition;
+use std::collections::BTreeMap;
+use tokio::sync::oneshot;
+
+/// Who waits for a message to be stored.
+pub(super) enum Reply {
+    Shard(Asker),
+    /// A task that forwards another commit's outbox entry.
+    Helper(oneshot::Sender<()>),
+}
+
+pub(super) type Completion = (Reply, CommitResult);
+
+impl Log {
+    /// Accepts a commit with at most one message. If it also has keys, the message goes through the [outbox](super::outbox).
+    pub(in crate::nats) fn commit(&self, asker: Asker, mut writes: Vec<Write>) -> Result<(), Refusal> {
+        let mut appends = writes.iter().enumerate().filter_map(|(at, write)| match write {
+            Write::Append(append) => Some((at, append.clone())),
+            _ => None,
+        });
+        let Some((at, append)) = appends.next() else {
+            let deleted = writes.iter().find_map(|write| match write {
+                Write::Delete { key, .. } => tenant_of(key),
+                _ => None,
+            });
+            writes.splice(
+                ..0,
+                deleted.map(|name| tenants::new_generation(&name, unique_id(&self.writes.state))),
+            );
+            return self.state.push(Request { asker, writes });
+        };
+        // A cluster logs every message that could be spilled.
+        if appends.next().is_some()
+            || append.spill.is_some()
+            || lock(&self.state.deletions).contains(append.message.tenant)
+        {
+            return Err(Refusal::Unavailable);
+        }
+        if self.state.is_full() && needs_space(&writes[at], false) {
+            return Err(Refusal::Full);
+        }
+        let token = self.token(append.message.tenant).map_err(|_| Refusal::Unavailable)?;
+        if !self.fits(&token, &append) {
+            return Err(Refusal::TooLarge);
+        }
+        self.state.reserve(asker.bytes)?;
+        let mut item = Item { token, append, reply: Reply::Shard(asker), entry: None };
+        if writes.len() > 1 {
+            item.entry = Some(
+                self.stage(&item, at, Request { asker, writes })
+                    .inspect_err(|_| self.state.release(asker.bytes))?,
+            );
+        }
+        self.writers.push(item);
+        Ok(())
+    }
+
+    /// Whether a message can be stored in every form that it may take.
+    fn fits(&self, token: &str, Append { message, retain, .. }: &Append) -> bool {
+        let (names, topic, max_subject) = (self.names(), message.topic(), self.state.options.max_subject);
+        let short = 3 * topic.len() + self.state.options.root.len() + 128 < max_subject;
+        let named = short
+            || names.messages(Partition::LAST, None, token, topic).is_some()
+                && (!retain || names.retained(token, topic).is_some());
+        // Properties in a header grow by a third.
+        let headers = message.props().len().min(crate::nats::wire::HEADER_PROPS_MAX) / 3 + 1024;
+        named && message.size() + headers + pack::OVERHEAD <= self.state.api.client.max_payload()
+    }
+
+    pub(super) fn complete(&self, completions: impl IntoIterator<Item = Completion>) {
+        let mut events: BTreeMap<ShardIx, Vec<Event>> = BTreeMap::new();
+        for (reply, result) in completions {
+            match reply {
+                Reply::Shard(Asker { shard, op, bytes, .. }) => {
+                    self.state.release(bytes);
+                    events.entry(shard).or_default().push(Event::CommitDone { op, result });
+                }
+                Reply::Helper(sender) => sender.send(()).unwrap_or_default(),
+            }
+        }
+        events.into_iter().for_each(|(shard, events)| self.state.deliver(shard, events));
+    }
+}

@@ -1,0 +1,315 @@
+//! Announces the partitions to the shards. Each open partition has one consumer, filtered by this edge's interest.
+
+use super::Log;
+use super::commit::Completion;
+use super::feed_filter::FeedFilter;
+use super::interest::Interest;
+use super::pack;
+use super::records::Epoch;
+use super::records::Generation;
+use crate::nats::ordered::Ordered;
+use crate::nats::ring::{Held, Ring};
+use crate::nats::shared::lock;
+use crate::nats::wire::Stored;
+use mast_core::ids::ShardIx;
+use mast_core::ids::TenantId;
+use mast_core::store::partitioned::Notice;
+use mast_core::store::port::Committed;
+use mast_core::store::port::LogEntry;
+use mast_core::store::port::LogRead;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Position;
+use mast_core::store::position::Seq;
+use mast_core::topic::Shapes;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Stream messages, and MQTT messages, above which an announcement ends.
+const BATCH: usize = 500;
+
+struct Progress {
+    announced: Position,
+    /// The highest sequences that this edge has written.
+    written: Position,
+    interest: Interest,
+    epochs: BTreeMap<Partition, Arc<Epoch>>,
+    rings: BTreeMap<Partition, Ring>,
+    /// Commits that complete once their batch has been announced.
+    stored: BTreeMap<Seq, Vec<Completion>>,
+    /// Counts the changes that can affect a consumer.
+    version: u64,
+}
+
+/// One lock orders all announcements and changes of interest.
+pub(super) struct Feeds {
+    progress: Mutex<Progress>,
+    advanced: watch::Sender<()>,
+    changed: watch::Sender<()>,
+}
+
+impl Feeds {
+    pub fn new() -> Feeds {
+        let (announced, written, epochs, rings, stored) = Default::default();
+        let progress =
+            Progress { announced, written, interest: Interest::new(), epochs, rings, stored, version: 0 };
+        Feeds {
+            progress: Mutex::new(progress),
+            advanced: watch::Sender::default(),
+            changed: watch::Sender::default(),
+        }
+    }
+
+    pub fn announced(&self) -> Position {
+        lock(&self.progress).announced.clone()
+    }
+
+    pub async fn reach(&self, position: &Position) {
+        let mut advanced = self.advanced.subscribe();
+        while !lock(&self.progress).announced.covers_all(position) && advanced.changed().await.is_ok() {}
+    }
+
+    /// The newest known epoch. It lists all packs that have been announced.
+    pub fn epoch(&self, partition: Partition) -> Arc<Epoch> {
+        lock(&self.progress).epochs.get(&partition).cloned().unwrap_or_default()
+    }
+
+    pub fn set_epoch(&self, partition: Partition, epoch: Epoch) {
+        let mut progress = lock(&self.progress);
+        if progress.epochs.get(&partition).is_none_or(|known| known.seq < epoch.seq) {
+            progress.epochs.insert(partition, Arc::new(epoch));
+            self.change(&mut progress);
+        }
+    }
+
+    fn change(&self, progress: &mut Progress) {
+        progress.version += 1;
+        self.changed.send_replace(());
+    }
+
+    pub fn follow_retained(&self, token: &str) {
+        let mut progress = lock(&self.progress);
+        if progress.interest.follow_retained(token) {
+            self.change(&mut progress);
+        }
+    }
+
+    /// The next messages after `after` and how far they reach, if they are in memory.
+    pub fn recent(&self, token: &str, read: &LogRead, after: Seq, upto: Seq) -> Option<(Vec<LogEntry>, Seq)> {
+        let (progress, partition) = (lock(&self.progress), after.partition());
+        let followed = read.filters.iter().all(|f| {
+            f.filter.starts_with("$SYS/")
+                || progress.interest.has_followed(token, &f.filter, after.max(f.start.get(partition)))
+        });
+        let (entries, covered) =
+            progress.rings.get(&partition).filter(|_| followed)?.page(read, after.0, upto.0)?;
+        Some((entries, Seq(covered)))
+    }
+}
+
+impl Progress {
+    fn complete(&mut self, log: &Log, upto: Seq) {
+        let passed = self.stored.extract_if(upto.partition().start()..=upto, |_, _| true);
+        log.complete(passed.flat_map(|(_, completions)| completions));
+        log.feeds.advanced.send_replace(());
+    }
+}
+
+impl Log {
+    pub(in crate::nats) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
+        let (token, progress) = (self.token(tenant).ok(), &mut *lock(&self.feeds.progress));
+        if progress.interest.set(shard, tenant, token.as_deref(), shapes, &progress.announced) {
+            self.feeds.change(progress);
+            self.advertise(&progress.interest);
+        }
+    }
+
+    /// Sends the interest to the peers, which route QoS 0 by it.
+    fn advertise(&self, interest: &Interest) {
+        let (version, selection) = interest.current();
+        let filters = selection.filters();
+        let fits = json!(filters).to_string().len() < self.state.api.client.max_payload() / 2;
+        lock(&self.state.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
+        self.state.notices_due.notify_one();
+    }
+
+    pub(super) fn start_at(&self, head: Position) {
+        let mut progress = lock(&self.feeds.progress);
+        progress.announced = head;
+        self.advertise(&progress.interest);
+    }
+
+    /// Completes the commits of a stored batch once the feed has passed `last`.
+    pub(super) fn stored(&self, last: Seq, completions: Vec<Completion>) {
+        let mut progress = lock(&self.feeds.progress);
+        progress.written.raise(last.partition(), last);
+        if progress.announced.covers(last.partition(), last) {
+            self.complete(completions);
+        } else {
+            progress.stored.insert(last, completions);
+        }
+    }
+
+    pub(super) fn notify(&self, notice: &Notice) {
+        self.state.broadcast(Committed {
+            partition: Partition(0),
+            entries: Vec::new(),
+            records: vec![notice.record()],
+            upto: Seq(0),
+        });
+    }
+
+    /// Continues after `end`, because the log up to there may have been trimmed without this edge.
+    pub(super) fn skip_to(&self, end: &Position) {
+        let mut progress = lock(&self.feeds.progress);
+        for (partition, seq) in end.iter().filter(|(partition, _)| partition.0 > 0) {
+            progress.announced.raise(partition, seq);
+        }
+        progress.rings.clear();
+        self.notify(&Notice::Gap(progress.announced.clone()));
+        end.iter().for_each(|(_, seq)| progress.complete(self, seq));
+        self.feeds.change(&mut progress);
+    }
+}
+
+struct Feed {
+    log: Arc<Log>,
+    generation: Generation,
+    partition: Partition,
+    /// The consumer's subjects, and the version at which they were last checked.
+    subjects: (BTreeSet<String>, u64),
+    position: Seq,
+}
+
+impl Feed {
+    fn wanted(&self, progress: &Progress) -> BTreeSet<String> {
+        let (names, epoch) =
+            (self.log.names(), progress.epochs.get(&self.partition).cloned().unwrap_or_default());
+        let mut subjects = progress.interest.subjects(names, self.generation, self.partition, &epoch);
+        subjects.extend([names.epoch(self.partition), names.marker(self.partition, self.log.node(), "*")]);
+        subjects
+    }
+
+    /// Whether the consumer still delivers what follows the announced position.
+    fn is_current(&mut self, progress: &Progress) -> bool {
+        if self.subjects.1 != progress.version && self.subjects.0 == self.wanted(progress) {
+            self.subjects.1 = progress.version;
+        }
+        self.subjects.1 == progress.version && progress.announced.get(self.partition) <= self.position
+    }
+
+    async fn outdated(&mut self) {
+        let (log, mut changed) = (Arc::clone(&self.log), self.log.feeds.changed.subscribe());
+        while self.is_current(&lock(&log.feeds.progress)) && changed.changed().await.is_ok() {}
+    }
+
+    /// Announces the next messages. Returns false if the consumer has to be replaced.
+    fn announce(&mut self, messages: &mut std::vec::IntoIter<Stored>) -> bool {
+        let (log, partition) = (Arc::clone(&self.log), self.partition);
+        let (mut entries, mut upto, mut unknown_tenant) = (Vec::new(), self.position, false);
+        let epoch_subject = log.names().epoch(partition);
+        while entries.len() < BATCH
+            && upto < partition.end()
+            && let Some(stored) = messages.next()
+        {
+            upto = Seq::through(partition, stored.seq);
+            if stored.subject == epoch_subject
+                && let Ok(epoch) = Epoch::read(Some(&stored))
+            {
+                if epoch.closed {
+                    upto = partition.end();
+                }
+                log.feeds.set_epoch(partition, epoch);
+            }
+            let tenant_of = |token: &str| {
+                let id = lock(&log.tenants).id(token);
+                unknown_tenant |= id.is_none();
+                id
+            };
+            pack::decode(partition, &stored, tenant_of, &mut entries);
+        }
+        let mut progress = lock(&log.feeds.progress);
+        if !self.is_current(&progress) {
+            return false;
+        }
+        // The ring must have no gap for a tenant that is registered later.
+        if unknown_tenant || upto == partition.end() {
+            progress.rings.remove(&partition);
+        } else {
+            let bytes = log.state.options.ring_bytes / usize::from(self.generation.count);
+            let ring = progress.rings.entry(partition).or_insert_with(|| Ring::new(bytes, self.position.0));
+            entries
+                .iter()
+                .filter_map(|entry| Held::new(entry.seq.0, &entry.append))
+                .for_each(|held| ring.push(held));
+        }
+        self.position = upto;
+        progress.announced.raise(partition, upto);
+        log.state.broadcast(Committed { partition, entries, records: Vec::new(), upto });
+        progress.complete(&log, upto);
+        upto < partition.end()
+    }
+
+    /// Announces what one consumer delivers, until it has to be replaced.
+    async fn follow(
+        &mut self,
+        consumer: &mut Ordered,
+        filter: &mut FeedFilter,
+        trouble: &(dyn Fn(Option<String>) + Sync),
+    ) {
+        let mut restart = Some(self.position.in_stream() + 1);
+        loop {
+            // Filters that the server rejects, for example because of their size, must not stop the feed.
+            if let Some(next) = restart
+                && (consumer.follow(filter.on_server(), next).await
+                    || filter.bypass(Instant::now()) && consumer.follow(filter.on_server(), next).await)
+            {
+                trouble(None);
+            }
+            let mut messages = tokio::select! { messages = consumer.next(BATCH, trouble) => messages, () = self.outdated() => return };
+            let written = lock(&self.log.feeds.progress).written.get(self.partition).in_stream();
+            restart = filter.apply(&mut messages, written, Instant::now());
+            let mut messages = messages.into_iter();
+            while messages.len() > 0 {
+                // Flow control pauses the consumer meanwhile.
+                self.log.state.room().await;
+                self.log.readers.registered().await;
+                if !self.announce(&mut messages) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+/// Announces a partition until it is closed.
+pub(super) async fn run(log: Arc<Log>, generation: Generation, partition: Partition) {
+    let trouble = |what| log.state.trouble(&format!("feed {}", partition.0), what);
+    let mut feed = Feed {
+        log: Arc::clone(&log),
+        generation,
+        partition,
+        subjects: Default::default(),
+        position: partition.start(),
+    };
+    let mut consumer = Ordered::new(log.reads.partition(partition), Vec::new(), 1);
+    let mut filter = FeedFilter::new(Instant::now(), log.feeds.announced().get(partition).in_stream());
+    loop {
+        {
+            let progress = lock(&log.feeds.progress);
+            feed.position = feed.position.max(progress.announced.get(partition));
+            feed.subjects = (feed.wanted(&progress), progress.version);
+        }
+        if feed.position == partition.end() {
+            break;
+        }
+        filter.set(feed.subjects.0.iter().cloned().collect());
+        feed.follow(&mut consumer, &mut filter, &trouble).await;
+    }
+    trouble(None);
+    consumer.end();
+}

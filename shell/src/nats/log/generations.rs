@@ -1,0 +1,190 @@
+//! The life of the partitions. Raising their number closes all current ones and opens a new generation. An edge uses that only
+//! after it has announced the previous one to its end, so each topic keeps its order.
+
+use super::Log;
+use super::batch::Put;
+use super::batch::is_conflict;
+use super::records::Epoch;
+use super::records::Generation;
+use super::records::Layout;
+use super::records::parse;
+use super::scan::last_of;
+use super::{feed, placement, setup, writer};
+use crate::nats::api::ApiError;
+use crate::nats::shared::lock;
+use futures_util::future::try_join_all;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Position;
+use mast_core::store::position::Seq;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+use tokio::time::timeout;
+
+/// The longest time between fences. They keep the position of an idle feed recent.
+const FENCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Why the number of partitions was not raised.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GrowError {
+    #[error("the log already has {0} partitions, and their number cannot be lowered")]
+    Lower(u16),
+    #[error("only {0} more partitions can be created in this cluster")]
+    Exhausted(u16),
+    #[error(transparent)]
+    Store(#[from] ApiError),
+}
+
+/// Requests to wait until everything that was acknowledged earlier has been announced here.
+#[derive(Default)]
+pub(super) struct Barriers {
+    waiting: Mutex<Vec<oneshot::Sender<()>>>,
+    requested: Notify,
+}
+
+impl Barriers {
+    pub async fn wait(&self) -> Result<(), ApiError> {
+        let (sender, passed) = oneshot::channel();
+        lock(&self.waiting).push(sender);
+        self.requested.notify_one();
+        passed.await.map_err(|_| ApiError::Nobody)
+    }
+}
+
+async fn fence(log: &Log, generation: Generation) -> Result<Position, ApiError> {
+    let write = |partition| async move {
+        let seq = Put::new(log.names().marker(partition, log.node(), "fence"), "")
+            .store(&log.writes.partition(partition))
+            .await?;
+        log.stored(Seq::through(partition, seq), Vec::new());
+        Ok(Seq::through(partition, seq))
+    };
+    try_join_all(generation.partitions().map(write)).await.map(Position::from_iter)
+}
+
+pub(super) async fn serve_barriers(log: Arc<Log>) {
+    loop {
+        timeout(FENCE_INTERVAL, log.barriers.requested.notified()).await.unwrap_or_default();
+        let waiting = std::mem::take(&mut *lock(&log.barriers.waiting));
+        loop {
+            let generation = log.writers.generation();
+            log.feeds.reach(&log.insist("log fence", || fence(&log, generation)).await).await;
+            // While one partition is open, no edge writes to the next generation.
+            if !generation.is_closed_at(&log.feeds.announced()) {
+                break;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+        waiting.into_iter().for_each(|waiter| waiter.send(()).unwrap_or_default());
+    }
+}
+
+pub(super) async fn read_epoch(log: &Log, partition: Partition) -> Result<Arc<Epoch>, ApiError> {
+    let stored = last_of(&log.reads.partition(partition), &log.names().epoch(partition)).await?;
+    log.feeds.set_epoch(partition, Epoch::read(stored.as_ref())?);
+    Ok(log.feeds.epoch(partition))
+}
+
+/// Rewrites the epoch of a partition, unless it is closed. Batches in transit then fail and are sent again.
+pub(super) async fn change_epoch(
+    log: &Log,
+    partition: Partition,
+    change: impl Fn(&mut Epoch),
+) -> Result<(), ApiError> {
+    loop {
+        let mut epoch = Epoch::clone(&*read_epoch(log, partition).await?);
+        if epoch.closed {
+            return Ok(());
+        }
+        change(&mut epoch);
+        match Put::json(log.names().epoch(partition), &epoch)
+            .after(epoch.seq)
+            .store(&log.writes.partition(partition))
+            .await
+        {
+            Err(error) if is_conflict(&error) => sleep(Duration::from_millis(5)).await,
+            result => return result.map(|seq| log.feeds.set_epoch(partition, Epoch { seq, ..epoch })),
+        }
+    }
+}
+
+async fn close(log: &Log, partitions: impl Iterator<Item = Partition>) -> Result<(), ApiError> {
+    try_join_all(partitions.map(|partition| change_epoch(log, partition, |epoch| epoch.closed = true)))
+        .await
+        .map(drop)
+}
+
+/// Positions a starting edge at the head of the log.
+pub(super) async fn join(log: &Log) -> Result<Generation, ApiError> {
+    let generation = log.layout.borrow().newest();
+    close(log, (1..generation.first).map(Partition)).await?;
+    let mut head = fence(log, generation).await?;
+    try_join_all(generation.partitions().map(|partition| read_epoch(log, partition))).await?;
+    for partition in log.layout.borrow().partitions().filter(|partition| log.feeds.epoch(*partition).closed) {
+        head.raise(partition, partition.end());
+    }
+    log.start_at(head);
+    log.writers.switch(generation);
+    Ok(generation)
+}
+
+/// Runs the feeds and writers of one generation after another. Every edge helps to close a superseded one.
+pub(super) async fn run(log: Arc<Log>, mut generation: Generation) {
+    let mut layout = log.layout.subscribe();
+    loop {
+        let mut tasks = tokio::task::JoinSet::new();
+        for partition in generation.partitions() {
+            tasks.spawn(feed::run(Arc::clone(&log), generation, partition));
+            tasks.spawn(writer::run(Arc::clone(&log), partition));
+        }
+        let following = Partition(generation.first + generation.count);
+        let Ok(next) = layout
+            .wait_for(|layout| layout.newest() != generation)
+            .await
+            .map(|layout| layout.generation_of(following))
+        else {
+            return;
+        };
+        log.insist("partitions", || {
+            try_join_all(next.partitions().map(|partition| read_epoch(&log, partition)))
+        })
+        .await;
+        log.insist("partitions", || close(&log, generation.partitions())).await;
+        log.writers.wake_all();
+        tasks.join_all().await;
+        tracing::info!(partitions = next.count, "store: switched to new log partitions");
+        log.writers.switch(next);
+        generation = next;
+    }
+}
+
+impl Log {
+    /// Raises the number of partitions. The request can be repeated.
+    pub(crate) async fn set_partitions(&self, count: u16) -> Result<(), GrowError> {
+        loop {
+            let subject = self.names().control("layout");
+            let stored = last_of(&self.reads.state, &subject).await?.unwrap_or_default();
+            let mut layout: Layout = parse(&stored).ok_or(ApiError::Nobody)?;
+            let (current, first) = (layout.newest().count, layout.newest().first + layout.newest().count);
+            match Partition::LAST.0 + 1 - first {
+                _ if count == current => break,
+                _ if count < current => return Err(GrowError::Lower(current)),
+                left if count > left => return Err(GrowError::Exhausted(left)),
+                _ => layout.generations.push(Generation { first, count }),
+            }
+            setup::create_partitions(&self.writes, layout.newest()).await?;
+            placement::spread_leaders(&self.writes, layout.newest()).await;
+            match Put::json(subject, &layout).after(stored.seq).store(&self.writes.state).await {
+                Err(error) if !is_conflict(&error) => return Err(error.into()),
+                _ => {}
+            }
+        }
+        while self.writers.generation().count < count {
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    }
+}

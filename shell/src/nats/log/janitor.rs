@@ -1,0 +1,240 @@
+//! Trims the log. One edge at a time copies what is still owed to the offline queues and then purges the partitions. Every step
+//! is conditional, so an edge that stalls or dies in between is simply replaced.
+
+use super::Log;
+use super::batch::Fenced;
+use super::batch::Put;
+use super::batch::is_conflict;
+use super::pack::{self, ANY_TENANT};
+use super::queues::{Queues, Transfer};
+use super::records::Trim;
+use super::records::{largest, numbers, position};
+use super::scan::Scan;
+use super::scan::retry;
+use super::subscribers::{self, Subscribers};
+use super::{backlog, generations, outbox, placement, readers, retained, sessions, space};
+use crate::nats::api::ApiError;
+use crate::nats::shared::lock;
+use mast_core::cluster::records::Owed;
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Position;
+use mast_core::store::position::Seq;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio::time::sleep;
+
+const TICK: Duration = Duration::from_millis(250);
+/// An outbox entry that is older than this is forwarded by the janitor.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a trim waits for an unreachable edge, unless space runs out.
+const READER_TIMEOUT: Duration = Duration::from_secs(600);
+const BALANCE_INTERVAL: Duration = Duration::from_secs(300);
+
+fn is_over_limit(log: &Log) -> bool {
+    log.amounts().iter().any(|(token, amount)| amount.bytes > log.limit_of(token))
+}
+
+/// Replaces the trim record and waits until every reader has acknowledged it.
+async fn publish(log: &Log, trim: &mut Trim) -> Result<(), ApiError> {
+    trim.revision =
+        Put::json(log.names().control("trim"), trim).after(trim.revision).store(&log.writes.state).await?;
+    log.state_barrier().await?;
+    loop {
+        let mut waiting = log.readers.all();
+        waiting.retain(|_, seen| !seen.report.stopped && seen.report.acknowledged < trim.revision);
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        for (node, seen) in waiting {
+            let silence = seen.at.elapsed();
+            if silence > READER_TIMEOUT
+                || silence > readers::EXPIRY && (log.space.sizes().large || is_over_limit(log))
+            {
+                tracing::warn!(edge = node, "store: trimming the log without an edge that does not respond");
+                Put::delete(readers::subject(log, &node))
+                    .after(seen.revision)
+                    .store(&log.writes.state)
+                    .await?;
+                log.state_barrier().await?;
+            }
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The ranges that make up the oldest `share` of the log. A generation is trimmed only after all earlier ones.
+fn choose(log: &Log, trimmed: &Position, share: f64) -> Vec<(Seq, Seq)> {
+    let (layout, mut ranges, mut last_generation) =
+        (log.layout.borrow().clone(), backlog::ranges(trimmed, &log.feeds.announced()), u16::MAX);
+    ranges.retain_mut(|(after, upto)| {
+        let (partition, generation) = (upto.partition(), layout.generation_of(upto.partition()).first);
+        let last = if *upto == partition.end() { log.feeds.epoch(partition).seq } else { upto.in_stream() };
+        let end = after.in_stream() + (last.saturating_sub(after.in_stream()) as f64 * share).ceil() as u64;
+        if end < last {
+            (*upto, last_generation) = (Seq::through(partition, end), last_generation.min(generation));
+        }
+        generation <= last_generation
+    });
+    ranges
+}
+
+/// All subscribers by token, including the lagging ones that the edges have reported.
+async fn find_subscribers(log: &Log) -> Result<Subscribers, ApiError> {
+    let reports = log.readers.all();
+    let stored = subscribers::load(
+        &log.reads,
+        (&log.names().state.fence(log.node()), log.state.told()),
+        &log.settings.load_full().applications,
+    )
+    .await?;
+    let mut all: Subscribers =
+        stored.into_iter().map(|(name, filters)| (lock(&log.tenants).current(&name), filters)).collect();
+    for (token, floor) in
+        reports.values().filter(|seen| !seen.report.stopped).flat_map(|seen| &seen.report.floors)
+    {
+        subscribers::add(&mut all, token, ALL_TOPICS, Owed { floor: position(floor), ..Owed::default() });
+    }
+    Ok(all)
+}
+
+async fn copy(log: &Log, queues: &mut Queues, transfer: &Transfer<'_>) -> Result<(), ApiError> {
+    let (partition, mut subjects) = (transfer.range.1.partition(), BTreeMap::new());
+    for (shape, start) in transfer.shapes() {
+        let before = start.in_stream().saturating_sub(1);
+        for subject in log.feeds.epoch(partition).subjects(log.names(), partition, transfer.token, &shape) {
+            subjects.entry(subject).and_modify(|known| *known = before.min(*known)).or_insert(before);
+        }
+    }
+    let scan = Scan::new(&log.reads.partition(partition), subjects, transfer.range.1.in_stream());
+    queues.copy(transfer, scan, |page| pack::decode_all(partition, page, ANY_TENANT)).await
+}
+
+/// Deletes the trimmed messages, including any that an earlier janitor left.
+async fn purge(log: &Log, trimmed: &Position) -> Result<(), ApiError> {
+    // Receipts go too. Their outbox entries have to be gone, and a new epoch stops edges that still hold one.
+    outbox::sweep(log, 0, log.state_barrier().await?).await?;
+    for (after, upto) in backlog::ranges(&Position::at(Partition(0), Partition(0).end()), trimmed) {
+        let partition = after.partition();
+        generations::change_epoch(log, partition, |_| {}).await?;
+        let (api, request) = (
+            log.writes.partition(partition),
+            json!({ "seq": log.feeds.epoch(partition).seq.min(upto.in_stream() + 1) }),
+        );
+        // A sequence of 1 would purge everything.
+        if request["seq"].as_u64() > Some(1) {
+            retry(|| api.ask_stream("STREAM.PURGE", &request)).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn trim(log: &Log) -> Result<(), ApiError> {
+    // Read before the trim record is replaced, so that the writer of the older record cannot fence that of the newer.
+    let mut bucket = Fenced::open(&log.writes.queues, log.names().queue_writer()).await?;
+    let (sizes, ..) =
+        tokio::try_join!(retry(|| space::measure(log)), log.state_barrier(), log.barriers.wait())?;
+    let (mut trim, readers) = (log.trim.borrow().clone(), log.readers.all());
+    let mut trimmed = position(&trim.trimmed);
+    let ranges = choose(log, &trimmed, sizes.step);
+    publish(log, &mut trim).await?;
+    bucket.flush().await?;
+    retained::copy(log).await?;
+    let subscribers = find_subscribers(log).await?;
+    let mut queues = Queues::open(&log.reads, bucket, &subscribers, &trimmed, log.now()).await?;
+    for range in ranges {
+        for (token, filters) in &subscribers {
+            let chunk_bytes =
+                (pack::max_bytes(&log.writes.queues) as u64).min(log.limit_of(token) / 20) as usize;
+            copy(
+                log,
+                &mut queues,
+                &Transfer { token, filters, range, chunk_bytes, budget: sizes.queue_budget },
+            )
+            .await?;
+        }
+        trimmed.raise(range.1.partition(), range.1);
+    }
+    for token in queues
+        .apply_limits(log.state.options.max_age, |token| log.limit_of(token), sizes.queue_budget)
+        .await?
+    {
+        *trim.enforced.entry(token).or_default() += 1;
+    }
+    trim.enforced.retain(|token, _| lock(&log.tenants).is_current(token));
+    trim = Trim {
+        trimmed: numbers(&trimmed),
+        queues_revision: queues.flush().await?,
+        completed: (trim.revision, sizes.step),
+        queued: largest(&queues.amounts(), &log.writes.state),
+        ..trim
+    };
+    publish(log, &mut trim).await?;
+    purge(log, &trimmed).await?;
+    retry(|| space::measure(log)).await?;
+    for (node, seen) in readers {
+        if seen.report.stopped {
+            Put::delete(readers::subject(log, &node)).after(seen.revision).store(&log.writes.state).await?;
+        }
+    }
+    sessions::forget_departed(log).await?;
+    retained::recount(log).await
+}
+
+async fn trim_when_due(log: &Log) {
+    let (mut ended, mut took) = (Instant::now(), Duration::ZERO);
+    loop {
+        sleep(TICK).await;
+        // Unless space runs out, trimming takes a bounded share of the time.
+        let interval = log
+            .settings
+            .load()
+            .trim_interval
+            .min(log.state.options.max_age / 8)
+            .max(4 * took.min(READER_TIMEOUT / 10));
+        if !log.readers.is_janitor(log.node())
+            || !(log.space.sizes().large
+                || ended.elapsed() > interval
+                || ended.elapsed() > took && is_over_limit(log))
+        {
+            continue;
+        }
+        let started = Instant::now();
+        match trim(log).await {
+            Ok(()) => tracing::debug!(elapsed = ?started.elapsed(), "store: log trimmed"),
+            Err(error) if is_conflict(&error) => tracing::debug!("store: another edge is trimming the log"),
+            Err(error) => {
+                tracing::warn!(%error, "store: failed to trim the log; will retry");
+                sleep(SWEEP_INTERVAL).await;
+            }
+        }
+        (ended, took) = (Instant::now(), started.elapsed());
+    }
+}
+
+async fn sweep_outbox(log: &Log) {
+    let mut swept = 0;
+    loop {
+        let upto = log.state.told();
+        sleep(SWEEP_INTERVAL).await;
+        if log.readers.is_janitor(log.node()) && outbox::sweep(log, swept, upto).await.is_ok() {
+            swept = upto;
+        }
+    }
+}
+
+async fn balance(log: &Log) {
+    loop {
+        sleep(BALANCE_INTERVAL).await;
+        if log.readers.is_janitor(log.node()) {
+            placement::spread_leaders(&log.writes, log.writers.generation()).await;
+        }
+    }
+}
+
+pub(super) async fn run(log: Arc<Log>) {
+    tokio::join!(trim_when_due(&log), sweep_outbox(&log), balance(&log));
+}

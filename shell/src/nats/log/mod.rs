@@ -1,0 +1,275 @@
+//! The partitioned log and the buckets around it (docs/adr/0007). Keys are written to the state bucket by the lanes of the
+//! parent module; this module handles messages.
+//!
+//! [`commit`] splits a commit, [`writer`] appends to a partition and [`feed`] announces it. [`query`] responds to reads.
+//! [`janitor`] trims the log after moving what is still owed to [`queues`].
+
+use self::names::Names;
+use self::names::Streams;
+use self::records::Layout;
+use self::records::Trim;
+use self::records::parse;
+use self::scan::latest;
+use crate::nats::api::ApiError;
+use crate::nats::api::Pause;
+use crate::nats::shared::Shared;
+use crate::nats::shared::lock;
+use crate::nats::subjects::Named;
+use crate::nats::wire::Stored;
+use mast_core::ids::TenantId;
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::port::Restored;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Position;
+use mast_core::store::position::Seq;
+use mast_core::tenant::registry::Registry;
+use mast_core::time::Wall;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::time::Duration;
+
+mod backlog;
+mod batch;
+mod bound;
+mod commit;
+mod feed;
+mod feed_filter;
+mod generations;
+mod interest;
+mod janitor;
+mod migrate;
+mod names;
+mod outbox;
+mod pack;
+pub(crate) mod placement;
+mod query;
+mod queues;
+mod readers;
+mod records;
+mod retained;
+mod scan;
+mod sessions;
+pub(super) mod setup;
+mod space;
+mod subscribers;
+mod tenants;
+mod writer;
+
+use arc_swap::ArcSwap;
+pub(crate) use generations::GrowError;
+use tokio::sync::watch;
+
+/// Settings of the partitioned log.
+#[derive(Clone, Debug, Default)]
+pub struct LogSettings {
+    /// The number of partitions in a new cluster.
+    pub partitions: u16,
+    /// The number of sinks that report low-water marks.
+    pub shards: usize,
+    /// The lease period of the edges that a migration waits for.
+    pub lease: Duration,
+    /// The interval at which the log is trimmed, unless its size requires that earlier.
+    pub trim_interval: Duration,
+    /// Telemetry filters by tenant name. The empty name is the default.
+    pub telemetry: BTreeMap<String, Vec<String>>,
+    /// Client ID patterns of APPLICATION clients.
+    pub applications: Vec<Box<str>>,
+}
+
+impl LogSettings {
+    pub(crate) fn of(config: &crate::config::Config, shards: usize) -> LogSettings {
+        let own =
+            config.tenant_sections.iter().map(|(name, tenant)| (name.clone(), tenant.telemetry.clone()));
+        let telemetry = own
+            .chain([(String::new(), config.cluster.telemetry.clone())])
+            .filter(|(_, filters)| !filters.is_empty())
+            .collect();
+        let applications =
+            config.offline.application_clients.iter().map(|pattern| Box::from(&**pattern)).collect();
+        LogSettings {
+            partitions: config.cluster.partitions,
+            shards,
+            lease: config.cluster.lease,
+            trim_interval: config.cluster.trim_interval,
+            telemetry,
+            applications,
+        }
+    }
+}
+
+/// What the tasks of one edge share.
+pub(crate) struct Log {
+    state: Arc<Shared>,
+    /// Reads have their own connection, so that they do not delay acknowledgements.
+    writes: Streams,
+    reads: Streams,
+    settings: ArcSwap<LogSettings>,
+    layout: watch::Sender<Layout>,
+    trim: watch::Sender<Trim>,
+    tenants: Mutex<tenants::Tenants>,
+    feeds: feed::Feeds,
+    barriers: generations::Barriers,
+    writers: writer::Writers,
+    outbox: outbox::Outbox,
+    readers: readers::Readers,
+    copier: retained::Copier,
+    paused: backlog::Paused,
+    space: space::Accounts,
+}
+
+impl Log {
+    /// Registers this edge, finds the head of the log, completes `restored` and starts the tasks. `kept` are the state bucket's
+    /// records.
+    pub(super) async fn start(
+        state: Arc<Shared>,
+        settings: LogSettings,
+        kept: &[Stored],
+        restored: &mut Vec<Restored>,
+    ) -> Result<Arc<Log>, ApiError> {
+        let log = Arc::new(Log {
+            writes: Streams::new(&state.api, &state.options),
+            reads: Streams::new(&state.feed, &state.options),
+            settings: ArcSwap::from_pointee(settings),
+            layout: watch::Sender::default(),
+            trim: watch::Sender::default(),
+            tenants: Mutex::default(),
+            feeds: feed::Feeds::new(),
+            barriers: generations::Barriers::default(),
+            writers: writer::Writers::default(),
+            outbox: outbox::Outbox::default(),
+            readers: readers::Readers::default(),
+            copier: retained::Copier::default(),
+            paused: backlog::Paused::default(),
+            space: space::Accounts::default(),
+            state,
+        });
+        log.state.log.get_or_init(|| Arc::downgrade(&log));
+        kept.iter().for_each(|stored| log.record_seen(stored));
+        log.set_tenants(&log.state.registry.load());
+        let revision = readers::register(&log).await?;
+        let generation = generations::join(&log).await?;
+        restored.pop();
+        restored.extend(sessions::departed_owners(&log, kept).await?);
+        restored.push(Restored::End { head: log.head() });
+        scan::retry(|| space::measure(&log)).await?;
+        tokio::spawn(generations::run(Arc::clone(&log), generation));
+        tokio::spawn(generations::serve_barriers(Arc::clone(&log)));
+        tokio::spawn(readers::renew(Arc::clone(&log), revision));
+        tokio::spawn(readers::acknowledge(Arc::clone(&log)));
+        tokio::spawn(outbox::clean(Arc::clone(&log)));
+        tokio::spawn(retained::run(Arc::clone(&log)));
+        tokio::spawn(space::watch(Arc::clone(&log)));
+        tokio::spawn(janitor::run(Arc::clone(&log)));
+        Ok(log)
+    }
+
+    const fn names(&self) -> &Names {
+        &self.reads.names
+    }
+
+    fn node(&self) -> &str {
+        &self.state.options.node
+    }
+
+    fn now(&self) -> Wall {
+        (self.state.options.clock)()
+    }
+
+    /// Everything up to here has been announced to the shards.
+    fn head(&self) -> Position {
+        let mut head = self.feeds.announced();
+        head.raise(Partition(0), Seq(self.state.told()));
+        head
+    }
+
+    fn trimmed(&self) -> Position {
+        records::position(&self.trim.borrow().trimmed)
+    }
+
+    fn token(&self, tenant: TenantId) -> Result<Arc<str>, ApiError> {
+        lock(&self.tenants).token(tenant).ok_or(ApiError::Nobody)
+    }
+
+    /// Waits until this edge has read the whole state bucket, and returns its position.
+    async fn state_barrier(&self) -> Result<u64, ApiError> {
+        self.state.barrier().await.ok_or(ApiError::Nobody)
+    }
+
+    /// The matching keys of the state bucket, including tombstones, as of revision `least` or later.
+    async fn keys(&self, subjects: &[String], least: u64) -> Result<BTreeMap<String, Stored>, ApiError> {
+        latest(&self.reads.state, subjects, &self.names().state.fence(self.node()), least).await
+    }
+
+    /// Follows the state bucket.
+    pub(super) fn record_seen(&self, stored: &Stored) {
+        let key = stored.subject.splitn(3, '.').nth(2).unwrap_or_default();
+        match key.strip_prefix("cluster._sys.") {
+            Some("layout") => self.layout.send_modify(|known| {
+                if let Some(layout) = parse::<Layout>(stored)
+                    .filter(|layout| layout.generations.len() > known.generations.len())
+                {
+                    *known = layout;
+                }
+            }),
+            Some("trim") => self.trim.send_modify(|known| {
+                if let Some(trim) = parse::<Trim>(stored).filter(|_| stored.seq > known.revision) {
+                    *known = Trim { revision: stored.seq, ..trim };
+                }
+            }),
+            Some(name) => {
+                if let Some(node) = name.strip_prefix("reader.") {
+                    self.readers.report_seen(node, stored);
+                }
+            }
+            None if key.starts_with("meta._sys.generation.") => {
+                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                    lock(&self.tenants).record_seen(&key, &stored.body);
+                }
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn set_tenants(&self, registry: &Registry) {
+        lock(&self.tenants).register(registry);
+    }
+
+    /// Applies reloaded settings.
+    pub(crate) fn configure(&self, settings: LogSettings) {
+        self.settings.store(Arc::new(settings));
+    }
+
+    /// Deletes a tenant's retained messages and offline queues. Its log entries go with the next trim.
+    pub(super) async fn purge(&self, tenant: TenantId) -> Result<(), ApiError> {
+        let token = self.token(tenant)?;
+        self.barriers.wait().await?;
+        retained::copy(self).await?;
+        let purges = [
+            (&self.writes.retained, self.names().retained(&token, ALL_TOPICS).ok_or(ApiError::Nobody)?),
+            (&self.writes.queues, self.names().in_queues(&format!("{token}.>"))),
+        ];
+        for (api, filter) in purges {
+            api.ask_stream("STREAM.PURGE", &json!({ "filter": filter })).await?;
+        }
+        Ok(())
+    }
+
+    /// Repeats `step` until it succeeds, and reports its failures in the store's health.
+    async fn insist<T, F: Future<Output = Result<T, ApiError>>>(
+        &self,
+        part: &str,
+        step: impl Fn() -> F,
+    ) -> T {
+        let mut pause = Pause::default();
+        loop {
+            let result = step().await;
+            self.state.trouble(part, result.as_ref().err().map(ToString::to_string));
+            match result {
+                Ok(value) => return value,
+                Err(_) => pause.wait().await,
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Commits a message together with keys, such as a QoS 2 packet ID. The message is first stored with the keys, as an outbox
+//! entry, and then forwarded to its partition with a receipt that must not exist yet. Any edge can therefore forward it, and
+//! only one succeeds.
+
+use super::Log;
+use super::batch::Put;
+use super::batch::{self, MAX_PUTS, unique_id};
+use super::commit::Reply;
+use super::names::Names;
+use super::pack::{self, ANY_TENANT};
+use super::scan::Scan;
+use super::scan::latest;
+use super::scan::retry;
+use super::writer::Item;
+use crate::nats::api::ApiError;
+use crate::nats::shared::lock;
+use crate::nats::shared::{Asker, Request};
+use crate::nats::wire::Stored;
+use futures_util::future::try_join_all;
+use mast_core::ids::OpId;
+use mast_core::ids::ShardIx;
+use mast_core::store::key::Key;
+use mast_core::store::key::Space;
+use mast_core::store::port::CommitResult;
+use mast_core::store::port::CommittedEntry;
+use mast_core::store::port::Expect;
+use mast_core::store::port::Refusal;
+use mast_core::store::port::Write;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Seq;
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::OnceLock;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+/// Forwarded entries are deleted in batches at this interval.
+const CLEAN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A message's outbox entry.
+pub(super) struct Entry {
+    subject: String,
+    /// The result of storing it.
+    stored: Arc<OnceLock<CommitResult>>,
+    /// A partition and epoch during which the entry existed. Its receipt is not trimmed before that epoch ends.
+    verified: (Partition, u64),
+}
+
+impl Entry {
+    pub fn result(&self) -> Option<&CommitResult> {
+        self.stored.get()
+    }
+
+    pub fn receipt(&self, names: &Names, partition: Partition) -> String {
+        names.in_partition(
+            partition,
+            &format!("receipt.{}", self.subject.rsplit('.').next().unwrap_or_default()),
+        )
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Outbox {
+    staged: Mutex<HashMap<(ShardIx, OpId), Arc<OnceLock<CommitResult>>>>,
+    forwarded: Mutex<BTreeSet<String>>,
+    changed: Notify,
+}
+
+impl Outbox {
+    pub fn forwarded(&self, entry: Entry) {
+        lock(&self.forwarded).insert(entry.subject);
+        self.changed.notify_one();
+    }
+}
+
+impl Log {
+    /// Commits the keys of `request`, with an outbox entry in place of the message at index `at`.
+    pub(super) fn stage(&self, item: &Item, at: usize, mut request: Request) -> Result<Entry, Refusal> {
+        let session = request.writes.iter().find_map(|write| match write {
+            Write::Put { key, .. } | Write::Delete { key, .. } | Write::Check { key, .. } => {
+                key.split().filter(|(space, ..)| *space == Space::Session)
+            }
+            Write::Append(_) => None,
+        });
+        let client = session.map(|(_, _, client)| client).unwrap_or_default();
+        let key = Key::new(
+            Space::Outbox,
+            super::names::tenant_name(&item.token),
+            &[client, unique_id(&self.writes.state).as_bytes()],
+        );
+        let partition = self.writers.generation().partition_of(&item.token, item.append.message.topic());
+        let subject = self.names().state.key(&key).ok_or(Refusal::TooLarge)?;
+        let entry =
+            Entry { subject, stored: Arc::default(), verified: (partition, self.feeds.epoch(partition).seq) };
+        let mut message = Vec::new();
+        pack::push(&mut message, None, &item.append);
+        request.writes[at] = Write::Put {
+            key,
+            value: [item.token.as_bytes(), b" ", &message].concat().into(),
+            expect: Expect::Absent,
+        };
+        let commit = (request.asker.shard, request.asker.op);
+        lock(&self.outbox.staged).insert(commit, Arc::clone(&entry.stored));
+        self.state.push(request).inspect_err(|_| drop(lock(&self.outbox.staged).remove(&commit)))?;
+        Ok(entry)
+    }
+
+    /// Takes the result of a commit with an outbox entry. Returns false for other commits.
+    pub(in crate::nats) fn keys_stored(&self, asker: Asker, result: &CommitResult) -> bool {
+        let Some(stored) = lock(&self.outbox.staged).remove(&(asker.shard, asker.op)) else { return false };
+        stored.get_or_init(|| result.clone());
+        self.writers.wake_all();
+        true
+    }
+}
+
+/// Removes and returns the items that were forwarded before the current epoch of their partition.
+pub(super) async fn verify(
+    log: &Log,
+    epoch: (Partition, u64),
+    items: &mut Vec<Item>,
+) -> Result<Vec<Item>, ApiError> {
+    let (layout, mut subjects, mut receipts) =
+        (log.layout.borrow().clone(), Vec::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
+    for item in items.iter() {
+        let Some(entry) = item.entry.as_ref().filter(|entry| entry.verified != epoch) else { continue };
+        subjects.push(entry.subject.clone());
+        let partitions = layout
+            .generations
+            .iter()
+            .map(|generation| generation.partition_of(&item.token, item.append.message.topic()));
+        for closed in partitions.filter(|partition| *partition < epoch.0) {
+            receipts
+                .entry(closed)
+                .or_default()
+                .insert(entry.receipt(log.names(), closed), entry.subject.clone());
+        }
+    }
+    if subjects.is_empty() {
+        return Ok(Vec::new());
+    }
+    // Receipts are read first, because one is trimmed only after its entry was deleted.
+    let mut forwarded = BTreeSet::new();
+    for (closed, mut entries) in receipts {
+        let receipts = Vec::from_iter(entries.keys().cloned());
+        let found = latest(
+            &log.reads.partition(closed),
+            &receipts,
+            &log.names().epoch(closed),
+            log.feeds.epoch(closed).seq,
+        )
+        .await?;
+        forwarded.extend(found.keys().filter_map(|receipt| entries.remove(receipt)));
+    }
+    let stored = log.keys(&subjects, log.state_barrier().await?).await?;
+    forwarded
+        .extend(subjects.into_iter().filter(|subject| stored.get(subject).is_none_or(Stored::is_removal)));
+    items.iter_mut().flat_map(|item| &mut item.entry).for_each(|entry| entry.verified = epoch);
+    Ok(items
+        .extract_if(.., |item| item.entry.as_ref().is_some_and(|entry| forwarded.contains(&entry.subject)))
+        .collect())
+}
+
+/// Forwards and deletes the outbox entries among `keys`, oldest first.
+pub(super) async fn forward(log: &Log, mut keys: Vec<Stored>) -> Result<(), ApiError> {
+    let prefix = log.names().in_state("outbox.");
+    keys.retain(|stored| stored.subject.starts_with(&prefix) && !stored.is_removal());
+    keys.sort_by_key(|stored| stored.seq);
+    let mut waiting = Vec::new();
+    for stored in &keys {
+        let mut parts = stored.body.splitn(2, |byte| *byte == b' ');
+        let token = String::from_utf8_lossy(parts.next().unwrap_or_default()).into();
+        let Some(CommittedEntry { append, .. }) =
+            pack::unpack(parts.next().unwrap_or_default(), ANY_TENANT, Seq(0)).next()
+        else {
+            tracing::error!(key = stored.subject, "store: deleting an unreadable outbox entry");
+            continue;
+        };
+        let (sender, done) = oneshot::channel();
+        let entry = Entry {
+            subject: stored.subject.clone(),
+            stored: Arc::new(CommitResult::Done { last: Seq(stored.seq) }.into()),
+            verified: Default::default(),
+        };
+        log.writers.push(Item { token, append, reply: Reply::Helper(sender), entry: Some(entry) });
+        waiting.push(done);
+    }
+    try_join_all(waiting).await.map_err(|_| ApiError::Nobody)?;
+    delete(log, keys.into_iter().map(|stored| stored.subject).collect()).await
+}
+
+/// Forwards all entries with revisions in a range. Their edges may have died.
+pub(super) async fn sweep(log: &Log, after: u64, upto: u64) -> Result<(), ApiError> {
+    let mut scan = Scan::new(&log.reads.state, [(log.names().in_state("outbox.>"), after)], upto);
+    while let Some(page) = scan.next().await? {
+        forward(log, page).await?;
+    }
+    Ok(())
+}
+
+async fn delete(log: &Log, subjects: BTreeSet<String>) -> Result<(), ApiError> {
+    // An entry is verified before it is forwarded, so a short tombstone is enough.
+    let puts = Vec::from_iter(subjects.into_iter().map(|subject| Put::tombstone(subject, "").expiring(1)));
+    for puts in puts.chunks(MAX_PUTS) {
+        retry(|| batch::send(&log.writes.state, puts)).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the entries that this edge has forwarded.
+pub(super) async fn clean(log: Arc<Log>) {
+    loop {
+        log.outbox.changed.notified().await;
+        sleep(CLEAN_INTERVAL).await;
+        let forwarded = std::mem::take(&mut *lock(&log.outbox.forwarded));
+        if let Err(error) = delete(&log, forwarded).await {
+            tracing::debug!(%error, "store: failed to delete outbox entries; the janitor will");
+        }
+    }
+}

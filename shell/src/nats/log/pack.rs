@@ -1,0 +1,165 @@
+//! Several MQTT messages in one value: a telemetry pack, a chunk of an offline queue or an outbox entry. The format is in
+//! docs/adr/0007.
+
+use super::names::Content;
+use super::names::Names;
+use crate::nats::api::Api;
+use crate::nats::wire::Stored;
+use crate::nats::wire::append_of;
+use bytes::{Buf, BufMut};
+use mast_core::ids::SessionUid;
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+use mast_core::message::MessageParts;
+use mast_core::message::QoS;
+use mast_core::store::port::Append;
+use mast_core::store::port::CommittedEntry;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Seq;
+use mast_core::time::Wall;
+
+const FORMAT: u8 = 1;
+const LOG: u8 = 1;
+const RETAIN: u8 = 1 << 1;
+const RETAIN_FLAG: u8 = 1 << 2;
+const QOS_SHIFT: u32 = 3;
+const EXPIRES: u8 = 1 << 5;
+const NUMBERED: u8 = 1 << 6;
+/// The most bytes that a message takes besides its own.
+pub(super) const OVERHEAD: usize = 36;
+/// The tenant ID of messages that are only copied.
+pub(super) const ANY_TENANT: TenantId = TenantId(u32::MAX);
+
+/// The size above which no further message joins a pack.
+pub(super) fn max_bytes(api: &Api) -> usize {
+    (api.client.max_payload() / 2).min(256 << 10)
+}
+
+/// Appends a message, with its sequence unless its place in the pack determines that.
+pub(super) fn push(pack: &mut Vec<u8>, seq: Option<Seq>, append: &Append) {
+    let message = &append.message;
+    if pack.is_empty() {
+        pack.put_u8(FORMAT);
+    }
+    let flags = [
+        (append.log, LOG),
+        (append.retain, RETAIN),
+        (message.retain, RETAIN_FLAG),
+        (message.expires.is_some(), EXPIRES),
+        (seq.is_some(), NUMBERED),
+    ];
+    pack.put_u8(
+        flags
+            .into_iter()
+            .fold((message.qos as u8) << QOS_SHIFT, |all, (on, bit)| if on { all | bit } else { all }),
+    );
+    [seq.map(|seq| seq.0), message.expires.map(|at| at.0), Some(message.publisher.0)]
+        .into_iter()
+        .flatten()
+        .for_each(|number| pack.put_u64(number));
+    pack.put_u16(message.topic().len() as u16);
+    pack.put_u32(message.props().len() as u32);
+    pack.put_u32(message.payload().len() as u32);
+    [message.topic().as_bytes(), message.props(), message.payload()]
+        .into_iter()
+        .for_each(|part| pack.put_slice(part));
+}
+
+fn take(rest: &mut &[u8], tenant: TenantId, seq: Seq) -> Option<CommittedEntry> {
+    let flags = rest.try_get_u8().ok()?;
+    let seq = if flags & NUMBERED == 0 { seq } else { Seq(rest.try_get_u64().ok()?) };
+    let expires = if flags & EXPIRES == 0 { None } else { Some(Wall(rest.try_get_u64().ok()?)) };
+    let publisher = SessionUid(rest.try_get_u64().ok()?);
+    let lengths = [rest.try_get_u16().ok()?.into(), rest.try_get_u32().ok()?, rest.try_get_u32().ok()?];
+    let [topic, props, payload] = lengths.map(|length| rest.split_off(..length as usize));
+    let (qos, topic) = (QoS::from_bits(flags >> QOS_SHIFT & 3)?, std::str::from_utf8(topic?).ok()?);
+    let message = Message::new(&MessageParts {
+        tenant,
+        qos,
+        retain: flags & RETAIN_FLAG != 0,
+        expires,
+        publisher,
+        topic,
+        props: props?,
+        payload: payload?,
+    });
+    Some(CommittedEntry {
+        seq,
+        append: Append {
+            message,
+            partition: seq.partition(),
+            log: flags & LOG != 0,
+            retain: flags & RETAIN != 0,
+            spill: None,
+        },
+    })
+}
+
+/// The messages of a pack, up to the first that is malformed.
+pub(super) fn unpack(pack: &[u8], tenant: TenantId, first: Seq) -> impl Iterator<Item = CommittedEntry> {
+    let mut rest = pack.strip_prefix(&[FORMAT]).unwrap_or_default();
+    (first.0..).map_while(move |seq| take(&mut rest, tenant, Seq(seq)))
+}
+
+/// Adds the MQTT messages in a message of a partition, if `tenant_of` knows its token.
+pub(super) fn decode(
+    partition: Partition,
+    stored: &Stored,
+    mut tenant_of: impl FnMut(&str) -> Option<TenantId>,
+    entries: &mut Vec<CommittedEntry>,
+) {
+    let seq = Seq::packed(partition, stored.seq, 0);
+    match Names::content(&stored.subject) {
+        Content::Single { token, topic } => {
+            let append = tenant_of(token)
+                .and_then(|tenant| append_of(stored.head.as_deref()?, tenant, &topic, &stored.body));
+            entries
+                .extend(append.map(|append| CommittedEntry { seq, append: Append { partition, ..append } }));
+        }
+        Content::Pack { token } => entries.extend(
+            tenant_of(token).into_iter().flat_map(|tenant| unpack(&stored.body, tenant, seq).take(Seq::PACK)),
+        ),
+        Content::Other => {}
+    }
+}
+
+/// The MQTT messages in a page of one tenant's subjects.
+pub(super) fn decode_all(partition: Partition, page: &[Stored], tenant: TenantId) -> Vec<CommittedEntry> {
+    let mut entries = Vec::with_capacity(page.len());
+    page.iter().for_each(|stored| decode(partition, stored, |_| Some(tenant), &mut entries));
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pack_returns_its_messages_and_a_truncated_one_only_whole_ones() {
+        let parts = MessageParts {
+            tenant: TenantId(1),
+            qos: QoS::ExactlyOnce,
+            retain: true,
+            expires: Some(Wall(9)),
+            publisher: SessionUid(7),
+            topic: "a/b",
+            props: &[1, 1],
+            payload: b"x",
+        };
+        let append = Append {
+            message: Message::new(&parts),
+            partition: Partition(0),
+            log: true,
+            retain: false,
+            spill: None,
+        };
+        let mut pack = Vec::new();
+        [Some(Seq(3)), None].into_iter().for_each(|seq| push(&mut pack, seq, &append));
+        assert_eq!(Vec::from_iter(unpack(&pack, TenantId(1), Seq(10)).map(|entry| entry.seq.0)), [3, 11]);
+        assert!(
+            (0..=pack.len())
+                .flat_map(|end| unpack(&pack[..end], TenantId(1), Seq(0)))
+                .all(|entry| entry.append.message == append.message)
+        );
+    }
+}

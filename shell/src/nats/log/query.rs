@@ -1,0 +1,100 @@
+//! Responds to the shards' reads.
+
+use super::Log;
+use super::records::Amount;
+use super::{backlog, bound, retained, sessions};
+use crate::nats::api::ApiError;
+use crate::nats::shared::lock;
+use mast_core::ids::OpId;
+use mast_core::ids::ShardIx;
+use mast_core::ids::TenantId;
+use mast_core::store::partitioned::Query;
+use mast_core::store::partitioned::Response;
+use mast_core::store::port::LogPage;
+use mast_core::store::port::Read;
+use mast_core::store::port::ReadResult;
+use mast_core::store::port::Refusal;
+use mast_core::store::position::Seq;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio::time::sleep;
+use tokio::time::timeout;
+
+/// By this time the shard has given up.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Log {
+    pub(in crate::nats) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read) {
+        let result = timeout(TIMEOUT, self.respond(shard, read)).await.unwrap_or(Err(ApiError::Silence));
+        if let Err(error @ ApiError::Refused { .. }) = &result {
+            tracing::warn!(%error, "store: a read failed");
+        }
+        self.state.answer(shard, op, result.unwrap_or(ReadResult::Failed(Refusal::Unavailable)));
+    }
+
+    /// Waits until earlier messages have been announced and the peers route QoS 0 by the current interest.
+    async fn catch_up(&self) -> Result<(), ApiError> {
+        self.barriers.wait().await?;
+        while !lock(&self.state.peers).is_settled(Instant::now()) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        Ok(())
+    }
+
+    fn name_of(&self, tenant: TenantId) -> Result<String, ApiError> {
+        self.state.registry.load().name(tenant).map(str::to_owned).ok_or(ApiError::Nobody)
+    }
+
+    async fn respond(&self, shard: ShardIx, read: Read) -> Result<ReadResult, ApiError> {
+        let query = match read {
+            Read::Barrier => {
+                return tokio::try_join!(self.state_barrier(), self.catch_up())
+                    .map(|(at, ())| ReadResult::Barrier { at: Seq(at) });
+            }
+            Read::Client { tenant, client, at_least } => {
+                let name = self.name_of(tenant)?;
+                // Only the read after a claim is used to resume the session.
+                let catch_up = async { if at_least > Seq(0) { self.catch_up().await } else { Ok(()) } };
+                let (records, lookup, caught_up) = tokio::join!(
+                    crate::nats::records::client(&self.state, &name, &client, at_least.0),
+                    sessions::lookup(self, &name, &client),
+                    catch_up
+                );
+                return lookup.and(caught_up).map(|()| records);
+            }
+            Read::Partitioned(query) => *query,
+            Read::Log(_) | Read::At { .. } | Read::Bound { .. } => return Err(ApiError::Nobody),
+        };
+        // Backlogs must not delay CONNECT and SUBSCRIBE.
+        let _permit = match query {
+            Query::Log { .. } | Query::Bound { .. } | Query::At { .. } => {
+                self.state.reads.acquire().await.ok()
+            }
+            _ => None,
+        };
+        let response = match query {
+            Query::Log { read, from, stored } => backlog::page(self, &read, &from, stored).await?,
+            Query::Bound { read, from, max_count, max_bytes } => Response::Bound(
+                bound::measure(self, &read, &from, Amount { bytes: max_bytes, count: max_count }).await?,
+            ),
+            Query::At { read, seqs } => {
+                return Ok(ReadResult::Page(LogPage {
+                    entries: backlog::at(self, &read, &seqs).await?,
+                    ..LogPage::default()
+                }));
+            }
+            Query::Session { tenant, client } => {
+                let (at, stored) = sessions::lookup(self, &self.name_of(tenant)?, &client).await?;
+                Response::Session { at, stored }
+            }
+            Query::Owned { node, after } => sessions::owned(self, node, after).await?,
+            Query::Retained { tenant, filter, after } => retained::read(self, tenant, &filter, after).await?,
+            Query::LowWater { request, floors } => {
+                self.readers.low_water(shard, request, floors);
+                Response::LowWater
+            }
+        };
+        Ok(response.into())
+    }
+}

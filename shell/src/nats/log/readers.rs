@@ -1,0 +1,247 @@
+//! Each edge registers as a reader, and the log is trimmed only after all readers have passed that point. The janitor removes
+//! a reader that stops renewing. Before that can happen, the reader pauses its own feeds.
+
+use super::Log;
+use super::batch::Put;
+use super::batch::is_conflict;
+use super::records::Amount;
+use super::records::Report;
+use super::records::parse;
+use super::records::{largest, numbers};
+use super::scan::last_of;
+use super::writer::Item;
+use super::{generations, pack};
+use crate::nats::api::ApiError;
+use crate::nats::lane::MESSAGE_OVERHEAD;
+use crate::nats::shared::lock;
+use crate::nats::wire::Stored;
+use mast_core::ids::ShardIx;
+use mast_core::ids::TenantId;
+use mast_core::store::partitioned::Notice;
+use mast_core::store::position::Position;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio::time::timeout;
+
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+/// The same while the edge's usage changes.
+const USAGE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long an edge relies on a renewal.
+const VALIDITY: Duration = Duration::from_secs(25);
+/// The earliest time after a renewal at which the janitor may remove a reader.
+pub(super) const EXPIRY: Duration = Duration::from_secs(30);
+
+/// A report as this edge last saw it.
+#[derive(Clone)]
+pub(super) struct Seen {
+    pub revision: u64,
+    pub at: Instant,
+    pub report: Arc<Report>,
+}
+
+/// The shards' replies to one [`Notice::ReportLowWater`].
+#[derive(Default)]
+struct LowWater {
+    request: u64,
+    shards: BTreeMap<ShardIx, Vec<(TenantId, Position)>>,
+}
+
+#[derive(Default)]
+pub(super) struct Readers {
+    own: Mutex<Report>,
+    changed: Notify,
+    valid_until: watch::Sender<Option<Instant>>,
+    all: Mutex<BTreeMap<String, Seen>>,
+    low_water: watch::Sender<LowWater>,
+}
+
+impl Readers {
+    pub fn report_seen(&self, node: &str, stored: &Stored) {
+        match parse(stored) {
+            Some(report) => lock(&self.all).insert(
+                node.to_owned(),
+                Seen { revision: stored.seq, at: Instant::now(), report: Arc::new(report) },
+            ),
+            None => lock(&self.all).remove(node),
+        };
+    }
+
+    pub fn all(&self) -> BTreeMap<String, Seen> {
+        lock(&self.all).clone()
+    }
+
+    /// The running reader with the lowest name. Two janitors at once only waste work.
+    pub fn is_janitor(&self, node: &str) -> bool {
+        lock(&self.all)
+            .iter()
+            .find(|(_, seen)| !seen.report.stopped && seen.at.elapsed() < 3 * RENEW_INTERVAL)
+            .is_some_and(|(name, _)| name == node)
+    }
+
+    /// What all edges have written to the untrimmed log.
+    pub fn written(&self, node: &str) -> BTreeMap<String, Amount> {
+        let mut sum = lock(&self.own).written.clone();
+        for (token, amount) in lock(&self.all)
+            .iter()
+            .filter(|(name, _)| *name != node)
+            .flat_map(|(_, seen)| &seen.report.written)
+        {
+            sum.entry(token.clone()).or_default().add(*amount);
+        }
+        sum
+    }
+
+    /// Waits until this edge is certain that nothing was trimmed without its knowledge.
+    pub async fn registered(&self) {
+        drop(self.valid_until.subscribe().wait_for(|until| Some(Instant::now()) < *until).await);
+    }
+
+    pub fn low_water(&self, shard: ShardIx, request: u64, floors: Vec<(TenantId, Position)>) {
+        self.low_water.send_modify(|replies| {
+            replies.shards.extend((replies.request == request).then_some((shard, floors)))
+        });
+    }
+}
+
+pub(super) fn subject(log: &Log, node: &str) -> String {
+    log.names().control(&format!("reader.{node}"))
+}
+
+impl Log {
+    fn own_report(&self) -> Put {
+        let mut report = lock(&self.readers.own).clone();
+        report.written = largest(&report.written, &self.writes.state);
+        Put::json(subject(self, self.node()), &report)
+    }
+
+    /// Accounts for a stored batch of `puts` stream messages.
+    pub(super) fn count_written(&self, items: &[Item], puts: usize) {
+        self.state.spend((puts * MESSAGE_OVERHEAD + items.len() * pack::OVERHEAD) as u64);
+        for items in items.chunk_by(|a, b| a.token == b.token) {
+            let amount = Amount {
+                bytes: items.iter().map(|item| item.append.message.size() as u64).sum(),
+                count: items.len() as u64,
+            };
+            self.state.spend(amount.bytes);
+            lock(&self.readers.own).written.entry(items[0].token.to_string()).or_default().add(amount);
+        }
+        if items.iter().any(|item| item.append.retain) {
+            self.copier.request();
+        }
+    }
+
+    /// Reports the final usage, and lets the janitor continue without this edge.
+    pub(in crate::nats) async fn leave(&self) {
+        lock(&self.readers.own).stopped = true;
+        if let Err(error) = self.own_report().store(&self.writes.state).await {
+            tracing::debug!(%error, "store: failed to deregister this edge; its registration will expire");
+        }
+    }
+}
+
+/// Writes this edge's report unconditionally and reads how far the log is trimmed. Returns the report's revision.
+async fn enter(log: &Log) -> Result<u64, ApiError> {
+    let revision = log.own_report().store(&log.writes.state).await?;
+    log.keys(&["trim", "layout"].map(|name| log.names().control(name)), revision)
+        .await?
+        .values()
+        .for_each(|stored| log.record_seen(stored));
+    Ok(revision)
+}
+
+/// Registers a starting edge, which inherits the usage of its previous run.
+pub(super) async fn register(log: &Log) -> Result<u64, ApiError> {
+    let written =
+        log.readers.all().get(log.node()).map(|seen| seen.report.written.clone()).unwrap_or_default();
+    *lock(&log.readers.own) = Report { run: log.state.life.clone(), written, ..Report::default() };
+    log.readers.valid_until.send_replace(Some(Instant::now() + VALIDITY));
+    enter(log).await
+}
+
+async fn renew_once(log: &Log, revision: u64) -> Result<u64, ApiError> {
+    let started = Instant::now();
+    match log.own_report().after(revision).store(&log.writes.state).await {
+        Err(error) if is_conflict(&error) => {}
+        result => {
+            return result
+                .inspect(|_| log.readers.valid_until.send_modify(|until| *until = Some(started + VALIDITY)));
+        }
+    }
+    let stored = last_of(&log.reads.state, &subject(log, log.node())).await?.unwrap_or_default();
+    if parse::<Report>(&stored).is_some_and(|report| report.run == log.state.life) {
+        // An earlier attempt was stored.
+        return Ok(stored.seq);
+    }
+    tracing::warn!(
+        "store: this edge was cut off while the log was trimmed; clean sessions may have lost messages"
+    );
+    let revision = log.insist("registration", || enter(log)).await;
+    let partitions = log.layout.borrow().partitions();
+    for partition in partitions {
+        log.insist("registration", || generations::read_epoch(log, partition)).await;
+    }
+    log.skip_to(&log.trimmed());
+    log.readers.changed.notify_one();
+    Ok(revision)
+}
+
+pub(super) async fn renew(log: Arc<Log>, mut revision: u64) {
+    loop {
+        let (reported, started) = (lock(&log.readers.own).clone(), Instant::now());
+        revision = log.insist("registration", || renew_once(&log, revision)).await;
+        while timeout(USAGE_INTERVAL, log.readers.changed.notified()).await.is_err()
+            && started.elapsed() < RENEW_INTERVAL
+            && *lock(&log.readers.own) == reported
+        {}
+    }
+}
+
+async fn collect_floors(log: &Log, request: u64) -> BTreeMap<String, Vec<u64>> {
+    log.readers.low_water.send_replace(LowWater { request, shards: BTreeMap::new() });
+    let (mut replies, shards) = (log.readers.low_water.subscribe(), log.settings.load().shards);
+    while replies.borrow().shards.len() < shards {
+        log.notify(&Notice::ReportLowWater(request));
+        drop(timeout(RENEW_INTERVAL, replies.wait_for(|replies| replies.shards.len() >= shards)).await);
+    }
+    let mut floors: BTreeMap<TenantId, Position> = BTreeMap::new();
+    for (tenant, floor) in replies.borrow().shards.values().flatten() {
+        floors.entry(*tenant).or_insert_with(|| floor.clone()).lower_to(floor);
+    }
+    floors
+        .into_iter()
+        .filter_map(|(tenant, floor)| Some((log.token(tenant).ok()?.to_string(), numbers(&floor))))
+        .collect()
+}
+
+/// Acknowledges each revision of the trim record.
+pub(super) async fn acknowledge(log: Arc<Log>) {
+    let mut trims = log.trim.subscribe();
+    // The last acknowledged revision, and the usage at that time.
+    let mut previous: (u64, BTreeMap<String, Amount>) = Default::default();
+    while let Ok((revision, (begun, share))) =
+        trims.wait_for(|trim| trim.revision != previous.0).await.map(|trim| (trim.revision, trim.completed))
+    {
+        let written = {
+            let written = &mut lock(&log.readers.own).written;
+            written.retain(|token, amount| {
+                if let Some(before) = previous.1.get(token).filter(|_| begun == previous.0) {
+                    amount.bytes = amount.bytes.saturating_sub((before.bytes as f64 * share) as u64);
+                    amount.count = amount.count.saturating_sub((before.count as f64 * share) as u64);
+                }
+                amount.count > 0
+            });
+            written.clone()
+        };
+        previous = (revision, written);
+        log.insist("registration", || log.barriers.wait()).await;
+        let floors = collect_floors(&log, revision).await;
+        let mut own = lock(&log.readers.own);
+        (own.acknowledged, own.floors) = (revision, floors);
+        log.readers.changed.notify_one();
+    }
+}

@@ -1,0 +1,227 @@
+//! The JSON records through which edges coordinate.
+
+use super::names::Names;
+use crate::nats::api::Api;
+use crate::nats::api::ApiError;
+use crate::nats::wire::Stored;
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Position;
+use mast_core::store::position::Seq;
+use serde::Deserialize;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+
+/// The value of a key, unless it is deleted or malformed.
+pub(super) fn parse<T: serde::de::DeserializeOwned>(stored: &Stored) -> Option<T> {
+    serde_json::from_slice(&stored.body).ok()
+}
+
+/// A position as it is stored: one sequence per partition.
+pub(super) fn numbers(position: &Position) -> Vec<u64> {
+    position.iter().map(|(_, seq)| seq.0).collect()
+}
+
+/// The inverse of [`numbers`].
+pub(super) fn position(numbers: &[u64]) -> Position {
+    numbers.iter().copied().map(Seq).collect()
+}
+
+/// The partitions that are written at the same time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Generation {
+    pub first: u16,
+    pub count: u16,
+}
+
+/// The first two levels, which select the partition.
+fn partition_key(topic: &str) -> &str {
+    topic.match_indices('/').nth(1).map_or(topic, |(end, _)| &topic[..end])
+}
+
+impl Generation {
+    pub fn partitions(self) -> impl Iterator<Item = Partition> + Clone {
+        (self.first..self.first + self.count).map(Partition)
+    }
+
+    pub fn partition_of(self, token: &str, topic: &str) -> Partition {
+        if self.count <= 1 {
+            return Partition(self.first);
+        }
+        let mut hash = crc32fast::Hasher::new();
+        hash.update(token.as_bytes());
+        hash.update(partition_key(topic).as_bytes());
+        // CRC-32 is linear, so its low bits spread similar names badly.
+        let mixed = hash.finalize().wrapping_mul(0x9E37_79B1) >> 16;
+        Partition(self.first + ((mixed * u32::from(self.count)) >> 16) as u16)
+    }
+
+    /// Whether a partition can hold topics of a filter.
+    pub fn may_hold(self, partition: Partition, token: &str, filter: &str) -> bool {
+        filter == ALL_TOPICS
+            || partition_key(filter).contains(['+', '#'])
+            || self.partition_of(token, filter) == partition
+    }
+
+    pub fn is_closed_at(self, position: &Position) -> bool {
+        self.partitions().all(|partition| position.covers(partition, partition.end()))
+    }
+}
+
+/// All generations, oldest first.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Layout {
+    pub generations: Vec<Generation>,
+}
+
+impl Layout {
+    pub fn newest(&self) -> Generation {
+        self.generations.last().copied().unwrap_or_default()
+    }
+
+    /// Partition 0, which holds migrated messages, is a generation of its own.
+    pub fn generation_of(&self, partition: Partition) -> Generation {
+        self.generations
+            .iter()
+            .copied()
+            .rfind(|generation| generation.first <= partition.0)
+            .unwrap_or(Generation { first: 0, count: 1 })
+    }
+
+    pub fn partitions(&self) -> impl Iterator<Item = Partition> + use<> {
+        (1..self.newest().first + self.newest().count).map(Partition)
+    }
+}
+
+/// A partition's settings, stored in the partition. Every batch is conditional on them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Epoch {
+    #[serde(skip)]
+    pub seq: u64,
+    /// No more messages follow.
+    pub closed: bool,
+    /// By tenant token: every filter that has ever been packed here.
+    pub packed: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Whether two filters can match the same topic.
+fn overlap(a: &str, b: &str) -> bool {
+    let (mut a, mut b) = (a.split('/'), b.split('/'));
+    loop {
+        match (a.next(), b.next()) {
+            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
+            _ => return false,
+        }
+    }
+}
+
+impl Epoch {
+    pub fn read(stored: Option<&Stored>) -> Result<Epoch, ApiError> {
+        let epoch = stored.and_then(|stored| Some(Epoch { seq: stored.seq, ..parse(stored)? }));
+        epoch.ok_or_else(|| ApiError::Refused {
+            code: 0,
+            text: "a partition has no valid epoch record".to_owned(),
+        })
+    }
+
+    /// The subjects that hold a filter's messages, single or packed.
+    pub fn subjects(&self, names: &Names, partition: Partition, token: &str, filter: &str) -> Vec<String> {
+        let packed = self
+            .packed
+            .get(token)
+            .into_iter()
+            .flatten()
+            .filter(|packed| filter == ALL_TOPICS || overlap(packed, filter));
+        packed
+            .map(|packed| names.packs(partition, token, packed))
+            .chain(names.messages(partition, None, token, filter))
+            .collect()
+    }
+}
+
+/// Messages of one tenant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Amount {
+    pub bytes: u64,
+    pub count: u64,
+}
+
+impl Amount {
+    pub const fn add(&mut self, other: Amount) {
+        self.bytes += other.bytes;
+        self.count += other.count;
+    }
+}
+
+/// The largest tenants that fit into a record.
+pub(super) fn largest(amounts: &BTreeMap<String, Amount>, api: &Api) -> BTreeMap<String, Amount> {
+    let mut all = Vec::from_iter(amounts);
+    all.sort_by_key(|(_, amount)| std::cmp::Reverse(amount.bytes));
+    all.into_iter()
+        .take((api.client.max_payload() / 512).min(2048))
+        .map(|(token, amount)| (token.clone(), *amount))
+        .collect()
+}
+
+/// The state of trimming. Every edge acknowledges each revision in its [`Report`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Trim {
+    #[serde(skip)]
+    pub revision: u64,
+    /// Messages up to this position are read from the offline queues.
+    pub trimmed: Vec<u64>,
+    /// The revision of the queue bucket that has all of them.
+    pub queues_revision: u64,
+    /// The revision that began the last completed trim, and the share of the log that it removed.
+    pub completed: (u64, f64),
+    /// The size of the offline queues, by tenant token.
+    pub queued: BTreeMap<String, Amount>,
+    /// How often a size limit has deleted a tenant's messages.
+    pub enforced: BTreeMap<String, u64>,
+}
+
+/// An edge's registration as a reader of the log.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// Identifies the process.
+    pub run: String,
+    pub stopped: bool,
+    /// The [`Trim`] revision that the edge has applied, after reading everything written before it.
+    pub acknowledged: u64,
+    /// By tenant token: what lagging readers without a stored cursor still need.
+    pub floors: BTreeMap<String, Vec<u64>>,
+    /// By tenant token: what this edge has written to the untrimmed log.
+    pub written: BTreeMap<String, Amount>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_has_one_partition_and_a_fleet_uses_all() {
+        let generation = Generation { first: 2, count: 8 };
+        let holding = |filter| {
+            generation
+                .partitions()
+                .filter(|partition| generation.may_hold(*partition, "t", filter))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(holding("dev/7/#"), [generation.partition_of("t", "dev/7")]);
+        assert_eq!(holding("dev/+/cmd").len(), 8);
+        for partition in generation.partitions() {
+            let share = (0..8000)
+                .filter(|n| generation.partition_of("t", &format!("dev/{n}/cmd")) == partition)
+                .count();
+            assert!((850..1150).contains(&share), "{share}");
+        }
+    }
+
+    #[test]
+    fn filters_overlap_only_if_a_topic_matches_both() {
+        assert!(overlap("dev/+/telemetry", "dev/1/#") && overlap("a", "a/#") && overlap("+/b", "a/+"));
+        assert!(!overlap("dev/+/telemetry", "dev/+/cmd") && !overlap("a", "a/+"));
+    }
+}

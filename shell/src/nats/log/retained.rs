@@ -1,0 +1,239 @@
+//! Retained messages. The log entry is the commit; an edge that has written one copies it to the retained bucket shortly after.
+//! A reader combines the bucket with the log after the bucket's checkpoint.
+
+use super::Log;
+use super::batch::Fenced;
+use super::batch::Put;
+use super::batch::is_conflict;
+use super::names::Names;
+use super::names::Streams;
+use super::names::{Content, tenant_name};
+use super::pack::{self, ANY_TENANT};
+use super::records::{numbers, position};
+use super::scan::Scan;
+use super::scan::last_of;
+use super::scan::retry;
+use crate::nats::api::ApiError;
+use crate::nats::api::Pause;
+use crate::nats::shared::lock;
+use crate::nats::wire::Stored;
+use crate::nats::wire::append_of;
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use mast_core::ids::TenantId;
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::partitioned::Notice;
+use mast_core::store::partitioned::Response;
+use mast_core::store::port::LogEntry;
+use mast_core::store::position::Position;
+use mast_core::store::position::Seq;
+use mast_core::time::Wall;
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+const COPY_INTERVAL: Duration = Duration::from_millis(200);
+/// A tenant's totals are exact up to this many messages and bytes, and extrapolated beyond.
+const SAMPLE: (usize, usize) = (256, 256 << 10);
+
+#[derive(Default)]
+pub(super) struct Copier {
+    requested: Notify,
+    running: tokio::sync::Mutex<()>,
+}
+
+impl Copier {
+    pub fn request(&self) {
+        self.requested.notify_one();
+    }
+}
+
+fn checkpoint(value: &Value) -> Position {
+    position(&Vec::deserialize(value).unwrap_or_default())
+}
+
+fn entry(tenant: TenantId, stored: &Stored) -> Option<LogEntry> {
+    let append =
+        append_of(stored.head.as_deref()?, tenant, &Names::retained_topic(&stored.subject)?, &stored.body)?;
+    Some(LogEntry { seq: Seq(stored.offset), message: append.message, spilled: false })
+}
+
+/// The retained updates of a filter in one partition, after `from`.
+fn updates(log: &Log, token: &str, filter: &str, from: &Position, upto: Seq) -> Scan {
+    let partition = upto.partition();
+    let subject = log.names().messages(partition, Some(true), token, filter);
+    Scan::new(
+        &log.reads.partition(partition),
+        subject.map(|subject| (subject, from.get(partition).in_stream())),
+        upto.in_stream(),
+    )
+}
+
+/// Responds to [`Query::Retained`].
+pub(super) async fn read(
+    log: &Log,
+    tenant: TenantId,
+    filter: &str,
+    after: Option<Seq>,
+) -> Result<Response, ApiError> {
+    let token = &log.token(tenant)?;
+    let Some(subject) = log.names().retained(token, filter) else {
+        return Ok(Response::Retained { entries: Vec::new(), next: None });
+    };
+    if let Some(after) = after {
+        let mut scan = Scan::new(&log.reads.retained, [(subject, after.0)], u64::MAX);
+        let entries =
+            scan.next().await?.iter().flatten().filter_map(|stored| entry(tenant, stored)).collect();
+        return Ok(Response::Retained { entries, next: (!scan.is_done()).then(|| Seq(scan.covered())) });
+    }
+    if filter == ALL_TOPICS {
+        log.feeds.follow_retained(token);
+    }
+    let (head, layout, key) = (log.feeds.announced(), log.layout.borrow().clone(), log.names().checkpoint());
+    let request = json!({ "multi_last": [subject, key], "batch": 1024, "max_bytes": 1 << 20 });
+    let mut pause = Pause::default();
+    loop {
+        let (snapshot, next) = match retry(|| log.reads.retained.direct(&request)).await {
+            Ok(page) if page.pending == 0 => (page.messages, None),
+            Ok(_) | Err(ApiError::TooMany) => {
+                (Vec::from_iter(last_of(&log.reads.retained, &key).await?), Some(Seq(0)))
+            }
+            Err(error) => return Err(error),
+        };
+        let copied = &snapshot
+            .iter()
+            .find(|stored| stored.subject == key)
+            .map(|stored| checkpoint(&Fenced::value_in(stored)))
+            .unwrap_or_default();
+        let tail = |(partition, upto)| async move {
+            let mut scan = updates(log, token, filter, copied, upto);
+            scan.narrow(&log.names().marker(partition, log.node(), "fence")).await;
+            scan.collect().await.map(|page| pack::decode_all(partition, &page, tenant))
+        };
+        let tails: Vec<_> = head
+            .iter()
+            .filter(|(partition, _)| layout.generation_of(*partition).may_hold(*partition, token, filter))
+            .map(tail)
+            .collect();
+        let tails = try_join_all(tails).await?;
+        log.readers.registered().await;
+        if copied.covers_all(&log.trimmed()) {
+            let newer = tails.into_iter().flatten().map(|entry| LogEntry {
+                seq: entry.seq,
+                message: entry.append.message,
+                spilled: false,
+            });
+            return Ok(Response::Retained {
+                entries: snapshot.iter().filter_map(|stored| entry(tenant, stored)).chain(newer).collect(),
+                next,
+            });
+        }
+        pause.wait().await;
+    }
+}
+
+/// Copies the updates up to `head`, and notes their tenants. Fails with a conflict if another edge copies at the same time.
+async fn copy_upto(log: &Log, head: &Position, tokens: &mut BTreeSet<String>) -> Result<(), ApiError> {
+    let mut bucket = Fenced::open(&log.writes.retained, log.names().checkpoint()).await?;
+    let mut copied = checkpoint(bucket.value());
+    if copied.covers_all(head) {
+        return Ok(());
+    }
+    for (partition, upto) in head.iter() {
+        let mut scan = updates(log, "*", ALL_TOPICS, &copied, upto);
+        while let Some(page) = scan.next().await? {
+            for stored in &page {
+                let Content::Single { token, topic } = Names::content(&stored.subject) else { continue };
+                let append =
+                    stored.head.as_deref().and_then(|head| append_of(head, ANY_TENANT, &topic, &stored.body));
+                let subject =
+                    log.names().retained(token, &topic).filter(|_| lock(&log.tenants).is_current(token));
+                let (Some(append), Some(subject)) = (append, subject) else { continue };
+                bucket
+                    .push(Put::retained(subject, Seq::packed(partition, stored.seq, 0), &append, log.now()))
+                    .await?;
+                copied.raise(partition, Seq::through(partition, stored.seq));
+                bucket.set_value(json!(numbers(&copied)));
+                tokens.insert(token.to_owned());
+            }
+        }
+        copied.raise(partition, upto);
+    }
+    bucket.set_value(json!(numbers(&copied)));
+    bucket.flush().await.map(drop)
+}
+
+/// Brings the bucket up to what this edge has announced.
+pub(super) async fn copy(log: &Log) -> Result<(), ApiError> {
+    let _alone = log.copier.running.lock().await;
+    let (head, mut tokens) = (log.feeds.announced(), BTreeSet::new());
+    // Tokens have to be at least as new as the messages.
+    log.state_barrier().await?;
+    while let Err(error) = copy_upto(log, &head, &mut tokens).await {
+        if !is_conflict(&error) {
+            return Err(error);
+        }
+        sleep(COPY_INTERVAL).await;
+    }
+    for token in tokens {
+        totals(&log.reads, &token, log.now()).await?.1.store(&log.writes.state).await?;
+    }
+    Ok(())
+}
+
+/// Counts a tenant's retained messages. Returns the value of its totals record, and the write that stores it.
+pub(super) async fn totals(streams: &Streams, token: &str, now: Wall) -> Result<(Bytes, Put), ApiError> {
+    let request = json!({ "seq": 1, "next_by_subj": streams.names.retained(token, ALL_TOPICS), "batch": SAMPLE.0, "max_bytes": SAMPLE.1 });
+    let page = retry(|| streams.retained.direct(&request)).await?;
+    let sample =
+        page.messages.iter().filter_map(|stored| entry(ANY_TENANT, stored)).map(|entry| entry.message);
+    let sizes: Vec<u64> = sample
+        .filter(|message| !message.payload().is_empty() && !message.is_expired(now))
+        .map(|message| message.size() as u64)
+        .collect();
+    let scale = |sum: u64| sum + sum * page.pending / page.messages.len().max(1) as u64;
+    let record = Notice::RetainedTotals(
+        tenant_name(token).into(),
+        scale(sizes.len() as u64),
+        scale(sizes.iter().sum()),
+    )
+    .record();
+    let (subject, value) = streams.names.state.key(&record.key).zip(record.value).ok_or(ApiError::Nobody)?;
+    Ok((value.clone(), Put::new(subject, value)))
+}
+
+/// Corrects all totals, which do not follow expiry by themselves.
+pub(super) async fn recount(log: &Log) -> Result<(), ApiError> {
+    for stored in Scan::keys(&log.reads.state, log.names().in_state("meta.*.retained-totals.watermark"))
+        .collect()
+        .await?
+    {
+        let token = lock(&log.tenants).current(stored.subject.split('.').nth(3).unwrap_or_default());
+        let (value, put) = totals(&log.reads, &token, log.now()).await?;
+        if value != stored.body {
+            put.store(&log.writes.state).await?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn run(log: Arc<Log>) {
+    loop {
+        log.copier.requested.notified().await;
+        // One copy serves all edges, so each waits longer in a larger cluster.
+        sleep(COPY_INTERVAL * log.readers.all().len().div_ceil(4) as u32).await;
+        if let Err(error) = async {
+            log.barriers.wait().await?;
+            copy(&log).await
+        }
+        .await
+        {
+            tracing::warn!(%error, "store: failed to copy retained messages to their bucket; they stay in the log");
+        }
+    }
+}

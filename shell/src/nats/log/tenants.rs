@@ -1,0 +1,74 @@
+//! Tenant tokens. Deleting a tenant changes the token of its name, so the next tenant of that name shares no subject with it.
+
+use super::names::tenant_name;
+use mast_core::ids::TenantId;
+use mast_core::store::key::Key;
+use mast_core::store::key::Space;
+use mast_core::store::port::Expect;
+use mast_core::store::port::Write;
+use mast_core::tenant::registry::OWN;
+use mast_core::tenant::registry::Registry;
+use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+const PREFIX: &[u8] = b"generation\0";
+
+/// The write that gives a name a new token.
+pub(super) fn new_generation(name: &str, id: String) -> Write {
+    Write::Put {
+        key: Key::new(Space::Watermark, OWN, &[&[PREFIX, name.as_bytes()].concat()]),
+        value: id.into(),
+        expect: Expect::Any,
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Tenants {
+    generations: BTreeMap<String, String>,
+    /// An ID keeps the token that its name had when it was registered.
+    tokens: BTreeMap<TenantId, Arc<str>>,
+    ids: HashMap<Arc<str>, TenantId>,
+}
+
+impl Tenants {
+    pub fn record_seen(&mut self, key: &Key, value: &[u8]) {
+        if let Some((Space::Watermark, OWN, rest)) = key.split()
+            && let Some(name) = rest.strip_prefix(PREFIX)
+        {
+            self.generations
+                .insert(String::from_utf8_lossy(name).into(), String::from_utf8_lossy(value).into());
+        }
+    }
+
+    pub fn register(&mut self, registry: &Registry) {
+        self.tokens.retain(|id, _| registry.name(*id).is_some());
+        self.ids.retain(|_, id| registry.name(*id).is_some());
+        for id in registry.ids() {
+            if !self.tokens.contains_key(&id) {
+                let token: Arc<str> = self.current(registry.name(id).unwrap_or_default()).into();
+                self.tokens.insert(id, Arc::clone(&token));
+                self.ids.insert(token, id);
+            }
+        }
+    }
+
+    /// The token that a name has now, whether or not this edge serves the tenant.
+    pub fn current(&self, name: &str) -> String {
+        self.generations
+            .get(name)
+            .map_or_else(|| name.to_owned(), |generation| format!("{name}={generation}"))
+    }
+
+    pub fn is_current(&self, token: &str) -> bool {
+        self.current(tenant_name(token)) == token
+    }
+
+    pub fn token(&self, id: TenantId) -> Option<Arc<str>> {
+        self.tokens.get(&id).cloned()
+    }
+
+    pub fn id(&self, token: &str) -> Option<TenantId> {
+        self.ids.get(token).copied()
+    }
+}

@@ -1,0 +1,398 @@
+//! Appends an edge's messages to a partition, one atomic batch at a time. A batch is conditional on the partition's epoch and
+//! on the edge's previous batch marker, so a retry cannot apply twice and an abandoned batch cannot apply late.
+
+use super::Log;
+use super::LogSettings;
+use super::batch::Put;
+use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, is_conflict, is_transient, unique_id};
+use super::commit::{Completion, Reply};
+use super::names::tenant_name;
+use super::records::Epoch;
+use super::records::Generation;
+use super::scan::latest;
+use super::{generations, outbox, pack};
+use crate::nats::api::Api;
+use crate::nats::api::ApiError;
+use crate::nats::api::Pause;
+use crate::nats::refusal::classify;
+use crate::nats::shared::lock;
+use crate::nats::wire::Stored;
+use mast_core::store::port::Append;
+use mast_core::store::port::CommitResult;
+use mast_core::store::port::Refusal;
+use mast_core::store::position::Partition;
+use mast_core::store::position::Seq;
+use mast_core::topic::matches;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::collections::HashSet;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio::time::sleep;
+
+/// Queued messages that are considered for one batch.
+const MAX_ITEMS: usize = 8192;
+/// A batch that is incomplete this often is refused.
+const MAX_INCOMPLETE: u32 = 40;
+
+/// A message on its way to the log.
+pub(super) struct Item {
+    pub token: Arc<str>,
+    pub append: Append,
+    pub reply: Reply,
+    pub entry: Option<outbox::Entry>,
+}
+
+#[derive(Default)]
+struct Queues {
+    generation: Generation,
+    items: BTreeMap<Partition, VecDeque<Item>>,
+}
+
+/// The messages that wait for each partition.
+#[derive(Default)]
+pub(super) struct Writers {
+    queues: Mutex<Queues>,
+    changed: watch::Sender<()>,
+}
+
+impl Queues {
+    fn push(&mut self, item: Item) {
+        self.items
+            .entry(self.generation.partition_of(&item.token, item.append.message.topic()))
+            .or_default()
+            .push_back(item);
+    }
+}
+
+impl Writers {
+    pub fn generation(&self) -> Generation {
+        lock(&self.queues).generation
+    }
+
+    pub fn push(&self, item: Item) {
+        lock(&self.queues).push(item);
+        self.wake_all();
+    }
+
+    pub fn wake_all(&self) {
+        self.changed.send_replace(());
+    }
+
+    /// Moves the waiting messages to a new generation. The previous one's writers must have ended.
+    pub fn switch(&self, generation: Generation) {
+        let mut queues = lock(&self.queues);
+        queues.generation = generation;
+        std::mem::take(&mut queues.items).into_values().flatten().for_each(|item| queues.push(item));
+    }
+
+    /// Takes the messages that can be written. One whose keys are not stored yet delays only its own publisher and topic.
+    fn take(&self, partition: Partition) -> Vec<Item> {
+        let (mut ready, mut delayed, mut publishers, mut topics) =
+            (Vec::new(), Vec::new(), HashSet::new(), HashSet::new());
+        let mut queues = lock(&self.queues);
+        let queue = queues.items.entry(partition).or_default();
+        for item in queue.drain(..queue.len().min(MAX_ITEMS)) {
+            let message = &item.append.message;
+            if item.entry.as_ref().is_some_and(|entry| entry.result().is_none())
+                || !delayed.is_empty()
+                    && (publishers.contains(&message.publisher) || topics.contains(message.topic()))
+            {
+                publishers.insert(message.publisher);
+                topics.insert(message.topic().to_owned());
+                delayed.push(item);
+            } else {
+                ready.push(item);
+            }
+        }
+        delayed.into_iter().rev().for_each(|item| queue.push_front(item));
+        ready
+    }
+
+    fn put_back(&self, partition: Partition, items: Vec<Item>) {
+        let mut queues = lock(&self.queues);
+        let queue = queues.items.entry(partition).or_default();
+        items.into_iter().rev().for_each(|item| queue.push_front(item));
+    }
+}
+
+enum Part {
+    Single(Put),
+    Pack { subject: String, body: Vec<u8>, count: usize },
+}
+
+#[derive(Default)]
+struct Batch {
+    puts: Vec<Put>,
+    /// For each item: its stream message within the batch, and its index in that.
+    places: Vec<(usize, usize)>,
+    receipts: Vec<String>,
+    id: String,
+}
+
+enum Outcome {
+    /// The marker has this sequence.
+    Stored(u64),
+    /// No attempt was or will be stored. These subjects exist.
+    Conflict(BTreeMap<String, Stored>),
+    Failed(CommitResult),
+}
+
+/// The telemetry filter that an item's topic matches.
+fn telemetry<'a>(settings: &'a LogSettings, item: &Item) -> Option<&'a String> {
+    let filters = settings.telemetry.get(tenant_name(&item.token)).or_else(|| settings.telemetry.get(""))?;
+    filters.iter().find(|filter| matches(filter, item.append.message.topic()))
+}
+
+fn is_packed(epoch: &Epoch, token: &str, filter: &str) -> bool {
+    epoch.packed.get(token).is_some_and(|filters| filters.contains(filter))
+}
+
+struct Writer {
+    log: Arc<Log>,
+    partition: Partition,
+    api: Api,
+    marker: String,
+    /// The sequence of the last marker; 0 for none.
+    last: u64,
+    /// The epoch record has no room for more telemetry filters.
+    packs_exhausted: bool,
+}
+
+impl Writer {
+    /// Lists new telemetry filters in the epoch, so that feeds follow their packs from the first one.
+    async fn declare_packs(&mut self, items: &[Item]) -> Result<(), ApiError> {
+        let (settings, epoch) = (self.log.settings.load_full(), self.log.feeds.epoch(self.partition));
+        let used = items.iter().filter_map(|item| Some((&*item.token, telemetry(&settings, item)?)));
+        let new: BTreeSet<(&str, &String)> =
+            used.filter(|(token, filter)| !is_packed(&epoch, token, filter)).collect();
+        if new.is_empty() || self.packs_exhausted {
+            return Ok(());
+        }
+        if json!([*epoch, new]).to_string().len() > pack::max_bytes(&self.api) {
+            tracing::warn!(
+                partition = self.partition.0,
+                "store: too many telemetry filters; further ones are stored unpacked"
+            );
+            self.packs_exhausted = true;
+            return Ok(());
+        }
+        let add = |epoch: &mut Epoch| {
+            for (token, filter) in &new {
+                epoch.packed.entry((*token).to_owned()).or_default().insert((*filter).clone());
+            }
+        };
+        generations::change_epoch(&self.log, self.partition, add).await
+    }
+
+    /// Builds a batch of as many items as fit.
+    fn compose(&self, epoch: &Epoch, items: &[Item]) -> Batch {
+        let (names, settings, max_pack) =
+            (self.log.names(), self.log.settings.load(), pack::max_bytes(&self.api));
+        let (mut batch, mut parts, mut bytes) =
+            (Batch { id: unique_id(&self.api), ..Batch::default() }, Vec::new(), 0);
+        let mut open: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+        // A conflict is resolved with one request that names all receipts.
+        let max_receipts = (max_pack / 128).min(400);
+        for item @ Item { token, append, entry, .. } in items {
+            let receipt = entry.as_ref().map(|entry| entry.receipt(names, self.partition));
+            if parts.len() + batch.receipts.len() >= MAX_PUTS
+                || bytes >= MAX_BYTES
+                || receipt.as_ref().is_some_and(|receipt| {
+                    batch.receipts.len() >= max_receipts || batch.receipts.contains(receipt)
+                })
+            {
+                break;
+            }
+            batch.receipts.extend(receipt);
+            bytes += append.message.size();
+            let key = telemetry(&settings, item)
+                .filter(|filter| is_packed(epoch, token, filter))
+                .map(|filter| (&**token, &**filter));
+            // A pack ends before a retained message, which is stored singly, so that the topic keeps its order.
+            let fits = |at: &usize| matches!(&parts[*at], Part::Pack { body, count, .. } if *count < Seq::PACK && body.len() + append.message.size() < max_pack);
+            if let Some(key) = key.filter(|key| append.retain || !open.get(key).is_none_or(fits)) {
+                open.remove(&key);
+            }
+            let Some(key) = key.filter(|_| !append.retain) else {
+                batch.places.push((parts.len(), 0));
+                let subject =
+                    names.messages(self.partition, Some(append.retain), token, append.message.topic());
+                parts.push(Part::Single(Put::message(subject.unwrap_or_default(), append)));
+                continue;
+            };
+            let at = *open.entry(key).or_insert_with(|| {
+                parts.push(Part::Pack {
+                    subject: names.packs(self.partition, key.0, key.1),
+                    body: Vec::new(),
+                    count: 0,
+                });
+                parts.len() - 1
+            });
+            if let Part::Pack { body, count, .. } = &mut parts[at] {
+                pack::push(body, None, append);
+                batch.places.push((at, *count));
+                *count += 1;
+            }
+        }
+        let mut puts = parts.into_iter().map(|part| match part {
+            Part::Single(put) => put,
+            Part::Pack { subject, body, .. } => Put::new(subject, body),
+        });
+        batch.puts.extend(puts.next().map(|first| first.provided(names.epoch(self.partition), epoch.seq)));
+        batch
+            .puts
+            .extend(puts.chain(batch.receipts.iter().map(|receipt| Put::new(receipt.clone(), "").after(0))));
+        batch.puts.push(Put::new(self.marker.clone(), batch.id.clone()).after(self.last));
+        batch
+    }
+
+    /// Sends a batch until its outcome is known.
+    async fn send(&mut self, epoch: &Epoch, batch: &Batch) -> Outcome {
+        let (mut pause, mut uncertain, mut incomplete) = (Pause::default(), false, 0);
+        loop {
+            let started = Instant::now();
+            let error = match batch::send(&self.api, &batch.puts).await {
+                Ok(last) => {
+                    self.log.state.pace.stored(started.elapsed());
+                    return Outcome::Stored(last);
+                }
+                Err(error) => error,
+            };
+            uncertain |= error == ApiError::Silence;
+            incomplete += u32::from(matches!(error, ApiError::Refused { code: INCOMPLETE, .. }));
+            match &error {
+                _ if is_conflict(&error) => {
+                    if let Some(outcome) = self.resolve(epoch, batch, uncertain).await {
+                        return outcome;
+                    }
+                }
+                ApiError::Refused { code, text } if !is_transient(&error) || incomplete > MAX_INCOMPLETE => {
+                    tracing::warn!(partition = self.partition.0, %error, "store: a batch was refused");
+                    return Outcome::Failed(if uncertain {
+                        CommitResult::Unknown
+                    } else {
+                        CommitResult::Refused(classify(*code, text).unwrap_or(Refusal::Unavailable))
+                    });
+                }
+                _ => self.trouble(Some(error.to_string())),
+            }
+            pause.wait().await;
+        }
+    }
+
+    /// Finds the condition that failed. `None` if the replica does not show it yet.
+    async fn resolve(&mut self, epoch: &Epoch, batch: &Batch, uncertain: bool) -> Option<Outcome> {
+        let (subjects, anchor) = (
+            [&batch.receipts[..], std::slice::from_ref(&self.marker)].concat(),
+            self.log.names().epoch(self.partition),
+        );
+        let found = latest(&self.api, &subjects, &anchor, self.last.max(epoch.seq)).await.ok()?;
+        let (current, marker) = (Epoch::read(found.get(&anchor)).ok()?, found.get(&self.marker));
+        let new_epoch = current.seq != epoch.seq;
+        self.log.feeds.set_epoch(self.partition, current);
+        let previous = std::mem::replace(&mut self.last, marker.map_or(0, |marker| marker.seq));
+        match marker {
+            Some(marker) if marker.body == batch.id => Some(Outcome::Stored(marker.seq)),
+            // The batch may have been stored and trimmed since.
+            None if uncertain && new_epoch => Some(Outcome::Failed(CommitResult::Unknown)),
+            _ => (new_epoch
+                || previous != self.last
+                || batch.receipts.iter().any(|receipt| found.contains_key(receipt)))
+            .then_some(Outcome::Conflict(found)),
+        }
+    }
+
+    fn trouble(&self, what: Option<String>) {
+        self.log.state.trouble(&format!("partition {}", self.partition.0), what);
+    }
+
+    /// The completion of an item. With an outbox entry, its result is that of its keys.
+    fn finish(&self, item: Item, result: CommitResult) -> Completion {
+        let Some(entry) = item.entry else { return (item.reply, result) };
+        let result = entry.result().cloned().unwrap_or(result);
+        if matches!(result, CommitResult::Done { .. }) {
+            self.log.outbox.forwarded(entry);
+        }
+        (item.reply, result)
+    }
+
+    fn finish_all(&self, items: impl IntoIterator<Item = Item>, result: &CommitResult) {
+        self.log.complete(items.into_iter().map(|item| self.finish(item, result.clone())));
+    }
+
+    /// Writes one batch and removes the items that are finished.
+    async fn write(&mut self, items: &mut Vec<Item>) -> Result<(), ApiError> {
+        let rejected = |item: &mut Item| {
+            item.entry
+                .as_ref()
+                .is_some_and(|entry| !matches!(entry.result(), Some(CommitResult::Done { .. })))
+        };
+        self.finish_all(items.extract_if(.., rejected), &CommitResult::Unknown);
+        self.declare_packs(items).await?;
+        let epoch = self.log.feeds.epoch(self.partition);
+        self.finish_all(
+            outbox::verify(&self.log, (self.partition, epoch.seq), items).await?,
+            &CommitResult::Unknown,
+        );
+        if items.is_empty() || epoch.closed {
+            return Ok(());
+        }
+        let batch = self.compose(&epoch, items);
+        match self.send(&epoch, &batch).await {
+            Outcome::Stored(last) => {
+                self.last = last;
+                self.log.count_written(&items[..batch.places.len()], batch.puts.len());
+                let seq = |(put, index): &(usize, usize)| {
+                    Seq::packed(self.partition, last + 1 + *put as u64 - batch.puts.len() as u64, *index)
+                };
+                let done = items
+                    .drain(..batch.places.len())
+                    .zip(&batch.places)
+                    .map(|(item, place)| self.finish(item, CommitResult::Done { last: seq(place) }));
+                self.log.stored(Seq::through(self.partition, last), done.collect());
+            }
+            Outcome::Conflict(found) => {
+                let forwarded = |item: &mut Item| {
+                    item.entry.as_ref().is_some_and(|entry| {
+                        found.contains_key(&entry.receipt(self.log.names(), self.partition))
+                    })
+                };
+                self.finish_all(items.extract_if(.., forwarded), &CommitResult::Unknown);
+            }
+            Outcome::Failed(result) => {
+                // A message in the outbox is committed, so it is tried again.
+                self.finish_all(items.extract_if(..batch.places.len(), |item| item.entry.is_none()), &result);
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Writes to a partition until it is closed.
+pub(super) async fn run(log: Arc<Log>, partition: Partition) {
+    let (api, marker) = (log.writes.partition(partition), log.names().marker(partition, log.node(), "batch"));
+    let mut writer =
+        Writer { log: Arc::clone(&log), partition, api, marker, last: 0, packs_exhausted: false };
+    let mut changed = log.writers.changed.subscribe();
+    while !log.feeds.epoch(partition).closed {
+        let mut items = log.writers.take(partition);
+        if items.is_empty() {
+            changed.changed().await.unwrap_or_default();
+            continue;
+        }
+        let result = writer.write(&mut items).await;
+        log.writers.put_back(partition, items);
+        writer.trouble(result.as_ref().err().map(ToString::to_string));
+        if result.is_err() {
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+    writer.trouble(None);
+}

@@ -1,0 +1,312 @@
+//! Presents the model store as a partitioned one. Each node's feeds lag independently, commits complete when their own
+//! partition's feed has passed them, and in some runs the partitions are replaced by more.
+
+use super::World;
+use super::event::Event;
+use super::store::Told;
+use mast_core::ids::OpId;
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+use mast_core::shard::input::Input;
+use mast_core::store::key::Key;
+use mast_core::store::key::Space;
+use mast_core::store::partitioned::{ALL_TOPICS, Measured, OFFLINE, Query, Response, parse_owner_key};
+use mast_core::store::port::CommitResult;
+use mast_core::store::port::LogEntry;
+use mast_core::store::port::LogPage;
+use mast_core::store::port::LogRead;
+use mast_core::store::port::Read;
+use mast_core::store::port::ReadResult;
+use mast_core::store::port::Restored;
+use mast_core::store::port::{Committed, CommittedEntry};
+use mast_core::store::position::Partition;
+use mast_core::store::position::Position;
+use mast_core::store::position::Seq;
+use mast_core::topic::naive::naive_matches;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Entries in a page of retained messages or owned sessions.
+const PAGE: usize = 3;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout {
+    count: u16,
+    /// From this sequence on, messages go to a new set with one more partition.
+    grows_at: u64,
+}
+
+impl Layout {
+    fn seq(self, seq: u64, message: &Message) -> Seq {
+        let hash =
+            message.topic().bytes().fold(0u16, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        let index =
+            if seq < self.grows_at { hash % self.count } else { self.count + hash % (self.count + 1) };
+        Seq::packed(Partition(1 + index), seq, 0)
+    }
+
+    fn entry(self, seq: u64, message: &Arc<Message>) -> LogEntry {
+        LogEntry { seq: self.seq(seq, message), message: Arc::clone(message), spilled: false }
+    }
+
+    fn partitions(self) -> impl Iterator<Item = u16> {
+        0..=2 * self.count + 1
+    }
+}
+
+/// One node's feeds.
+#[derive(Default)]
+pub(super) struct Feeds {
+    announced: Position,
+    lagging: BTreeMap<u16, Vec<Told>>,
+    /// Session lookups that wait for their barrier.
+    lookups: Vec<(u16, OpId, Query)>,
+}
+
+impl Feeds {
+    pub fn expect_lookup(&mut self, shard: u16, op: OpId, query: Query) {
+        self.lookups.push((shard, op, query));
+    }
+}
+
+/// The items that follow `after`, and where the next page starts.
+fn page<T>(mut all: Vec<(u64, T)>, after: Seq) -> (Vec<T>, Option<Seq>) {
+    all.retain(|(seq, _)| *seq > after.0);
+    all.sort_by_key(|(seq, _)| *seq);
+    let size = PAGE.max(all.len() / 2);
+    let next = (all.len() > size).then(|| Seq(all[size - 1].0));
+    (all.into_iter().take(size).map(|(_, item)| item).collect(), next)
+}
+
+impl World {
+    pub(super) fn layout(&self) -> Option<Layout> {
+        let (count, seed) = (u16::from(self.scenario.topology.partitions.min(64)), self.scenario.seed);
+        (self.is_clustered() && count > 0)
+            .then_some(Layout { count, grows_at: if seed % 3 == 0 { 50 + seed % 500 } else { u64::MAX } })
+    }
+
+    fn node_of(&self, shard: u16) -> usize {
+        usize::from(shard / self.scenario.topology.shards)
+    }
+
+    /// Reduces `records` to what a partitioned store restores, and returns its head.
+    pub(super) fn restore_partitioned(
+        &mut self,
+        node: usize,
+        records: &mut Vec<Restored>,
+    ) -> Option<Position> {
+        let (layout, state) = (self.layout()?, &self.store.state);
+        records.retain(
+            |record| matches!(record, Restored::Key { key, .. } if key.space() != Some(Space::Session)),
+        );
+        let orphaned = |key: &Key| {
+            parse_owner_key(key)
+                .is_some_and(|(_, owner, _)| !state.keys.contains_key(&mast_core::cluster::node_key(owner)))
+        };
+        records.extend(
+            state
+                .records()
+                .into_iter()
+                .filter(|record| matches!(record, Restored::Key { key, .. } if orphaned(key))),
+        );
+        let open = layout
+            .partitions()
+            .skip(1)
+            .filter(|partition| *partition <= layout.count || state.head >= layout.grows_at);
+        let head: Position = open
+            .map(|partition| Seq::through(Partition(partition), state.head))
+            .chain([Seq(state.head)])
+            .collect();
+        self.nodes[node].as_mut()?.feeds.announced = head.clone();
+        Some(head)
+    }
+
+    /// Passes the store's events on to the shards.
+    pub(super) fn announce(&mut self, events: Vec<Told>) {
+        let Some(layout) = self.layout() else { return events.into_iter().for_each(|told| self.tell(told)) };
+        // The last commit with messages, and their partition.
+        let mut appended = (Seq(0), 0);
+        for Told { shard, input } in events {
+            match input {
+                Input::Committed(batch) => {
+                    if !batch.records.is_empty() {
+                        self.queue(
+                            0,
+                            shard,
+                            Input::Committed(Arc::new(Committed {
+                                entries: Vec::new(),
+                                ..Committed::clone(&batch)
+                            })),
+                        );
+                    }
+                    for entry in &batch.entries {
+                        let seq = layout.seq(entry.seq.0, &entry.append.message);
+                        let (partition, entries) =
+                            (seq.partition(), vec![CommittedEntry { seq, append: entry.append.clone() }]);
+                        appended = (batch.upto, partition.0);
+                        self.queue(
+                            partition.0,
+                            shard,
+                            Input::Committed(Arc::new(Committed {
+                                partition,
+                                entries,
+                                records: Vec::new(),
+                                upto: seq,
+                            })),
+                        );
+                    }
+                }
+                Input::CommitDone { result: CommitResult::Done { last }, .. } if last == appended.0 => {
+                    self.queue(appended.1, shard, input)
+                }
+                Input::ReadDone { op, result } => self.pass_barrier(layout, shard, op, result),
+                input => self.queue(0, shard, input),
+            }
+        }
+    }
+
+    fn queue(&mut self, partition: u16, shard: u16, input: Input<'static>) {
+        let Some((node, _)) = self.at(shard) else { return };
+        let queue = node.feeds.lagging.entry(partition).or_default();
+        queue.push(Told { shard, input });
+        if queue.len() == 1 {
+            let lag = if self.draw.chance(30) { self.draw.below(5_000) } else { 0 };
+            self.add(self.now + lag, Event::CatchUp { node: self.node_of(shard), partition });
+        }
+    }
+
+    pub(super) fn catch_up(&mut self, node: usize, partition: u16) {
+        let (Some(layout), Some(state)) = (self.layout(), &mut self.nodes[node]) else { return };
+        let Some(events) = state.feeds.lagging.remove(&partition) else { return };
+        if let Some(upto) = events
+            .iter()
+            .filter_map(|told| match &told.input {
+                Input::Committed(batch) => Some(batch.upto),
+                _ => None,
+            })
+            .max()
+        {
+            state.feeds.announced.raise(Partition(partition), upto);
+        }
+        if partition > layout.count {
+            (1..=layout.count).for_each(|closed| self.catch_up(node, closed));
+        }
+        // A commit completes only after its keys were announced.
+        if events.iter().any(|told| matches!(told.input, Input::CommitDone { .. })) {
+            self.catch_up(node, 0);
+        }
+        events.into_iter().for_each(|told| self.tell(told));
+    }
+
+    fn pass_barrier(&mut self, layout: Layout, shard: u16, op: OpId, mut result: ReadResult) {
+        let Some((node, _)) = self.at(shard) else { return };
+        let lookup = node.feeds.lookups.extract_if(.., |lookup| (lookup.0, lookup.1) == (shard, op)).last();
+        if let (Some((_, _, Query::Session { tenant, client })), ReadResult::Barrier { at }) =
+            (lookup, &result)
+        {
+            let key = Key::new(Space::Session, &format!("tenant{}", tenant.0), &[client.as_bytes()]);
+            result = Response::Session { at: *at, stored: self.store.state.keys.contains_key(&key) }.into();
+        } else {
+            layout.partitions().for_each(|partition| self.catch_up(self.node_of(shard), partition));
+        }
+        self.queue(0, shard, Input::ReadDone { op, result });
+    }
+
+    /// Responds to a read, unless the model store does.
+    pub(super) fn read_partitioned(&mut self, shard: u16, read: &Read) -> Option<ReadResult> {
+        let layout = self.layout().filter(|_| self.now >= self.store.mood.down_until)?;
+        let Read::Partitioned(query) = read else {
+            // Loading a session includes a barrier.
+            layout.partitions().for_each(|partition| self.catch_up(self.node_of(shard), partition));
+            return None;
+        };
+        let (node, local) = self.at(shard)?;
+        if let Query::Retained { tenant, filter, .. } = &**query
+            && **filter == *ALL_TOPICS
+        {
+            node.interest[local].follow_retained(*tenant);
+        }
+        let (head, state) = (node.feeds.announced.clone(), &self.store.state);
+        let response = match &**query {
+            Query::Log { read, from, .. } => {
+                let (mut entries, mut upto) = (self.backlog(layout, read, from, &head), head);
+                for later in entries.split_off(entries.len().min(read.max_entries.max(1) as usize)) {
+                    upto.lower(later.seq.partition(), Seq(later.seq.0 - 1));
+                }
+                Response::Log { entries, upto, trimmed: 0 }
+            }
+            Query::Bound { read, from, max_count, max_bytes } => {
+                let (mut entries, mut measured) =
+                    (self.backlog(layout, read, from, &head), Measured { upto: head, ..Measured::default() });
+                entries.sort_by_key(|entry| entry.seq.in_stream());
+                while let Some(kept) = entries.pop_if(|entry| {
+                    measured.kept < *max_count
+                        && measured.kept_bytes + entry.message.size() as u64 <= *max_bytes
+                }) {
+                    measured.kept += 1;
+                    measured.kept_bytes += kept.message.size() as u64;
+                }
+                Response::Bound(Measured {
+                    dropped: entries.len() as u64,
+                    floor: entries.iter().map(|entry| entry.seq).collect(),
+                    ..measured
+                })
+            }
+            Query::At { seqs, .. } => {
+                let entries = seqs
+                    .iter()
+                    .filter_map(|seq| {
+                        Some(layout.entry(seq.in_stream(), &state.log.get(&seq.in_stream())?.message))
+                    })
+                    .collect();
+                return Some(ReadResult::Page(LogPage { entries, ..LogPage::default() }));
+            }
+            Query::Owned { node, after } => {
+                let owned = state.keys.iter().filter_map(|(key, (value, revision))| {
+                    let (tenant, _, client) = parse_owner_key(key).filter(|(_, owner, _)| owner == node)?;
+                    Some((
+                        *revision,
+                        (
+                            (TenantId(tenant.strip_prefix("tenant")?.parse().ok()?), client.into()),
+                            *value == OFFLINE,
+                        ),
+                    ))
+                });
+                let (sessions, next) = page(owned.collect(), *after);
+                Response::Owned { sessions, next }
+            }
+            Query::Retained { tenant, filter, after } => {
+                let matching = state.retained.iter().filter(|((owner, topic), _)| {
+                    owner == tenant && (**filter == *ALL_TOPICS || naive_matches(filter, topic))
+                });
+                let (entries, next) = page(
+                    matching.map(|(_, (seq, message))| (*seq, layout.entry(*seq, message))).collect(),
+                    after.unwrap_or_default(),
+                );
+                Response::Retained { entries, next }
+            }
+            Query::Session { .. } | Query::LowWater { .. } => return None,
+        };
+        Some(response.into())
+    }
+
+    /// The matching messages between two positions, one partition after the other.
+    fn backlog(&self, layout: Layout, read: &LogRead, from: &Position, head: &Position) -> Vec<LogEntry> {
+        let own = self.store.state.log.iter().filter(|(_, append)| {
+            append.message.tenant == read.tenant && !append.message.is_expired(read.now)
+        });
+        let mut entries: Vec<LogEntry> =
+            own.map(|(seq, append)| layout.entry(*seq, &append.message)).collect();
+        entries.retain(|LogEntry { seq, message, .. }| {
+            let after = |position: &Position| !position.covers(seq.partition(), *seq);
+            after(from)
+                && !after(head)
+                && read
+                    .filters
+                    .iter()
+                    .any(|filter| after(&filter.start) && naive_matches(&filter.filter, message.topic()))
+        });
+        entries.sort_by_key(|entry| entry.seq);
+        entries
+    }
+}

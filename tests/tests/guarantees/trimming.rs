@@ -1,0 +1,79 @@
+//! A cluster trims its log and keeps what subscribers are still owed.
+
+use crate::support::*;
+use mast_tests::{Api, Broker, Client, Connect, Property};
+
+fn cluster(config: &str) -> Broker {
+    Broker::of_cluster(&format!(
+        "[cluster]\npartitions = 4\ntrim_interval = '1s'\n[offline]\napplication_clients = ['app']\n{config}"
+    ))
+}
+
+fn wait_until_trimmed(broker: &Broker) {
+    broker.until("a trimmed log", || logged(&Api::first(broker)) < 60);
+}
+
+/// Receives `count` messages of five topics, each topic in order.
+fn expect_all(client: &mut Client, count: usize) {
+    let mut next = [0, 1, 2, 3, 4];
+    for message in client.messages(count) {
+        let number: usize = message.text().parse().expect("a number");
+        assert_eq!(number, next[number % 5]);
+        next[number % 5] += 5;
+    }
+    client.assert_quiet();
+}
+
+#[test]
+fn offline_unacknowledged_and_slow_subscribers_get_everything_after_a_trim() {
+    let mut broker = cluster("");
+    for (client, filter) in [("device", "t/+"), ("device", "t/1"), ("app", "t/#"), ("worker", "$share/g/t/#")]
+    {
+        subscribe_and_leave(&broker, client, filter);
+    }
+    let [mut slow, mut stalled] = [Connect::v5("slow"), Connect::v5("stalled").lasting()]
+        .map(|connect| connect.prop(Property::ReceiveMaximum(20)).open(&broker));
+    assert_eq!([slow.subscribe("+/+", 1), stalled.subscribe("+/#", 1)], [1, 1]);
+    let mut writer = broker.client("writer");
+    for first in [0, 1500] {
+        publish_many(&mut writer, 1500, |n, id| {
+            publish(&format!("t/{}", n % 5), id, &(first + n).to_string())
+        });
+        wait_until_trimmed(&broker);
+    }
+    expect_all(&mut slow, 3000);
+    broker.restart();
+    let _online = ["device", "app", "worker", "stalled"].map(|client| {
+        let mut client = Connect::v5(client).lasting().open(&broker);
+        expect_all(&mut client, 3000);
+        client
+    });
+    assert_eq!(broker.metric_sum("mast_dropped_total"), 0.0);
+    broker.until("empty queues", || {
+        Api::first(&broker).get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0
+    });
+}
+
+#[test]
+fn neither_client_type_evicts_the_other_and_every_loss_is_counted() {
+    for (flooded, spared) in [("app", "device"), ("device", "app")] {
+        let broker = cluster("[tenant_limits]\nlog_bytes = '1MiB'");
+        let mut writer = broker.client("writer");
+        for (client, count) in [(spared, 300), (flooded, 3000)] {
+            subscribe_and_leave(&broker, client, client);
+            publish_many(&mut writer, count, |n, id| publish(client, id, &format!("{n:01000}")));
+        }
+        wait_until_trimmed(&broker);
+        let first_received = |client, count| {
+            let mut reader = Connect::v5(client).lasting().open(&broker);
+            let mut next = || reader.message().text().parse::<u32>().expect("a number");
+            let first = next();
+            (first + 1..count).for_each(|n| assert_eq!(next(), n));
+            first
+        };
+        assert_eq!(first_received(spared, 300), 0);
+        let lost = first_received(flooded, 3000);
+        assert!((2000..2600).contains(&lost), "{lost}");
+        broker.until("the exact loss", || broker.dropped("log_trimmed") == f64::from(lost));
+    }
+}
