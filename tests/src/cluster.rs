@@ -12,6 +12,15 @@ pub fn example(name: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
+/// The configuration of core `number` of `count`, with the ports of the examples.
+pub fn core_config(number: u16, count: u16, ip: Ipv4Addr) -> String {
+    let cores: Vec<_> = (1..=count).filter(|_| count > 1).map(|n| format!("{ip}:622{n}")).collect();
+    format!(
+        "[node]\nname = 'core{number}'\n[cluster]\nrole = 'core'\ncores = {cores:?}\n\
+         route_port = 622{number}\nleaf_port = 742{number}\nclient_port = 422{number}"
+    )
+}
+
 /// A member whose cluster lives on `ip`; it is not started. An edge's clients find it at [`Broker::address`].
 pub fn member(config: &str, ip: Ipv4Addr) -> Broker {
     let mut member = Broker::prepared();

@@ -86,6 +86,9 @@ impl Shard {
         }
         let Some(cluster) = &mut self.cluster else { return };
         if found.is_none() && self.cx.is_partitioned() {
+            if !owned && admission.packet().is_ok_and(|connect| !connect.clean_start) {
+                return self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
+            }
             cluster.unverified.insert(client.clone());
         }
         if !owned
@@ -112,7 +115,11 @@ impl Shard {
         let is_kept = here.is_some_and(|s| s.persistent || s.busy || s.stored.revision.is_some());
         let caps = self.quotas.caps(&self.cx, tenant);
         let default = self.cx.plane.settings.v3_session_expiry;
-        let needs = |connect: &Connect<'_>| connect.will.is_some() || caps.expiry(connect, default) > 0;
+        let needs = |connect: &Connect<'_>| {
+            connect.will.is_some()
+                || caps.expiry(connect, default) > 0
+                || self.cx.is_partitioned() && !connect.clean_start
+        };
         if is_elsewhere || is_kept || admission.packet().is_ok_and(|connect| needs(&connect)) {
             self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
         } else {
@@ -232,6 +239,15 @@ impl Shard {
             (None, _) => self.bring_ended(&client, None),
             (Some((value, revision)), None) => self.claim(client, key, value, revision),
             (Some((_, revision)), Some(claimed)) if revision == claimed => {
+                // Another node may have claimed it while the response waited for its barrier.
+                if self
+                    .cluster
+                    .as_ref()
+                    .and_then(|cluster| cluster.elsewhere.get(&client))
+                    .is_some_and(|other| other.revision > claimed)
+                {
+                    return self.look_up(client);
+                }
                 let id = self.rebuild_from(&client, records, claimed);
                 self.bring_ended(&client, id);
             }

@@ -1,6 +1,7 @@
 //! The topics that a shard needs from its cluster. The set widens at once and narrows periodically.
 
 use crate::ids::TenantId;
+use crate::sys::is_local;
 use crate::time::Mono;
 use crate::topic::Shapes;
 use alloc::collections::BTreeMap;
@@ -21,11 +22,6 @@ pub(crate) struct Demand {
 }
 
 crate::field::fields! { Demand { shapes, recent, changed, narrowed } }
-
-/// Each node publishes its own `$SYS` topics.
-pub(crate) fn is_local(filter: &str) -> bool {
-    filter.starts_with("$SYS/")
-}
 
 impl Demand {
     pub fn add(&mut self, tenant: TenantId, filter: &str) {

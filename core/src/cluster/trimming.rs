@@ -8,10 +8,11 @@ use crate::session::Subscription;
 use crate::session::pages;
 use crate::shard::context::Context;
 use crate::shard::ops::Op;
-use crate::store::partitioned::Query;
+use crate::store::partitioned::{ALL_TOPICS, Query};
 use crate::store::position::Position;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -19,10 +20,11 @@ use alloc::vec::Vec;
 pub(crate) fn report_low_water(cx: &mut Context, groups: &Groups, request: u64) {
     let lagging =
         cx.plane.sessions.iter().filter(|(_, _, session)| !session.persistent && session.feed.behind);
-    let sessions = lagging.map(|(_, _, session)| (session.mount.tenant(), &session.feed.read_pos));
-    let mut floors: BTreeMap<TenantId, Position> = BTreeMap::new();
-    for (tenant, floor) in sessions.chain(groups.unstored_floors()) {
-        floors.entry(tenant).or_insert_with(|| floor.clone()).lower_to(floor);
+    let sessions =
+        lagging.map(|(_, _, session)| ((session.mount.tenant(), ALL_TOPICS), &session.feed.read_pos));
+    let mut floors: BTreeMap<(TenantId, Box<str>), Position> = BTreeMap::new();
+    for ((tenant, filter), floor) in sessions.chain(groups.unstored_floors()) {
+        floors.entry((tenant, filter.into())).or_insert_with(|| floor.clone()).lower_to(floor);
     }
     cx.read(
         Op::LowWater { request },

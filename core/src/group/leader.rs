@@ -374,7 +374,9 @@ impl Groups {
         } else if let Some((partition, seq)) = item.pos
             && (group.feed.read_pos.covers(partition, seq)
                 || group.feed.behind
-                || group.finished.contains(seq))
+                || group.finished.contains(seq)
+// A new leader's feed can be behind that of the previous one.
+|| item.parts.qos == QoS::ExactlyOnce && group.members.iter().any(|m| m.holds.contains(&(partition, seq))))
         {
             group.feed.leave_to_log((partition, seq));
             return;

@@ -38,12 +38,14 @@ impl Groups {
         }
     }
 
-    /// The positions of the lagging groups that store no cursor.
-    pub(crate) fn unstored_floors(&self) -> impl Iterator<Item = (TenantId, &Position)> {
+    /// The positions of the lagging groups that store no cursor, or that would outlive their persistent members.
+    pub(crate) fn unstored_floors(&self) -> impl Iterator<Item = ((TenantId, &str), &Position)> {
         self.slab
             .iter()
-            .filter(|(_, _, group)| !group.durable && group.feed.behind)
-            .map(|(_, _, group)| (group.tenant, &group.feed.read_pos))
+            .filter(|(_, _, group)| {
+                group.feed.behind && (!group.durable || group.members.iter().any(|member| !member.persistent))
+            })
+            .map(|(_, _, group)| ((group.tenant, &*group.filter), &group.feed.read_pos))
     }
 
     /// Asks for the next page, if the group is behind and has room.

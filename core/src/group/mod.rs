@@ -181,7 +181,11 @@ impl Group {
             (Source::Log, Some((partition, seq))) => feed
                 .pending
                 .iter()
-                .position(|q| q.pos.is_some_and(|(p, s)| p == partition && s > seq))
+                .position(|q| {
+                    q.pos.is_some_and(|(p, s)| {
+                        s > seq && (p == partition || q.message.topic() == queued.message.topic())
+                    })
+                })
                 .unwrap_or(feed.pending.len()),
             _ => 0,
         };

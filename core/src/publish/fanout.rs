@@ -136,6 +136,8 @@ impl Shard {
                             grant_of(sub, &self.cx.plane.sessions, item.parts.publisher, item.parts.retain);
                         if let Some(grant) = grant {
                             self.cx.plane.offer(session, item, &grant);
+                        } else {
+                            self.cx.plane.pass_over(session, item);
                         }
                     }
                     Target::Group { idx, generation } => groups.push((idx, generation)),
@@ -157,6 +159,11 @@ impl Shard {
                 subs.sort_by_key(|s| s.key);
             }
             merge(&subs, &self.cx.plane.sessions, item.parts.publisher, item.parts.retain, &mut targets);
+            for sub in subs.iter().filter(|sub| sub.no_local()) {
+                if let Target::Session(session) = sub.key.target() {
+                    self.cx.plane.pass_over(session, item);
+                }
+            }
         }
         self.cx.lists = lists;
         if total <= AT_ONCE {

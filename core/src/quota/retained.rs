@@ -95,7 +95,8 @@ impl Quotas {
     fn fits_retained(&mut self, cx: &mut Context, tenant: TenantId, topic: &str, size: u64) -> bool {
         let Some(state) = cx.tenants.get_mut(tenant.0 as usize) else { return true };
         let (new, more) = state.adds(topic, size);
-        let used = (state.usage.retained_messages, state.usage.retained_bytes);
+        let totals = state.retained_usage();
+        let used = (totals.0.max(state.usage.retained_messages), totals.1.max(state.usage.retained_bytes));
         let Some(quota) = self.quota(tenant) else { return true };
         let known = quota.retaining.get(topic).copied().unwrap_or_default();
         let (new, more) = (new.saturating_sub(known.new), more.saturating_sub(known.more));

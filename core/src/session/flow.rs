@@ -202,6 +202,14 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                     session.stored.wanted = true;
                     cx.plane.followups.push(Followup::Store(id));
                 }
+                if !barred && cx.is_partitioned() {
+                    cx.plane.dropped_of(
+                        id,
+                        Role::Receiver,
+                        Drop::LogTrimmed,
+                        &Lost::unseen(1, Some(QoS::ExactlyOnce)),
+                    );
+                }
             }
             Stage::Released => {
                 entry.sent = true;

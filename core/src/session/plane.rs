@@ -122,6 +122,17 @@ impl Plane {
         self.drops.note((&mut self.counters, self.now), reason, &who, lost);
     }
 
+    /// Advances the stored cursor past a matching message that is not for the session. A partitioned store would queue it.
+    pub fn pass_over(&mut self, id: SessionId, item: &Outgoing<'_>) {
+        if item.pos.is_some_and(|(partition, _)| partition.0 > 0)
+            && let Some(session) = self.session(id)
+            && session.persistent
+            && !core::mem::replace(&mut session.stored.moved, true)
+        {
+            self.followups.push(Followup::Moved(id));
+        }
+    }
+
     /// Offers a matched message to a session.
     #[inline]
     pub fn offer(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
@@ -137,7 +148,7 @@ impl Plane {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
             let counters = (&mut self.counters, self.now);
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);
-            return;
+            return self.pass_over(id, item);
         }
         let qos = item.parts.qos.min(grant.qos);
         // QoS 0 that was logged for a durable subscription goes the log's way.

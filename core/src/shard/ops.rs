@@ -167,3 +167,12 @@ impl Ops {
             .collect()
     }
 }
+
+/// A request that is repeated once the retained messages that it needs have been loaded.
+#[derive(Debug)]
+pub(crate) enum Waiter {
+    Peer(crate::ids::ShardIx, super::peer::PeerMsg),
+    Admin(u64, crate::ask::Ask),
+}
+
+crate::field::variants! { Waiter { 0 Peer(from, msg), 1 Admin(token, ask) } }

@@ -33,6 +33,9 @@ pub fn parse_owner_key(key: &Key) -> Option<(&str, NodeId, &str)> {
     Some((tenant, NodeId(u64::from_str_radix(node, 16).ok()?), client))
 }
 
+/// Positions by tenant and filter, which may be [`ALL_TOPICS`].
+pub type Floors = Vec<((TenantId, Box<str>), Position)>;
+
 /// A request. The `partition` and `after` fields of a [`LogRead`] are not used.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
@@ -51,7 +54,7 @@ pub enum Query {
     /// announced after the first request, provided that the filter is [`ALL_TOPICS`] or in the shard's interest.
     Retained { tenant: TenantId, filter: Box<str>, after: Option<Seq> },
     /// The reply to [`Notice::ReportLowWater`]: the positions of lagging readers that have no stored cursor.
-    LowWater { request: u64, floors: Vec<(TenantId, Position)> },
+    LowWater { request: u64, floors: Floors },
 }
 
 /// The response to the [`Query`] of the same name.

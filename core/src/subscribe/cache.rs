@@ -1,8 +1,6 @@
 //! With a partitioned store, a home shard's retained index is a cache. It holds the filters that were requested recently, and
 //! the log keeps them current. A tenant with a retained limit is cached whole, so that its usage is exact.
 
-use crate::ask::Ask;
-use crate::cluster::demand::is_local;
 use crate::ids::ConnId;
 use crate::ids::ShardIx;
 use crate::ids::TenantId;
@@ -10,11 +8,13 @@ use crate::message::Message;
 use crate::quota::Quotas;
 use crate::shard::context::Context;
 use crate::shard::ops::Op;
+use crate::shard::ops::Waiter;
 use crate::shard::peer::PeerMsg;
 use crate::shard::tenants::{Refs, Retained};
 use crate::store::partitioned::{ALL_TOPICS, Query, Response};
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
+use crate::sys::is_local;
 use crate::time::Mono;
 use crate::topic::{RetainedCursor, TopicIndex};
 use alloc::boxed::Box;
@@ -25,13 +25,6 @@ use core::ops::ControlFlow;
 
 /// How long an unused filter stays cached.
 const IDLE_MS: u64 = 30_000;
-
-/// A request that is repeated once the load it waits for has progressed.
-#[derive(Debug)]
-pub(crate) enum Waiter {
-    Peer(ShardIx, PeerMsg),
-    Admin(u64, Ask),
-}
 
 #[derive(Debug)]
 struct Load {
@@ -59,7 +52,6 @@ pub(crate) struct RetainedCache {
     ready: Vec<Waiter>,
 }
 
-crate::field::variants! { Waiter { 0 Peer(from, msg), 1 Admin(token, ask) } }
 crate::field::fields! {
     Load { token, after, reading, started, waiters }
     TenantCache { used, index, loads, deleted }
@@ -193,6 +185,16 @@ impl RetainedCache {
         }
         let Some(Response::Retained { entries, next }) = result.into_response() else {
             load.reading = false;
+            // A shard holds all retained updates while it waits for a page, so it gets an empty one and asks again.
+            for waiter in core::mem::take(&mut load.waiters) {
+                match waiter {
+                    Waiter::Peer(from, PeerMsg::RetainedRead { cursor, token, .. }) => cx.send(
+                        from,
+                        PeerMsg::RetainedPage { token, cursor, entries: Vec::new(), done: false },
+                    ),
+                    other => load.waiters.push(other),
+                }
+            }
             return cx.arm_retry();
         };
         load.after = next;
@@ -260,9 +262,11 @@ impl RetainedCache {
         self.load_limited(cx, quotas);
         self.tenants.retain(|tenant, cache| {
             let idle = cache.used.iter().filter(|(filter, used)| {
-                used.after_millis(IDLE_MS) < cx.plane.now.mono && !cache.loads.contains_key(*filter)
+                used.after_millis(IDLE_MS) < cx.plane.now.mono
+                    && cache.loads.get(*filter).is_none_or(|load| load.waiters.is_empty())
             });
             for filter in idle.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {
+                cache.loads.remove(&filter);
                 cache.remove(cx, *tenant, &filter);
             }
             if cache.loads.is_empty() {

@@ -1,7 +1,7 @@
 //! Retained messages for new subscriptions: page by page from the tenant's home shard, as fast as the
 //! receiver takes them, in bounded steps; cancelled by UNSUBSCRIBE and by the session's leaving.
 
-use super::cache::{RetainedCache, Waiter};
+use super::cache::RetainedCache;
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::message::{Message, QoS};
 use crate::session::feed::{Queued, Source};
@@ -9,6 +9,7 @@ use crate::session::plane::Followup;
 use crate::session::rights;
 use crate::shard::EMBEDDED;
 use crate::shard::context::Context;
+use crate::shard::ops::Waiter;
 use crate::shard::peer::PeerMsg;
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Position, Seq};

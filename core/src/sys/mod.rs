@@ -363,3 +363,8 @@ impl TenantUsage {
         self.limits.get(row)
     }
 }
+
+/// Whether a filter is served by each node alone, as `$SYS` topics are.
+pub(crate) fn is_local(filter: &str) -> bool {
+    filter.starts_with("$SYS/")
+}

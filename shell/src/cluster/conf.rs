@@ -110,7 +110,8 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
          limits {{ batch {{ max_inflight_per_stream: 1000, max_inflight_total: 1000 }} }}\n}}\n",
         quoted(&dir.display().to_string()),
         quoted(&cluster.name),
-        cluster.max_bytes.saturating_add(BESIDE),
+        // A migration needs room for a copy.
+        cluster.max_bytes.saturating_mul(2).saturating_add(BESIDE),
     );
     text +=
         &format!("server_tags: [ {} ]\n", quoted(&crate::nats::log::placement::tag(&server_name(config))));

@@ -135,8 +135,11 @@ impl CoreServer {
         } else {
             check_port("route_port", cluster.members_bind(), cluster.route_port)?;
         }
-        let growth =
-            if cluster.cores.is_empty() { Ok(None) } else { super::growth::Growth::prepare(&home.dir) };
+        let growth = if cluster.cores.is_empty() {
+            super::growth::Growth::abandon(&home.dir).map(|()| None)
+        } else {
+            super::growth::Growth::prepare(&home.dir)
+        };
         let growth =
             growth.map_err(|error| format!("cannot add cores to {}: {error}", home.dir.display()))?;
         let file = home.write(&conf::core(config, &credentials, &home.dir))?;

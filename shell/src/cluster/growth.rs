@@ -94,6 +94,26 @@ impl Growth {
         Ok(Some(Growth { live, saved, configs }))
     }
 
+    /// Call before starting a lone server in `home`. Undoes an unfinished growth.
+    pub fn abandon(home: &Path) -> io::Result<()> {
+        if home.join("before-growth").exists()
+            && let Some(growth) = Growth::prepare(home)?
+        {
+            let raft = home.join("jetstream/SYS/_js_");
+            if raft.exists() {
+                fs::remove_dir_all(raft)?;
+            }
+            growth.delete_copy()?;
+        }
+        Ok(())
+    }
+
+    /// The copy is renamed first, so that it is never restored when partly deleted.
+    fn delete_copy(&self) -> io::Result<()> {
+        let obsolete = self.saved.with_file_name("partial");
+        fs::rename(&self.saved, &obsolete).and_then(|()| fs::remove_dir_all(obsolete))
+    }
+
     async fn adopt(
         &self,
         api: &Api,
@@ -147,9 +167,7 @@ impl Growth {
             None::<()>
         };
         tokio::select! { _ = futures_util::future::join_all(self.configs.clone().into_iter().map(adopt)) => {} Some(()) = respond => {} }
-        // Renamed first, so that a partly deleted copy is never restored.
-        let obsolete = self.saved.with_file_name("partial");
-        if let Err(error) = fs::rename(&self.saved, &obsolete).and_then(|()| fs::remove_dir_all(obsolete)) {
+        if let Err(error) = self.delete_copy() {
             tracing::warn!(%error, "failed to delete the copy from before the cluster grew");
         }
         tracing::info!(replicas, "this core's data is being replicated to the new cores");

@@ -87,7 +87,7 @@ section! {
         /// Replicas of the stored data, each on a separate core: 1, 3 or 5. 0 means 3 with three or more cores and 1
         /// otherwise (edges query the cores for this); with `nats` it means 3. Existing replicas remain.
         replicas: u8 = "0", Kind::Int { min: 0, max: 5 };
-        /// Disk space on each core for messages and sessions. The cores' value applies. With `nats`, the first edge sets it, and an edge with a value other than the default can raise it.
+        /// Size limit for all messages and sessions, and so the most that one core stores. The cores' value applies. With `nats`, the first edge sets it, and an edge with a value other than the default can raise it.
         max_bytes: u64 = "8GiB", Kind::Size { min: 64 * MIB, max: 1 << 50 };
         /// On an edge: the number of log partitions of a new or migrated cluster. `mast cluster partitions` raises it later.
         partitions: u16 = "1", Kind::Int { min: 1, max: 64 };

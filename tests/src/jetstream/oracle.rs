@@ -121,20 +121,22 @@ impl History {
                         ensure(from_end > 0 || stored == [*last], "a write is misnumbered")?;
                     }
                     CommitResult::Refused(_) => ensure(stored.is_empty(), "a refused write is stored")?,
-                    CommitResult::Unknown => {}
+                    // Another edge can cancel a message that is only checked.
+                    CommitResult::Unknown => ensure(
+                        matches!(writes[..], [_, Write::Check { .. }]),
+                        "a commit's outcome is unknown",
+                    )?,
                 }
                 if let (Write::Append(append), [seq]) = (write, &stored[..]) {
                     ensure(
-                        latest.insert((shard, append.message.topic()), *seq) < Some(*seq),
+                        latest.insert((shard, append.message.publisher, append.message.topic()), *seq)
+                            < Some(*seq),
                         "a topic's messages are reordered",
                     )?;
                 }
             }
         }
-        ensure(
-            !self.commits.values().any(|result| *result == CommitResult::Unknown),
-            "a commit's outcome is unknown",
-        )
+        Ok(())
     }
 
     /// A page has exactly the matching messages up to its end, and the feed has all that were announced after the request.

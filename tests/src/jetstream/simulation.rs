@@ -81,12 +81,17 @@ impl Edge {
         let (id, retain) = (draw.bits().to_string(), draw.chance(15));
         let mut message = message(ACME, draw.pick::<&str>(&TOPICS), id.as_bytes());
         Arc::make_mut(&mut message).retain = retain;
+        let kind = draw.below(7);
+        Arc::make_mut(&mut message).publisher.0 = if kind == 0 { draw.bits() } else { shard.0.into() };
         let append =
             Write::Append(Append { message, partition: Partition(0), log: true, retain, spill: None });
-        let writes = match draw.below(5) {
+        let writes = match kind {
             0 => vec![append, put(&format!("round{round}"), &id, Expect::Absent)],
             1 => vec![append, put(&id, &id, Expect::Absent)],
             2 => vec![put(&id, &id, Expect::Any)],
+            3 | 4 => {
+                vec![append, Write::Check { key: crate::contract::key("checked"), expect: Expect::Absent }]
+            }
             _ => vec![append],
         };
         let op = lock(&self.history).request(Request::Commit(shard, writes.clone()));
@@ -119,7 +124,7 @@ impl Edge {
             if let Some(request) = request {
                 self.request(
                     Request::Other,
-                    Query::LowWater { request, floors: vec![(ACME, Position::start())] },
+                    Query::LowWater { request, floors: vec![((ACME, "".into()), Position::start())] },
                 );
             }
         }
@@ -195,7 +200,10 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
             if draw.chance(40) {
                 edge.request(
                     Request::Other,
-                    Query::Session { tenant: ACME, client: format!("round{round}").into() },
+                    Query::Session {
+                        tenant: ACME,
+                        client: (*draw.pick(&[&*format!("round{round}"), "checked"])).into(),
+                    },
                 );
             }
             if draw.chance(5) {

@@ -2,18 +2,9 @@
 
 use crate::support::*;
 use mast_tests::broker::fresh_ip;
-use mast_tests::cluster::{Cluster, example, member};
+use mast_tests::cluster::{Cluster, core_config, example, member};
 use mast_tests::cluster_kill::under_load;
 use mast_tests::{Api, Broker, Connect};
-use std::net::Ipv4Addr;
-
-fn core_config(number: u16, count: u16, ip: Ipv4Addr) -> String {
-    let cores: Vec<_> = (1..=count).filter(|_| count > 1).map(|n| format!("{ip}:622{n}")).collect();
-    format!(
-        "[node]\nname = 'core{number}'\n[cluster]\nrole = 'core'\ncores = {cores:?}\n\
-         route_port = 622{number}\nleaf_port = 742{number}\nclient_port = 422{number}"
-    )
-}
 
 fn add_cores(cluster: &mut Cluster, count: u16) {
     for number in cluster.cores.len() as u16 + 1..=count {

@@ -75,7 +75,8 @@ fn a_migration_that_is_killed_at_each_stage_completes() {
         broker.spawn();
         // A stage takes only milliseconds.
         let end = Instant::now() + mast_tests::broker::DEADLINE;
-        while ![stage, "is ready"].iter().any(|text| broker.log().contains(text)) {
+        while !broker.log().contains(stage) && broker.http("/readyz").is_none_or(|(status, _)| status != 200)
+        {
             assert!(Instant::now() < end, "{stage}");
             std::thread::sleep(Duration::from_micros(200));
         }
@@ -95,4 +96,44 @@ fn recordings_are_read_to_their_end() {
         files.lines().map(|file| try_sh(&scratch, &format!("mast replay --trace {file}")).1).collect();
     assert_contains(&traces.concat(), &["queue/2"]);
     traces.iter().for_each(|trace| assert_contains(trace, &["Drain"]));
+}
+
+#[test]
+fn new_edges_wait_for_an_old_one_and_name_it() {
+    use mast_core::store::port::{Expect, Write};
+    use mast_tests::contract::{ACME, Bench, TENANTS, message, retained};
+    use mast_tests::store::shared::{Node, options};
+
+    let servers = std::sync::Arc::new(nats::Servers::start(1));
+    let mut old = Bench::new(Node::open(&servers, options(&servers, "mast", "old-edge")).0);
+    old.done(vec![retained(message(ACME, "t", b"kept"))]);
+    let lease = Write::Put {
+        key: mast_core::cluster::node_key(mast_core::ids::NodeId(7)),
+        value: vec![1].into(),
+        expect: Expect::Any,
+    };
+    old.done(vec![lease.clone()]);
+    let mut edges = ["a", "b"].map(|name| {
+        let (mut edge, tenant) = (Broker::prepared(), TENANTS[0]);
+        edge.configure(&format!(
+            "[node]\nname = '{name}'\n[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1\nlease = '6s'\n\
+             [tenant.{tenant}]\n[listener.main]\nbind = ['{{ip}}']\nport = 1883\ntenant = '{tenant}'",
+            servers.urls()[0]
+        ));
+        edge.spawn();
+        edge
+    });
+    edges[0].until("both warnings", || {
+        old.done(vec![lease.clone()]);
+        edges.iter().all(|edge| edge.log().contains("old-edge"))
+    });
+    drop(old);
+    for edge in &mut edges {
+        edge.wait_ready();
+        let mut reader = edge.client("");
+        reader.subscribe("t", 1);
+        assert_eq!(reader.message().text(), "kept");
+    }
+    let stream = servers.ask(0, "STREAM.INFO.MAST_0").expect("info");
+    assert!(stream["config"]["sealed"] == true && stream["state"]["messages"] == 0, "{stream}");
 }

@@ -77,3 +77,30 @@ fn neither_client_type_evicts_the_other_and_every_loss_is_counted() {
         broker.until("the exact loss", || broker.dropped("log_trimmed") == f64::from(lost));
     }
 }
+
+#[test]
+fn a_group_keeps_its_trimmed_backlog_when_its_last_persistent_member_leaves() {
+    let broker = cluster("");
+    subscribe_and_leave(&broker, "worker", "$share/g/t/#");
+    let (mut writer, mut slow) =
+        (broker.client("writer"), Connect::v5("slow").prop(Property::ReceiveMaximum(20)).open(&broker));
+    publish_many(&mut writer, 3000, |n, id| publish(&format!("t/{}", n % 5), id, &n.to_string()));
+    wait_until_trimmed(&broker);
+    slow.subscribe("$share/g/t/#", 1);
+    broker.client("worker").disconnect();
+    publish_many(&mut writer, 100, |_, id| publish("other", id, ""));
+    wait_until_trimmed(&broker);
+    expect_all(&mut slow, 3000);
+}
+
+#[test]
+fn a_bridge_is_not_owed_its_own_messages() {
+    let broker = cluster("");
+    let mut bridge = Connect::v311("bridge").bridge().resume().open(&broker);
+    bridge.subscribe("#", 1);
+    (0..100).for_each(|_| assert_eq!(bridge.publish("t", "x", 1), 0));
+    wait_until_trimmed(&broker);
+    broker.until("empty queues", || {
+        Api::first(&broker).get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0
+    });
+}

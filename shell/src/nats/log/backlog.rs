@@ -17,6 +17,7 @@ use mast_core::store::port::LogRead;
 use mast_core::store::position::Partition;
 use mast_core::store::position::Position;
 use mast_core::store::position::Seq;
+use mast_core::topic::Shapes;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -27,6 +28,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// More filters than this are read through a few shapes, because each subject costs requests.
+const MAX_SUBJECTS: usize = 256;
 /// Limits on the readers that are kept between two pages.
 const PAUSED_READERS: usize = 256;
 const PAUSED_BYTES: usize = 32 << 20;
@@ -44,7 +47,7 @@ enum Source {
     None,
     /// Unread chunks, the first last, and where the queues end.
     Queues(Vec<Chunk>, Seq),
-    Stream(Scan),
+    Stream(Box<Scan>),
 }
 
 /// Reads one partition in order.
@@ -87,7 +90,15 @@ impl Reader {
     /// The stream subjects to read, each with the stream sequence before its first message.
     pub fn subjects(&self, log: &Log, after: Seq) -> BTreeMap<String, u64> {
         let (partition, mut subjects) = (after.partition(), BTreeMap::new());
-        for (filter, start) in &self.filters {
+        let mut merged = Vec::new();
+        if self.filters.len() > MAX_SUBJECTS {
+            merged.extend(
+                Shapes::from_iter(self.filters.iter().map(|(filter, _)| filter))
+                    .iter()
+                    .map(|shape| (Box::from(shape), self.covered)),
+            );
+        }
+        for (filter, start) in if merged.is_empty() { &self.filters } else { &merged } {
             // A position can be inside a pack.
             let before = Seq((after.max(*start).0 + 1).min(partition.end().0)).in_stream().saturating_sub(1);
             for subject in log.feeds.epoch(partition).subjects(log.names(), partition, &self.token, filter) {
@@ -157,7 +168,7 @@ impl Reader {
                     upto.in_stream(),
                 );
                 scan.narrow(&log.names().marker(partition, log.node(), "fence")).await;
-                self.source = Source::Stream(scan);
+                self.source = Source::Stream(Box::new(scan));
             }
             Source::Stream(mut scan) => {
                 if let Some(count) = scan.long_page() {
@@ -317,8 +328,9 @@ pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<Lo
     };
     let mut found = BTreeMap::new();
     for some in Vec::from_iter(stored).chunks(16) {
+        let requests = Vec::from_iter(some.iter().copied().map(fetch));
         found.extend(
-            try_join_all(some.to_vec().into_iter().map(fetch))
+            try_join_all(requests)
                 .await?
                 .into_iter()
                 .flatten()

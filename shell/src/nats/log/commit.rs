@@ -60,10 +60,15 @@ impl Log {
             return Err(Refusal::TooLarge);
         }
         self.state.reserve(asker.bytes)?;
-        let mut item = Item { token, append, reply: Reply::Shard(asker), entry: None };
+        // Without key writes, nothing is committed until the message is in the log.
+        let checked = writes.len() > 1
+            && writes.iter().all(|write| matches!(write, Write::Append(_) | Write::Check { .. }));
+        let dependent = checked && self.outbox.has_unstored(&append.message);
+        let _unstored = (dependent || !checked).then(|| self.outbox.track(&append.message));
+        let mut item = Item { token, append, reply: Reply::Shard(asker), entry: None, _unstored };
         if writes.len() > 1 {
             item.entry = Some(
-                self.stage(&item, at, Request { asker, writes })
+                self.stage(&item, at, dependent, Request { asker, writes })
                     .inspect_err(|_| self.state.release(asker.bytes))?,
             );
         }

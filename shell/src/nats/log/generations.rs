@@ -8,7 +8,7 @@ use super::records::Epoch;
 use super::records::Generation;
 use super::records::Layout;
 use super::records::parse;
-use super::scan::last_of;
+use super::scan::{last_of, retry};
 use super::{feed, placement, setup, writer};
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
@@ -99,12 +99,18 @@ pub(super) async fn change_epoch(
         if epoch.closed {
             return Ok(());
         }
+        let (before, api) = (epoch.writers.clone(), log.writes.partition(partition));
         change(&mut epoch);
-        match Put::json(log.names().epoch(partition), &epoch)
-            .after(epoch.seq)
-            .store(&log.writes.partition(partition))
-            .await
-        {
+        let guards = epoch
+            .writers
+            .iter()
+            .chain(before.difference(&epoch.writers))
+            .map(|node| Put::new(log.names().guard(partition, node), ""));
+        let puts: Vec<Put> = [Put::json(log.names().epoch(partition), &epoch).after(epoch.seq)]
+            .into_iter()
+            .chain(guards)
+            .collect();
+        match retry(|| super::batch::send(&api, &puts)).await.map(|last| last + 1 - puts.len() as u64) {
             Err(error) if is_conflict(&error) => sleep(Duration::from_millis(5)).await,
             result => return result.map(|seq| log.feeds.set_epoch(partition, Epoch { seq, ..epoch })),
         }

@@ -138,12 +138,15 @@ impl Interest {
         epoch: &Epoch,
     ) -> BTreeSet<String> {
         let (_, selection) = self.current();
-        let Some(tenants) = selection.0.as_ref().filter(|_| self.retained.len() <= MAX_FILTERS) else {
+        let Some(tenants) = &selection.0 else {
             return ["msg.>", "pack.>"].map(|rest| names.in_partition(partition, rest)).into();
         };
         let retained = self.retained.iter().filter(|token| !selection.covers(token, "#"));
         let mut subjects: BTreeSet<String> =
             retained.filter_map(|token| names.messages(partition, Some(true), token, "#")).collect();
+        if subjects.len() > MAX_FILTERS {
+            subjects = [names.in_partition(partition, "msg.r.>")].into();
+        }
         for (token, shapes) in tenants {
             for shape in shapes.iter().filter(|shape| generation.may_hold(partition, token, shape)) {
                 subjects.extend(epoch.subjects(names, partition, token, shape));

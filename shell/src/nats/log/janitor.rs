@@ -32,6 +32,8 @@ const TICK: Duration = Duration::from_millis(250);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a trim waits for an unreachable edge, unless space runs out.
 const READER_TIMEOUT: Duration = Duration::from_secs(600);
+/// The shortest time between trims that a tenant's limit can cause.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
 const BALANCE_INTERVAL: Duration = Duration::from_secs(300);
 
 fn is_over_limit(log: &Log) -> bool {
@@ -51,15 +53,9 @@ async fn publish(log: &Log, trim: &mut Trim) -> Result<(), ApiError> {
         }
         for (node, seen) in waiting {
             let silence = seen.at.elapsed();
-            if silence > READER_TIMEOUT
-                || silence > readers::EXPIRY && (log.space.sizes().large || is_over_limit(log))
-            {
+            if silence > READER_TIMEOUT || silence > readers::EXPIRY && log.space.sizes().large {
                 tracing::warn!(edge = node, "store: trimming the log without an edge that does not respond");
-                Put::delete(readers::subject(log, &node))
-                    .after(seen.revision)
-                    .store(&log.writes.state)
-                    .await?;
-                log.state_barrier().await?;
+                readers::remove(log, &node, seen.revision).await?;
             }
         }
         sleep(Duration::from_millis(20)).await;
@@ -93,10 +89,11 @@ async fn find_subscribers(log: &Log) -> Result<Subscribers, ApiError> {
     .await?;
     let mut all: Subscribers =
         stored.into_iter().map(|(name, filters)| (lock(&log.tenants).current(&name), filters)).collect();
-    for (token, floor) in
+    for (key, floor) in
         reports.values().filter(|seen| !seen.report.stopped).flat_map(|seen| &seen.report.floors)
     {
-        subscribers::add(&mut all, token, ALL_TOPICS, Owed { floor: position(floor), ..Owed::default() });
+        let (token, filter) = key.split_once(' ').unwrap_or((key, ALL_TOPICS));
+        subscribers::add(&mut all, token, filter, Owed { floor: position(floor), ..Owed::default() });
     }
     Ok(all)
 }
@@ -119,7 +116,11 @@ async fn purge(log: &Log, trimmed: &Position) -> Result<(), ApiError> {
     outbox::sweep(log, 0, log.state_barrier().await?).await?;
     for (after, upto) in backlog::ranges(&Position::at(Partition(0), Partition(0).end()), trimmed) {
         let partition = after.partition();
-        generations::change_epoch(log, partition, |_| {}).await?;
+        let readers = log.readers.all();
+        generations::change_epoch(log, partition, |epoch| {
+            epoch.writers.retain(|node| readers.contains_key(node))
+        })
+        .await?;
         let (api, request) = (
             log.writes.partition(partition),
             json!({ "seq": log.feeds.epoch(partition).seq.min(upto.in_stream() + 1) }),
@@ -177,7 +178,7 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
     retry(|| space::measure(log)).await?;
     for (node, seen) in readers {
         if seen.report.stopped {
-            Put::delete(readers::subject(log, &node)).after(seen.revision).store(&log.writes.state).await?;
+            readers::remove(log, &node, seen.revision).await?;
         }
     }
     sessions::forget_departed(log).await?;
@@ -198,7 +199,7 @@ async fn trim_when_due(log: &Log) {
         if !log.readers.is_janitor(log.node())
             || !(log.space.sizes().large
                 || ended.elapsed() > interval
-                || ended.elapsed() > took && is_over_limit(log))
+                || ended.elapsed() > LIMIT_INTERVAL.max(9 * took) && is_over_limit(log))
         {
             continue;
         }

@@ -107,7 +107,11 @@ impl<'a> OldStream<'a> {
         if config["sealed"] == true {
             return Ok(());
         }
-        config["sealed"] = json!(true);
+        // Sealing implies the other settings, and another edge may have sealed it meanwhile.
+        for setting in ["sealed", "deny_delete", "deny_purge"] {
+            config[setting] = json!(true);
+        }
+        config["allow_rollup_hdrs"] = json!(false);
         self.api.ask_stream("STREAM.UPDATE", &config).await.map(drop)
     }
 

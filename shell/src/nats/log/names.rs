@@ -99,6 +99,11 @@ impl Names {
         self.in_partition(partition, "epoch")
     }
 
+    /// The subject on which an edge's batches are conditional. It is rewritten with the epoch.
+    pub fn guard(&self, partition: Partition, node: &str) -> String {
+        self.in_partition(partition, &format!("writer.{node}"))
+    }
+
     /// An edge's marker: `fence`, `batch`, or `*` for both.
     pub fn marker(&self, partition: Partition, node: &str, kind: &str) -> String {
         self.in_partition(partition, &format!("node.{node}.{kind}"))

@@ -1,6 +1,9 @@
 //! Commits a message together with keys, such as a QoS 2 packet ID. The message is first stored with the keys, as an outbox
 //! entry, and then forwarded to its partition with a receipt that must not exist yet. Any edge can therefore forward it, and
 //! only one succeeds.
+//!
+//! An entry is *dependent* if it writes no key and follows a QoS 1 message of its publisher and topic that is not stored yet.
+//! Forwarding it could reorder the two, so other edges cancel it instead, and the client sends both again.
 
 use super::Log;
 use super::batch::Put;
@@ -19,6 +22,7 @@ use crate::nats::wire::Stored;
 use futures_util::future::try_join_all;
 use mast_core::ids::OpId;
 use mast_core::ids::ShardIx;
+use mast_core::message::{Message, QoS};
 use mast_core::store::key::Key;
 use mast_core::store::key::Space;
 use mast_core::store::port::CommitResult;
@@ -41,17 +45,33 @@ use tokio::time::sleep;
 
 /// Forwarded entries are deleted in batches at this interval.
 const CLEAN_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a sweep leaves an entry to its running edge.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Publishers and topics are hashed into this many slots.
+const SLOTS: usize = 4096;
+/// The end of a dependent entry's key.
+const DEPENDENT: &str = "-dependent";
+
+/// Counts as an unstored message of a slot until it is dropped.
+#[derive(Clone, Default)]
+pub(super) struct Unstored(Arc<()>);
+
+type KeysResult = Arc<OnceLock<CommitResult>>;
 
 /// A message's outbox entry.
 pub(super) struct Entry {
     subject: String,
     /// The result of storing it.
-    stored: Arc<OnceLock<CommitResult>>,
+    stored: KeysResult,
     /// A partition and epoch during which the entry existed. Its receipt is not trimmed before that epoch ends.
     verified: (Partition, u64),
 }
 
 impl Entry {
+    pub fn is_dependent(&self) -> bool {
+        self.subject.ends_with(DEPENDENT)
+    }
+
     pub fn result(&self) -> Option<&CommitResult> {
         self.stored.get()
     }
@@ -66,12 +86,28 @@ impl Entry {
 
 #[derive(Default)]
 pub(super) struct Outbox {
-    staged: Mutex<HashMap<(ShardIx, OpId), Arc<OnceLock<CommitResult>>>>,
+    staged: Mutex<HashMap<(ShardIx, OpId), KeysResult>>,
     forwarded: Mutex<BTreeSet<String>>,
     changed: Notify,
+    slots: OnceLock<Vec<Unstored>>,
 }
 
 impl Outbox {
+    fn slot(&self, message: &Message) -> &Unstored {
+        let slots =
+            self.slots.get_or_init(|| std::iter::repeat_with(Unstored::default).take(SLOTS).collect());
+        &slots[(crc32fast::hash(message.topic().as_bytes()) as usize ^ message.publisher.0 as usize) % SLOTS]
+    }
+
+    pub fn track(&self, message: &Message) -> Unstored {
+        self.slot(message).clone()
+    }
+
+    /// Whether a QoS 1 message may have a tracked predecessor.
+    pub fn has_unstored(&self, message: &Message) -> bool {
+        message.qos == QoS::AtLeastOnce && Arc::strong_count(&self.slot(message).0) > 1
+    }
+
     pub fn forwarded(&self, entry: Entry) {
         lock(&self.forwarded).insert(entry.subject);
         self.changed.notify_one();
@@ -80,7 +116,13 @@ impl Outbox {
 
 impl Log {
     /// Commits the keys of `request`, with an outbox entry in place of the message at index `at`.
-    pub(super) fn stage(&self, item: &Item, at: usize, mut request: Request) -> Result<Entry, Refusal> {
+    pub(super) fn stage(
+        &self,
+        item: &Item,
+        at: usize,
+        dependent: bool,
+        mut request: Request,
+    ) -> Result<Entry, Refusal> {
         let session = request.writes.iter().find_map(|write| match write {
             Write::Put { key, .. } | Write::Delete { key, .. } | Write::Check { key, .. } => {
                 key.split().filter(|(space, ..)| *space == Space::Session)
@@ -88,11 +130,13 @@ impl Log {
             Write::Append(_) => None,
         });
         let client = session.map(|(_, _, client)| client).unwrap_or_default();
-        let key = Key::new(
-            Space::Outbox,
-            super::names::tenant_name(&item.token),
-            &[client, unique_id(&self.writes.state).as_bytes()],
+        let id = format!(
+            "{}-{}{}",
+            self.state.life,
+            unique_id(&self.writes.state),
+            if dependent { DEPENDENT } else { "" }
         );
+        let key = Key::new(Space::Outbox, super::names::tenant_name(&item.token), &[client, id.as_bytes()]);
         let partition = self.writers.generation().partition_of(&item.token, item.append.message.topic());
         let subject = self.names().state.key(&key).ok_or(Refusal::TooLarge)?;
         let entry =
@@ -187,20 +231,39 @@ pub(super) async fn forward(log: &Log, mut keys: Vec<Stored>) -> Result<(), ApiE
             stored: Arc::new(CommitResult::Done { last: Seq(stored.seq) }.into()),
             verified: Default::default(),
         };
-        log.writers.push(Item { token, append, reply: Reply::Helper(sender), entry: Some(entry) });
+        log.writers.push(Item {
+            token,
+            append,
+            reply: Reply::Helper(sender),
+            entry: Some(entry),
+            _unstored: None,
+        });
         waiting.push(done);
     }
     try_join_all(waiting).await.map_err(|_| ApiError::Nobody)?;
     delete(log, keys.into_iter().map(|stored| stored.subject).collect()).await
 }
 
-/// Forwards all entries with revisions in a range. Their edges may have died.
+/// Waits until no entry has a revision in a range, and forwards those whose edges have stopped.
 pub(super) async fn sweep(log: &Log, after: u64, upto: u64) -> Result<(), ApiError> {
-    let mut scan = Scan::new(&log.reads.state, [(log.names().in_state("outbox.>"), after)], upto);
-    while let Some(page) = scan.next().await? {
-        forward(log, page).await?;
+    let deadline = tokio::time::Instant::now() + OWNER_TIMEOUT;
+    loop {
+        let running = if deadline.elapsed().is_zero() { log.readers.running() } else { Vec::new() };
+        let (mut scan, mut left) =
+            (Scan::new(&log.reads.state, [(log.names().in_state("outbox.>"), after)], upto), 0);
+        while let Some(mut page) = scan.next().await? {
+            left += page
+                .extract_if(.., |stored| {
+                    !stored.is_removal() && running.iter().any(|(_, run)| stored.subject.contains(run))
+                })
+                .count();
+            forward(log, page).await?;
+        }
+        if left == 0 {
+            return Ok(());
+        }
+        sleep(2 * CLEAN_INTERVAL).await;
     }
-    Ok(())
 }
 
 async fn delete(log: &Log, subjects: BTreeSet<String>) -> Result<(), ApiError> {

@@ -233,6 +233,10 @@ pub(super) struct Queues {
     now: Wall,
     /// The chunks that hold messages, by token.
     tenants: BTreeMap<String, [Class; 2]>,
+    /// Bytes copied since the budget was last applied.
+    unchecked: usize,
+    /// The tenants that lost messages to a size limit.
+    cut: BTreeSet<String>,
 }
 
 impl Queues {
@@ -244,7 +248,14 @@ impl Queues {
         trimmed: &Position,
         now: Wall,
     ) -> Result<Queues, ApiError> {
-        let mut queues = Queues { bucket, names: streams.names.clone(), now, tenants: BTreeMap::new() };
+        let mut queues = Queues {
+            bucket,
+            names: streams.names.clone(),
+            now,
+            tenants: BTreeMap::new(),
+            unchecked: 0,
+            cut: BTreeSet::new(),
+        };
         let (mut scan, mut index) =
             (Scan::keys(&streams.queues, streams.names.in_queues("*.*.index.>")), BTreeMap::new());
         while let Some(page) = scan.next().await? {
@@ -330,7 +341,7 @@ impl Queues {
         for (at, (filter, _)) in filters.iter().enumerate().skip(all_topics.iter().len()) {
             index.insert(filter, FilterIx(at));
         }
-        let (mut open, mut buffered) = (BTreeMap::<usize, (Chunk, Vec<u8>)>::new(), 0);
+        let mut open = BTreeMap::<usize, (Chunk, Vec<u8>)>::new();
         while let Some(page) = scan.next().await? {
             for CommittedEntry { seq, append } in decode(&page) {
                 lists.clear();
@@ -355,14 +366,14 @@ impl Queues {
                     (chunk.last, chunk.count, chunk.bytes) =
                         (seq.0, chunk.count + 1, chunk.bytes + size as u64);
                     pack::push(body, Some(seq), &append);
-                    buffered += size + pack::OVERHEAD;
+                    self.unchecked += size + pack::OVERHEAD;
                 }
-                if buffered > BUFFER_BYTES {
-                    buffered = 0;
+                if self.unchecked > BUFFER_BYTES.min((copy.budget / 8) as usize) {
+                    self.unchecked = 0;
                     for (at, chunk) in std::mem::take(&mut open) {
                         self.write(copy.token, filters[at], chunk).await?;
                     }
-                    self.enforce(copy.token, copy.budget, Chunk::stored_size).await?;
+                    self.share(copy.budget).await?;
                 }
             }
         }
@@ -405,29 +416,34 @@ impl Queues {
             }
         }
         self.evict(expired).await?;
-        let (amounts, mut cut) = (self.amounts(), BTreeSet::new());
-        for (token, amount) in &amounts {
+        for (token, amount) in &self.amounts() {
             let limit = limit_of(token);
             if amount.bytes > limit && self.enforce(token, limit - limit / 20, |chunk| chunk.bytes).await? {
-                cut.insert(token.clone());
+                self.cut.insert(token.clone());
             }
         }
+        self.share(budget).await?;
+        Ok(std::mem::take(&mut self.cut))
+    }
+
+    /// Cuts the largest tenants to an equal share of `budget`.
+    async fn share(&mut self, budget: u64) -> Result<(), ApiError> {
         let share = level(
             self.tenants
                 .values()
                 .map(|classes| classes.iter().map(|class| size_of_class(class, Chunk::stored_size)).sum()),
             budget,
         );
-        for token in amounts.into_keys() {
+        for token in Vec::from_iter(self.tenants.keys().cloned()) {
             if self.enforce(&token, share, Chunk::stored_size).await? {
                 tracing::warn!(
                     tenant = super::names::tenant_name(&token),
                     "store: the offline queues are full: removing the oldest messages of the largest; raise cluster.max_bytes, or limit log_bytes"
                 );
-                cut.insert(token);
+                self.cut.insert(token);
             }
         }
-        Ok(cut)
+        Ok(())
     }
 
     /// The queued messages by token.

@@ -16,7 +16,7 @@ use crate::nats::lane::MESSAGE_OVERHEAD;
 use crate::nats::shared::lock;
 use crate::nats::wire::Stored;
 use mast_core::ids::ShardIx;
-use mast_core::ids::TenantId;
+use mast_core::store::partitioned::Floors;
 use mast_core::store::partitioned::Notice;
 use mast_core::store::position::Position;
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ pub(super) struct Seen {
 #[derive(Default)]
 struct LowWater {
     request: u64,
-    shards: BTreeMap<ShardIx, Vec<(TenantId, Position)>>,
+    shards: BTreeMap<ShardIx, Floors>,
 }
 
 #[derive(Default)]
@@ -75,12 +75,18 @@ impl Readers {
         lock(&self.all).clone()
     }
 
-    /// The running reader with the lowest name. Two janitors at once only waste work.
-    pub fn is_janitor(&self, node: &str) -> bool {
+    /// The name and process of each reader that has renewed recently.
+    pub fn running(&self) -> Vec<(String, String)> {
         lock(&self.all)
             .iter()
-            .find(|(_, seen)| !seen.report.stopped && seen.at.elapsed() < 3 * RENEW_INTERVAL)
-            .is_some_and(|(name, _)| name == node)
+            .filter(|(_, seen)| !seen.report.stopped && seen.at.elapsed() < 3 * RENEW_INTERVAL)
+            .map(|(name, seen)| (name.clone(), seen.report.run.clone()))
+            .collect()
+    }
+
+    /// The running reader with the lowest name. Two janitors at once only waste work.
+    pub fn is_janitor(&self, node: &str) -> bool {
+        self.running().first().is_some_and(|(name, _)| name == node)
     }
 
     /// What all edges have written to the untrimmed log.
@@ -101,7 +107,7 @@ impl Readers {
         drop(self.valid_until.subscribe().wait_for(|until| Some(Instant::now()) < *until).await);
     }
 
-    pub fn low_water(&self, shard: ShardIx, request: u64, floors: Vec<(TenantId, Position)>) {
+    pub fn low_water(&self, shard: ShardIx, request: u64, floors: Floors) {
         self.low_water.send_modify(|replies| {
             replies.shards.extend((replies.request == request).then_some((shard, floors)))
         });
@@ -191,7 +197,21 @@ async fn renew_once(log: &Log, revision: u64) -> Result<u64, ApiError> {
 }
 
 pub(super) async fn renew(log: Arc<Log>, mut revision: u64) {
+    let mut last_current = Instant::now();
     loop {
+        let acknowledged = lock(&log.readers.own).acknowledged;
+        if acknowledged >= log.trim.borrow().revision
+            || !log.space.sizes().large
+            || log.readers.running().len() < 2
+        {
+            last_current = Instant::now();
+        } else if last_current.elapsed() > 4 * EXPIRY {
+            tracing::warn!(
+                "store: this edge lags too far behind a log that is filling up; letting the others trim it"
+            );
+            tokio::time::sleep(EXPIRY + 4 * RENEW_INTERVAL).await;
+            last_current = Instant::now();
+        }
         let (reported, started) = (lock(&log.readers.own).clone(), Instant::now());
         revision = log.insist("registration", || renew_once(&log, revision)).await;
         while timeout(USAGE_INTERVAL, log.readers.changed.notified()).await.is_err()
@@ -208,14 +228,38 @@ async fn collect_floors(log: &Log, request: u64) -> BTreeMap<String, Vec<u64>> {
         log.notify(&Notice::ReportLowWater(request));
         drop(timeout(RENEW_INTERVAL, replies.wait_for(|replies| replies.shards.len() >= shards)).await);
     }
-    let mut floors: BTreeMap<TenantId, Position> = BTreeMap::new();
-    for (tenant, floor) in replies.borrow().shards.values().flatten() {
-        floors.entry(*tenant).or_insert_with(|| floor.clone()).lower_to(floor);
+    let merge = |with_filters: bool| -> BTreeMap<String, Vec<u64>> {
+        let mut floors: BTreeMap<String, Position> = BTreeMap::new();
+        for ((tenant, filter), floor) in replies.borrow().shards.values().flatten() {
+            let Ok(token) = log.token(*tenant) else { continue };
+            let key = if with_filters && !filter.is_empty() {
+                format!("{token} {filter}")
+            } else {
+                token.to_string()
+            };
+            floors.entry(key).or_insert_with(|| floor.clone()).lower_to(floor);
+        }
+        floors.into_iter().map(|(key, floor)| (key, numbers(&floor))).collect()
+    };
+    let floors = merge(true);
+    if serde_json::json!(floors).to_string().len() < pack::max_bytes(&log.writes.state) {
+        floors
+    } else {
+        merge(false)
     }
-    floors
-        .into_iter()
-        .filter_map(|(tenant, floor)| Some((log.token(tenant).ok()?.to_string(), numbers(&floor))))
-        .collect()
+}
+
+/// Removes a reader, unless it has renewed since `revision`.
+pub(super) async fn remove(log: &Log, node: &str, revision: u64) -> Result<(), ApiError> {
+    match Put::delete(subject(log, node)).after(revision).store(&log.writes.state).await {
+        Err(error) if !is_conflict(&error) => return Err(error),
+        // This edge may have been cut off for longer than the key's tombstone lasted.
+        Err(_) if last_of(&log.reads.state, &subject(log, node)).await?.is_none() => {
+            lock(&log.readers.all).retain(|_, seen| seen.revision != revision)
+        }
+        _ => {}
+    }
+    log.state_barrier().await.map(drop)
 }
 
 /// Acknowledges each revision of the trim record.

@@ -94,7 +94,8 @@ impl Layout {
     }
 }
 
-/// A partition's settings, stored in the partition. Every batch is conditional on them.
+/// A partition's settings, stored in the partition. One message per writer follows them, on which that writer's batches
+/// are conditional. A shared subject would not do: nats-server locks it until each batch is replicated.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Epoch {
     #[serde(skip)]
@@ -103,6 +104,8 @@ pub(super) struct Epoch {
     pub closed: bool,
     /// By tenant token: every filter that has ever been packed here.
     pub packed: BTreeMap<String, BTreeSet<String>>,
+    /// The edges that may write.
+    pub writers: BTreeSet<String>,
 }
 
 /// Whether two filters can match the same topic.
@@ -118,6 +121,11 @@ fn overlap(a: &str, b: &str) -> bool {
 }
 
 impl Epoch {
+    /// The sequence of a writer's guard, if it is listed.
+    pub fn guard_of(&self, node: &str) -> Option<u64> {
+        self.writers.iter().position(|writer| writer == node).map(|at| self.seq + 1 + at as u64)
+    }
+
     pub fn read(stored: Option<&Stored>) -> Result<Epoch, ApiError> {
         let epoch = stored.and_then(|stored| Some(Epoch { seq: stored.seq, ..parse(stored)? }));
         epoch.ok_or_else(|| ApiError::Refused {
@@ -190,7 +198,7 @@ pub(super) struct Report {
     pub stopped: bool,
     /// The [`Trim`] revision that the edge has applied, after reading everything written before it.
     pub acknowledged: u64,
-    /// By tenant token: what lagging readers without a stored cursor still need.
+    /// What lagging readers still need, by tenant token. For a shared group, a space and its filter follow the token.
     pub floors: BTreeMap<String, Vec<u64>>,
     /// By tenant token: what this edge has written to the untrimmed log.
     pub written: BTreeMap<String, Amount>,

@@ -122,6 +122,22 @@ pub(super) async fn layout(streams: &Streams) -> Result<Option<Layout>, ApiError
     Ok(last_of(&streams.state, &streams.names.control("layout")).await?.as_ref().and_then(parse))
 }
 
+/// Abandons a migration step once the cluster is complete, because another edge then deletes the stream that it reads.
+async fn unless_complete<T>(
+    streams: &Streams,
+    step: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let complete = async {
+        loop {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            if let Ok(Some(_)) = layout(streams).await {
+                return Err(ApiError::Nobody);
+            }
+        }
+    };
+    tokio::select! { result = step => result, result = complete => result }
+}
+
 async fn prepare_once(
     streams: &Streams,
     options: &NatsOptions,
@@ -133,14 +149,14 @@ async fn prepare_once(
         create_partitions(streams, layout.newest()).await?;
         return old.retire().await;
     }
-    let migrated = old.seal(settings.lease).await?;
+    let migrated = unless_complete(streams, old.seal(settings.lease)).await?;
     create_buckets(streams, options, migrated.unwrap_or(0)).await?;
     let layout = Layout { generations: vec![Generation { first: 1, count: settings.partitions.max(1) }] };
     create_partitions(streams, layout.newest()).await?;
     // The layout record marks the cluster as complete.
     let complete = Put::json(streams.names.control("layout"), &layout).after(0);
     match migrated {
-        Some(end) => old.migrate(end, settings, complete).await?,
+        Some(end) => unless_complete(streams, old.migrate(end, settings, complete)).await?,
         None => drop(complete.store(&streams.state).await?),
     }
     placement::spread_leaders(streams, layout.newest()).await;
@@ -154,7 +170,10 @@ pub(in crate::nats) async fn prepare(
     settings: &LogSettings,
 ) -> Result<String, NatsError> {
     let (streams, mut pause, mut failing_since) = (Streams::new(api, options), Pause::default(), None);
-    while let Err(error) = prepare_once(&streams, options, settings).await {
+    while let (started, Err(error)) = (Instant::now(), prepare_once(&streams, options, settings).await) {
+        // Waiting for old edges, or copying, is not a failure.
+        failing_since
+            .take_if(|_| started.elapsed() > options.start_patience / 2 && error != ApiError::Silence);
         // Servers may be starting, or another edge may be doing the same.
         let temporary = is_transient(&error)
             || is_conflict(&error)

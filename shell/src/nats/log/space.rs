@@ -123,10 +123,12 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     let [state, retained, queues, partitions @ ..] = &infos[..] else { return Err(ApiError::Nobody) };
     let limit = cluster_record::max_bytes(&state["config"]).unwrap_or(log.state.options.max_bytes);
     let (percent, logged) = (limit / 100, partitions.iter().map(bytes).sum::<u64>());
-    log.state.space(
-        limit.saturating_sub(infos.iter().map(bytes).sum()),
-        percent * u64::from(log.state.options.reserve),
-    );
+    // A partition that reached its own limit could not take the writes that trim it.
+    let reserve = percent * u64::from(log.state.options.reserve);
+    let room = partitions
+        .iter()
+        .map(|info| (own_limit(info) / 4 * 3).saturating_sub(bytes(info)).saturating_add(reserve));
+    log.state.space(room.fold(limit.saturating_sub(infos.iter().map(bytes).sum()), u64::min), reserve);
     let sizes = Sizes {
         large: logged > percent * TRIM_AT || partitions.iter().any(|info| bytes(info) > own_limit(info) / 3),
         step: ((percent * TRIM_STEP) as f64 / logged.max(1) as f64).min(1.0),

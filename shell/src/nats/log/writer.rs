@@ -1,4 +1,4 @@
-//! Appends an edge's messages to a partition, one atomic batch at a time. A batch is conditional on the partition's epoch and
+//! Appends an edge's messages to a partition, one atomic batch at a time. A batch is conditional on the edge's guard and
 //! on the edge's previous batch marker, so a retry cannot apply twice and an abandoned batch cannot apply late.
 
 use super::Log;
@@ -9,7 +9,7 @@ use super::commit::{Completion, Reply};
 use super::names::tenant_name;
 use super::records::Epoch;
 use super::records::Generation;
-use super::scan::latest;
+use super::scan::{last_of, latest};
 use super::{generations, outbox, pack};
 use crate::nats::api::Api;
 use crate::nats::api::ApiError;
@@ -46,6 +46,15 @@ pub(super) struct Item {
     pub append: Append,
     pub reply: Reply,
     pub entry: Option<outbox::Entry>,
+    /// Held while later outbox entries must not overtake this message.
+    pub _unstored: Option<outbox::Unstored>,
+}
+
+impl Item {
+    /// Whether only its receipt is written, which stops its own edge from storing it.
+    fn is_cancelled(&self) -> bool {
+        matches!(self.reply, Reply::Helper(_)) && self.entry.as_ref().is_some_and(outbox::Entry::is_dependent)
+    }
 }
 
 #[derive(Default)]
@@ -191,7 +200,7 @@ impl Writer {
     }
 
     /// Builds a batch of as many items as fit.
-    fn compose(&self, epoch: &Epoch, items: &[Item]) -> Batch {
+    fn compose(&self, epoch: &Epoch, guard: u64, items: &[Item]) -> Batch {
         let (names, settings, max_pack) =
             (self.log.names(), self.log.settings.load(), pack::max_bytes(&self.api));
         let (mut batch, mut parts, mut bytes) =
@@ -210,6 +219,11 @@ impl Writer {
                 break;
             }
             batch.receipts.extend(receipt);
+            if item.is_cancelled() {
+                batch.places.push((parts.len(), 0));
+                parts.push(Part::Single(Put::new(names.in_partition(self.partition, "cancelled"), "")));
+                continue;
+            }
             bytes += append.message.size();
             let key = telemetry(&settings, item)
                 .filter(|filter| is_packed(epoch, token, filter))
@@ -244,7 +258,9 @@ impl Writer {
             Part::Single(put) => put,
             Part::Pack { subject, body, .. } => Put::new(subject, body),
         });
-        batch.puts.extend(puts.next().map(|first| first.provided(names.epoch(self.partition), epoch.seq)));
+        batch.puts.extend(
+            puts.next().map(|first| first.provided(names.guard(self.partition, self.log.node()), guard)),
+        );
         batch
             .puts
             .extend(puts.chain(batch.receipts.iter().map(|receipt| Put::new(receipt.clone(), "").after(0))));
@@ -293,14 +309,22 @@ impl Writer {
             self.log.names().epoch(self.partition),
         );
         let found = latest(&self.api, &subjects, &anchor, self.last.max(epoch.seq)).await.ok()?;
-        let (current, marker) = (Epoch::read(found.get(&anchor)).ok()?, found.get(&self.marker));
+        let current = Epoch::read(found.get(&anchor)).ok()?;
+        // A lagging replica could hide that an earlier attempt was stored.
+        let marker = if uncertain {
+            last_of(&self.api, &self.marker).await.ok()?
+        } else {
+            found.get(&self.marker).cloned()
+        };
+        self.log.readers.registered().await;
+        let trimmed = self.log.trimmed().get(self.partition).in_stream() > epoch.seq;
         let new_epoch = current.seq != epoch.seq;
         self.log.feeds.set_epoch(self.partition, current);
-        let previous = std::mem::replace(&mut self.last, marker.map_or(0, |marker| marker.seq));
+        let previous = std::mem::replace(&mut self.last, marker.as_ref().map_or(0, |marker| marker.seq));
         match marker {
             Some(marker) if marker.body == batch.id => Some(Outcome::Stored(marker.seq)),
             // The batch may have been stored and trimmed since.
-            None if uncertain && new_epoch => Some(Outcome::Failed(CommitResult::Unknown)),
+            None if uncertain && new_epoch && trimmed => Some(Outcome::Failed(CommitResult::Unknown)),
             _ => (new_epoch
                 || previous != self.last
                 || batch.receipts.iter().any(|receipt| found.contains_key(receipt)))
@@ -315,11 +339,15 @@ impl Writer {
     /// The completion of an item. With an outbox entry, its result is that of its keys.
     fn finish(&self, item: Item, result: CommitResult) -> Completion {
         let Some(entry) = item.entry else { return (item.reply, result) };
-        let result = entry.result().cloned().unwrap_or(result);
-        if matches!(result, CommitResult::Done { .. }) {
-            self.log.outbox.forwarded(entry);
+        let (keys, cancelled) = (
+            entry.result().cloned().unwrap_or(CommitResult::Unknown),
+            entry.is_dependent() && result == CommitResult::Unknown,
+        );
+        if !matches!(keys, CommitResult::Done { .. }) {
+            return (item.reply, keys);
         }
-        (item.reply, result)
+        self.log.outbox.forwarded(entry);
+        (item.reply, if cancelled { result } else { keys })
     }
 
     fn finish_all(&self, items: impl IntoIterator<Item = Item>, result: &CommitResult) {
@@ -343,7 +371,13 @@ impl Writer {
         if items.is_empty() || epoch.closed {
             return Ok(());
         }
-        let batch = self.compose(&epoch, items);
+        let Some(guard) = epoch.guard_of(self.log.node()) else {
+            return generations::change_epoch(&self.log, self.partition, |epoch| {
+                epoch.writers.extend([self.log.node().to_owned()])
+            })
+            .await;
+        };
+        let batch = self.compose(&epoch, guard, items);
         match self.send(&epoch, &batch).await {
             Outcome::Stored(last) => {
                 self.last = last;
