@@ -12,13 +12,13 @@ export default defineConfig({
     emptyOutDir: true,
     cssCodeSplit: false,
     modulePreload: false,
-    chunkSizeWarningLimit: 1000,
+    chunkSizeWarningLimit: 1500,
     rolldownOptions: {
       // The libraries' "use client" directives matter only to server rendering.
       onwarn: (warning, warn) => warning.code === "MODULE_LEVEL_DIRECTIVE" || warn(warning),
       output: { entryFileNames: "app.js", assetFileNames: "app[extname]" },
     },
   },
-  server: { proxy: { "/api": process.env.MAST_ADMIN_URL ?? "http://127.0.0.1:18083" } },
+  server: { proxy: { "/api": { target: process.env.MAST_ADMIN_URL ?? "http://127.0.0.1:18083", ws: true } } },
   preview: { headers: { "Content-Security-Policy": CSP } },
 });

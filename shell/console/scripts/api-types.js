@@ -7,8 +7,6 @@ const FILE = "src/api/schema.d.ts";
 
 const broker = await startBroker("schema");
 const document = await broker.api("GET", "/openapi.json").finally(broker.stop);
-// The generator rejects duplicate operation IDs, and the client addresses operations by path.
-for (const operation of Object.values(document.paths).flatMap(Object.values)) delete operation.operationId;
 
 // Without comments, rewording a description in the broker does not make the file stale.
 const ast = await openapiTS(document, { defaultNonNullable: false, alphabetize: true });

@@ -20,7 +20,7 @@ export async function freePorts(count) {
   return ports;
 }
 
-/** Resolves once the broker is ready. `extraConfig` is appended to its configuration file. */
+/** Resolves once the broker is ready. `extraConfig` continues its configuration file, which ends in `[admin]`. */
 export async function startBroker(name, extraConfig = "") {
   const directory = mkdtempSync(join(tmpdir(), "mast-console-"));
   const [adminPort, mqttPort] = await freePorts(2);
@@ -29,12 +29,12 @@ export async function startBroker(name, extraConfig = "") {
     config,
     `[node]
 name = "${name}"
-[admin]
-bind = ["127.0.0.1:${adminPort}"]
 [listener.main]
 bind = ["127.0.0.1"]
 port = ${mqttPort}
 allow_anonymous = true
+[admin]
+bind = ["127.0.0.1:${adminPort}"]
 ${extraConfig}`,
   );
   // tests/setup.sh installs nats-server there.

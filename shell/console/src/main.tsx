@@ -7,11 +7,7 @@ import { QueryClientProvider } from "@tanstack/react-query";
 import { StrictMode } from "react";
 import { createRoot } from "react-dom/client";
 import { cache } from "./api/cache";
-import { useLoggedIn } from "./api/token";
-import { Console } from "./app/Console";
-import { Login } from "./app/Login";
-
-const App = () => (useLoggedIn() ? <Console /> : <Login />);
+import { App } from "./app/App";
 
 // Mantine would inject its variables in a <style> element, which the CSP blocks; theme.css sets them instead.
 createRoot(document.getElementById("root") as HTMLElement).render(

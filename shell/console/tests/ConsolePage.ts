@@ -16,8 +16,47 @@ export class ConsolePage {
     await this.page.keyboard.press("Enter");
   }
 
+  async logInAs(name: string, password: string) {
+    await this.page.getByRole("textbox", { name: "Name" }).fill(name);
+    await this.page.getByRole("textbox", { name: "Password" }).fill(password);
+    await this.page.keyboard.press("Enter");
+    await expect(this.page.getByRole("link", { name: `Your login: ${name}` })).toBeVisible();
+  }
+
+  /** Moves the focus to `target` with `key` alone, then presses Enter. */
+  async activateByKeyboard(target: Locator, key = "Tab") {
+    while (!(await target.evaluate((element) => element === document.activeElement)))
+      await this.page.keyboard.press(key);
+    await this.page.keyboard.press("Enter");
+  }
+
+  /** Types into the focused input and those after it. */
+  async typeAndSubmit(...values: string[]) {
+    for (const [index, value] of values.entries()) {
+      await this.page.keyboard.insertText(value);
+      await this.page.keyboard.press(index < values.length - 1 ? "Tab" : "Enter");
+    }
+  }
+
+  async onEveryPage(check: (name: string) => Promise<void>) {
+    await expect(this.page.getByRole("navigation")).toBeVisible();
+    for (const name of await this.page.getByRole("navigation").getByRole("link").allInnerTexts()) {
+      await this.open(name);
+      await expect(this.page.getByRole("status", { name: "Loading" })).toHaveCount(0);
+      await check(name);
+    }
+  }
+
+  async subscribe(filter: string) {
+    await this.open("MQTT client");
+    await this.press("Connect");
+    await this.page.getByLabel("Topic filter").fill(filter);
+    await this.press("Subscribe");
+    await expect(this.page.getByRole("button", { name: `Unsubscribe from ${filter}` })).toBeVisible();
+  }
+
   async open(name: string) {
-    await this.page.getByRole("navigation").getByRole("link", { name }).click();
+    await this.page.getByRole("navigation").getByRole("link", { name }).press("Enter");
     await expect(this.page.getByRole("heading", { level: 1 })).toHaveText(name);
   }
 
@@ -44,6 +83,22 @@ export class ConsolePage {
   async save(fields?: Record<string, string>) {
     await this.submit(fields);
     await expect(this.dialog).toBeHidden();
+  }
+
+  /** Waits for a dialog with this text and closes it. */
+  async dismiss(text: string) {
+    await expect(this.dialog).toContainText(text);
+    await this.press("Close", this.dialog);
+  }
+
+  async expectFieldError(label: string, message: RegExp) {
+    const input = this.dialog.getByLabel(label).and(this.page.locator("[aria-invalid=true]"));
+    await expect(input).toHaveAccessibleDescription(message);
+    await expect(input).toBeFocused();
+  }
+
+  async expectEmptyStorage() {
+    expect(await this.page.evaluate(() => sessionStorage.length + localStorage.length)).toBe(0);
   }
 
   async expectAccessible() {

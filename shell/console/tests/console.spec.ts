@@ -4,30 +4,6 @@ import { test } from "./fixtures";
 
 const MARKUP = "<img src=x> a/b?c#d&%";
 
-test("logs in under a sub-path and survives replacing the bootstrap token", async ({ page, ui, broker }) => {
-  const prefixed = `${broker.consoleUrl}proxy/mast/`;
-  await page.route("**", async (route) => {
-    const url = route.request().url();
-    expect(url).toContain(prefixed);
-    await route.continue({ url: url.replace(prefixed, broker.consoleUrl) });
-  });
-  await ui.logIn(prefixed, "wrong");
-  await expect(page.getByRole("alert")).toContainText("token");
-  await ui.expectAccessible();
-  await ui.logIn(prefixed, broker.token());
-  await expect(page.getByText(`mast sub -h 127.0.0.1 -p ${broker.mqttPort}`)).toBeVisible();
-
-  await ui.open("Tokens");
-  await ui.press("New token");
-  await ui.dialog.getByLabel("Tenant").selectOption("All tenants");
-  await ui.submit({ Description: "operations" });
-  await expect(ui.dialog).toContainText("replaces the bootstrap token");
-  await page.reload();
-  await expect(ui.row("operations")).toBeVisible();
-  await ui.press("Log out");
-  expect(await page.evaluate(() => sessionStorage.length)).toBe(0);
-});
-
 test("sets up a tenant, finds its client and explains refusals", async ({ page, ui, broker }) => {
   await ui.logIn(broker.consoleUrl, broker.token());
   await ui.open("Tenants");
@@ -37,10 +13,10 @@ test("sets up a tenant, finds its client and explains refusals", async ({ page, 
   await ui.open("Users");
   await ui.press("New user");
   await ui.dialog.getByLabel("Client type").selectOption("application");
-  await ui.save({ Name: "pump", Password: "correct" });
+  await ui.save({ Name: "pump", Password: "correct", Groups: "pumps" });
   await ui.open("Rules");
   await ui.press("New rule");
-  await ui.save({ Name: "site-only", "Topic filters": "site/#" });
+  await ui.save({ Name: "site-only", "Topic filters": "site/#", Groups: "pumps" });
 
   const login = { username: "acme:pump", password: "correct", clientId: MARKUP };
   const client = await broker.connect({ ...login, clean: false, properties: { sessionExpiryInterval: 600 } });
@@ -54,6 +30,7 @@ test("sets up a tenant, finds its client and explains refusals", async ({ page, 
   await expect(ui.row("elsewhere")).toContainText(MARKUP);
   await ui.tab("Permission tester");
   await page.getByLabel("Topic").fill("site/1");
+  await page.getByLabel("User", { exact: true }).fill("pump");
   await ui.press("Test");
   await expect(page.getByRole("alert")).toContainText(/Allowed.*site-only/);
   await ui.expectAccessible();
@@ -72,17 +49,11 @@ test("sets up a tenant, finds its client and explains refusals", async ({ page, 
   await expect(broker.connect(login)).rejects.toThrow("Banned");
 });
 
-test("pages and filters clients, and reads and deletes a retained message", async ({ page, ui, broker }) => {
-  const [client] = await Promise.all(Array.from({ length: 30 }, (_, n) => broker.connect({ clientId: `meter-${n}` })));
+test("reads and deletes a retained message in the topic tree", async ({ page, ui, broker }) => {
+  const client = await broker.connect({ clientId: "meter" });
   await client.publishAsync("site/state", '{"id":9007199254740993}', { qos: 1, retain: true });
-  await ui.logIn(`${broker.consoleUrl}#/clients`, broker.token());
-  await expect(ui.row("meter-")).toHaveCount(25);
-  await ui.press("Next");
-  await expect(ui.row("meter-")).toHaveCount(5);
-  await page.getByLabel("Client ID starts with").fill("meter-1");
-  await expect(ui.row("meter-")).toHaveCount(11);
-
-  await ui.open("Retained");
+  await ui.logIn(`${broker.consoleUrl}#/topics`, broker.token());
+  await ui.activateByKeyboard(page.getByRole("button", { name: "site" }));
   await ui.press("View");
   await ui.tab("JSON");
   await expect(ui.dialog).toContainText('"id": 9007199254740993');
@@ -95,25 +66,46 @@ test("pages and filters clients, and reads and deletes a retained message", asyn
   await expect(page.getByText("No retained messages found.")).toBeVisible();
 });
 
-test("a tenant token sees only its tenant, until it is revoked", async ({ page, ui, broker }) => {
-  for (const name of ["acme", "globex"]) {
-    await broker.api("POST", "/tenants", { name });
-    await broker.api("POST", "/bans", { tenant: name, client_id: `${name}-meter` });
+test("imports a UTF-16 file only once all rows are valid", async ({ page, ui, broker }) => {
+  await ui.logIn(`${broker.consoleUrl}#/users`, broker.token());
+  await ui.press("Import CSV");
+  const valid = "name\tpassword\tgroups\tenabled\nzoë\tsecret\tpumps;north\tyes\n";
+  const upload = (buffer: Buffer) =>
+    page.getByLabel("CSV file").setInputFiles({ name: "users.csv", mimeType: "text/csv", buffer });
+  await upload(Buffer.from(valid, "latin1"));
+  await expect(ui.dialog).toContainText("not UTF-8 or UTF-16");
+  await upload(Buffer.from(`\uFEFF${valid}bob\tsecret\t\tperhaps\nzoë\tagain\n`, "utf16le"));
+  await expect(page.getByLabel("Rows")).toHaveValue(/zoë/);
+  await ui.submit();
+  await ui.expectFieldError("Rows", /row 3: .*row 4: /);
+  expect(await broker.api("GET", "/tenants/default/users")).toMatchObject({ items: [] });
+  await ui.submit({ Rows: valid });
+  await ui.dismiss("Created 1 user.");
+  await expect(ui.row("zoë")).toContainText("pumps, north");
+});
+
+test("reloads the configuration and keeps any brand colour readable", async ({ page, ui, broker }) => {
+  await ui.logIn(`${broker.consoleUrl}#/settings`, broker.token());
+  await ui.press("Reload configuration");
+  await ui.submit();
+  await ui.dismiss("single reloaded");
+  const buffer = Buffer.from('<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 2 2"><circle r="2"/></svg>');
+  for (const [colorScheme, Colour] of [
+    ["light", "#ffff00"],
+    ["dark", "#000010"],
+  ] as const) {
+    await page.emulateMedia({ colorScheme });
+    await ui.press("Edit branding");
+    await page
+      .getByLabel("Logo", { exact: true })
+      .setInputFiles({ name: "logo.svg", mimeType: "image/svg+xml", buffer });
+    await ui.save({ Name: "Acme IoT", Colour });
+    await ui.expectAccessible();
   }
-  const { id, token } = await broker.api("POST", "/tokens", { tenant: "acme" });
-  await ui.logIn(`${broker.consoleUrl}#/bans?tenant=globex`, token);
-  await expect(ui.row("acme-meter")).toBeVisible();
-  const pages = await page.getByRole("navigation").getByRole("link").allInnerTexts();
-  expect(pages).not.toContain("Tenants");
-  for (const name of pages) {
-    await ui.open(name);
-    await expect(page.getByRole("status")).toHaveCount(0);
-    await expect(page.getByRole("alert")).toHaveCount(0);
-    await expect(page.locator("body")).not.toContainText("globex");
-  }
-  await broker.api("DELETE", `/tokens/${id}`);
-  await page.reload();
-  await expect(page.getByLabel("API token")).toBeVisible();
+  await ui.press("Log out");
+  await expect(page).toHaveTitle("Log in · Acme IoT");
+  await expect(page.locator("img")).toBeVisible();
+  await expect(page.getByRole("button", { name: "Log in" })).not.toHaveCSS("background-color", "rgb(59, 91, 219)");
 });
 
 test("a form keeps its input after a server error or a concurrent edit", async ({ page, ui, broker }) => {
@@ -122,7 +114,7 @@ test("a form keeps its input after a server error or a concurrent edit", async (
   await expect(ui.row("default")).toContainText("Configuration file");
   await ui.press("New tenant");
   await ui.submit({ Name: "not valid", Description: "typed once" });
-  await expect(ui.dialog.getByRole("alert")).toContainText("name");
+  await ui.expectFieldError("Name", /name/);
   await ui.expectAccessible();
   await ui.save({ Name: "acme" });
 
@@ -141,19 +133,17 @@ test("axe finds nothing serious on any page", async ({ page, ui, broker }) => {
   const client = await broker.connect({ clientId: "meter" });
   await client.subscribeAsync("site/#");
   await client.publishAsync("site/state", "on", { qos: 1, retain: true });
-  await broker.api("PUT", "/tenants/default/limits/connections", { value: 10 });
+  await broker.api("PUT", "/tenants/default/limits/connections", { value: 1 });
   await ui.logIn(broker.consoleUrl, broker.token());
-  await ui.open("Overview");
-  for (const name of await page.getByRole("navigation").getByRole("link").allInnerTexts()) {
-    await ui.open(name);
-    await ui.expectAccessible();
-  }
+  await expect(page.getByRole("alert")).toContainText([/Critical.*connections limit/]);
+  await expect(page.locator("canvas")).toHaveCount(5);
+  await ui.onEveryPage(() => ui.expectAccessible());
   await ui.press("Use the dark theme");
-  await ui.open("Tokens");
+  await ui.open("Overview");
   await ui.expectAccessible();
 });
 
-test("drains an edge", async ({ ui, start }) => {
+test("drains an edge", async ({ page, ui, start }) => {
   const [route, leaf, firstNats, secondNats] = await freePorts(4);
   const first = await start(
     "first",
@@ -173,7 +163,10 @@ client_port = ${secondNats}`,
   );
   const client = await second.connect({ clientId: "meter" });
   const reason = new Promise((resolve) => client.once("disconnect", (packet) => resolve(packet.reasonCode)));
-  await ui.logIn(`${first.consoleUrl}#/cluster`, first.token());
+  await ui.logIn(`${first.consoleUrl}#/clients`, first.token());
+  await expect(ui.row("meter")).toContainText("Connected");
+  await ui.open("Cluster");
+  await expect(page.getByRole("region", { name: "Streams" })).toContainText("first");
   await ui.press("Drain", ui.row("second"));
   await ui.save();
   await expect(ui.row("second")).toContainText("Draining");

@@ -10,26 +10,34 @@ type Broker = Awaited<ReturnType<typeof startBroker>> & {
 };
 
 interface Fixtures {
+  /** Registers a cleanup for the end of the test. */
+  defer: (cleanup: () => unknown) => void;
   start: (name: string, config?: string) => Promise<Broker>;
   broker: Broker;
   ui: ConsolePage;
 }
 
 export const test = base.extend<Fixtures>({
-  async start({ page }, use) {
+  async defer({ page }, use) {
     const cleanups: (() => unknown)[] = [];
+    await use((cleanup) => cleanups.unshift(cleanup));
+    await page.close();
+    for (const cleanup of cleanups) await cleanup();
+  },
+
+  async start({ defer }, use) {
     await use(async (name, config) => {
       const broker = await startBroker(name, config);
-      cleanups.push(broker.stop);
+      defer(broker.stop);
       // The browser loads the console from the broker, unless a local build is selected.
       let consoleUrl = `${broker.url}/`;
       const outDir = process.env.MAST_CONSOLE_DIR;
       if (outDir) {
         const server = await preview({
           build: { outDir },
-          preview: { host: "127.0.0.1", port: 0, proxy: { "/api": broker.url } },
+          preview: { host: "127.0.0.1", port: 0, proxy: { "/api": { target: broker.url, ws: true } } },
         });
-        cleanups.push(() => server.close());
+        defer(() => server.close());
         consoleUrl = server.resolvedUrls.local[0];
       }
       async function connect(options: IClientOptions) {
@@ -40,13 +48,11 @@ export const test = base.extend<Fixtures>({
           reconnectPeriod: 0,
           ...options,
         });
-        cleanups.push(() => client.end(true));
+        defer(() => client.end(true));
         return client;
       }
       return { ...broker, consoleUrl, connect };
     });
-    await page.close();
-    for (const cleanup of cleanups.reverse()) await cleanup();
   },
 
   broker: async ({ start }, use) => use(await start("single")),

@@ -1,15 +1,18 @@
 import { QueryCache, QueryClient } from "@tanstack/react-query";
-import { hasCode } from "./client";
-import { setToken } from "./token";
+import { hasStatus } from "./client";
 
 const POLL_INTERVAL_MS = 5000;
 
-/** Polls the data on screen, and logs out once the token is revoked or expires. */
+export const CALLER_KEY = ["caller"];
+
+/** Options for a query that makes the server scan a whole tenant, so it must not repeat by itself. */
+export const ON_DEMAND = { refetchInterval: false, refetchOnWindowFocus: false, refetchOnReconnect: false } as const;
+
+/** Polls the data on screen while the tab is visible, and checks the login when a request is refused. */
 export const cache: QueryClient = new QueryClient({
   queryCache: new QueryCache({
     onError(error) {
-      // A pending change may be replacing the bootstrap token; logging out now would lose the new secret.
-      if (hasCode(error, "token_unknown") && !cache.isMutating()) setToken(null);
+      if (hasStatus(error, 401)) void cache.invalidateQueries({ queryKey: CALLER_KEY });
     },
   }),
   defaultOptions: {

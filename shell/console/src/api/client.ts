@@ -1,10 +1,10 @@
 // Typed admin API client. Every failed request rejects with an `ApiError`.
 import createClient from "openapi-fetch";
+import { credentials } from "./credentials";
 import type { components, paths } from "./schema";
-import { getToken } from "./token";
 
 export type Schemas = components["schemas"];
-type Routes = { [Path in keyof paths as Path extends `/api/v1${infer Rest}` ? Rest : never]: paths[Path] };
+export type Routes = { [Path in keyof paths as Path extends `/api/v1${infer Rest}` ? Rest : never]: paths[Path] };
 
 const REQUEST_TIMEOUT_MS = 30_000;
 
@@ -13,12 +13,19 @@ export class ApiError extends Error {
     readonly code: string,
     message: string,
     readonly hint?: string,
+    /** The name of the input at fault. */
+    readonly field?: string,
+    readonly status?: number,
   ) {
     super(message);
   }
 }
 
 export const hasCode = (error: unknown, code: string) => error instanceof ApiError && error.code === code;
+export const hasStatus = (error: unknown, status: number) => error instanceof ApiError && error.status === status;
+
+/** A mistake that the console finds before it sends a form. */
+export const fieldError = (field: string, message: string) => new ApiError("invalid", message, undefined, field);
 
 export const api = createClient<Routes>({
   baseUrl: "api/v1",
@@ -31,15 +38,19 @@ api.use({
     if (Object.values(params.path ?? {}).some((name) => name === "." || name === "..")) {
       throw new ApiError("path", 'A browser cannot address an object named "." or "..".', "Use the command line.");
     }
-    if (!request.headers.has("Authorization")) request.headers.set("Authorization", `Bearer ${getToken()}`);
+    const { bearer, csrfToken } = credentials;
+    if (bearer && !request.headers.has("Authorization")) request.headers.set("Authorization", `Bearer ${bearer}`);
+    if (csrfToken && request.method !== "GET") request.headers.set("X-CSRF-Token", csrfToken);
   },
   async onResponse({ response }) {
     if (response.ok) return;
     const problem: Partial<Schemas["Problem"]> | null = await response.json().catch(() => null);
     throw new ApiError(
       problem?.code ?? "http",
-      problem?.what ?? `The request failed with HTTP status ${response.status}.`,
-      problem?.way_out,
+      problem?.message ?? `The request failed with HTTP status ${response.status}.`,
+      problem?.hint,
+      problem?.field ?? undefined,
+      response.status,
     );
   },
   onError: () => new ApiError("network", "The broker did not respond.", "Check that it is running and reachable."),

@@ -2,7 +2,7 @@ import { useQuery } from "@tanstack/react-query";
 import { api } from "./client";
 import { loadPage } from "./paging";
 
-/** Names of the tenants that the token can see, except those being deleted. */
+/** Names of the tenants that the caller can see, except those being deleted. */
 export function useTenantNames() {
   return useQuery({
     queryKey: ["tenant-names"],

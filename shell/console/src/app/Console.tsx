@@ -1,9 +1,7 @@
-import { Button, Stack } from "@mantine/core";
-import { useQuery } from "@tanstack/react-query";
-import { api, bodyOf } from "../api/client";
+import type { Schemas } from "../api/client";
 import { useTenantNames } from "../api/tenants";
-import { setToken } from "../api/token";
-import { ErrorAlert } from "../ui/alerts";
+import { FirstAccount } from "../pages/accounts/FirstAccount";
+import { Profile } from "../pages/accounts/Profile";
 import { DialogHost } from "../ui/dialog";
 import { Loading, Page } from "../ui/Page";
 import { Frame } from "./Frame";
@@ -11,33 +9,24 @@ import { PAGES } from "./pages";
 import { useRoute } from "./route";
 import { ScopeContext } from "./scope";
 
-const NotFound = () => <Page title="Page not found" summary="This page does not exist or needs a global token." />;
+const NotFound = () => <Page title="Page not found" summary="This page does not exist or needs a global login." />;
 
-/** Resolves the token's scope and the route to a page. */
-export function Console() {
+/** Resolves the caller's scope and the route to a page. */
+export function Console({ caller }: { caller: Schemas["Scope"] }) {
   const route = useRoute();
-  const scope = useQuery({ queryKey: ["scope"], queryFn: () => bodyOf(api.GET("/scope")) });
-  const names = useTenantNames();
-  if (!scope.data || !names.data) {
-    const error = scope.error ?? names.error;
-    if (!error) return <Loading />;
-    return (
-      <Stack component="main" align="center" p="xl">
-        <ErrorAlert error={error} />
-        <Button onClick={() => setToken(null)}>Log out</Button>
-      </Stack>
-    );
-  }
+  const { data: names = [], isFetched } = useTenantNames();
+  if (!isFetched) return <Loading />;
 
-  const isGlobal = !scope.data.tenant;
-  const initialTenant = names.data.includes("default") ? "default" : (names.data[0] ?? "");
-  const tenant = scope.data.tenant ?? route.params.get("tenant") ?? initialTenant;
+  const isGlobal = !caller.tenant;
+  const chosen = caller.tenant ?? route.params.get("tenant");
+  const tenant = chosen || (names.includes("default") ? "default" : (names[0] ?? "default"));
   const pages = PAGES.filter((page) => isGlobal || !page.globalOnly);
-  const View = pages.find((page) => page.path === route.page)?.View ?? NotFound;
+  const View = route.page === "profile" ? Profile : (pages.find((page) => page.path === route.page)?.View ?? NotFound);
   return (
-    <ScopeContext value={{ tenant, isGlobal }}>
-      <Frame pages={pages} tenants={names.data}>
-        <DialogHost key={route.hash}>
+    <ScopeContext value={{ tenant, tenantChosen: Boolean(chosen), isGlobal, caller }}>
+      <Frame pages={pages} tenants={names}>
+        <DialogHost key={`${route.page}?${route.params}`}>
+          {caller.bootstrap && ["overview", "accounts", "profile"].includes(route.page) && <FirstAccount />}
           <View />
         </DialogHost>
       </Frame>

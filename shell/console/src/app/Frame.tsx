@@ -1,15 +1,20 @@
 import {
   ActionIcon,
+  Box,
   Burger,
+  Button,
   NativeSelect,
   NavLink,
   Text,
   useComputedColorScheme,
   useMantineColorScheme,
 } from "@mantine/core";
-import { Building2, LogOut, Moon, Sun } from "lucide-react";
+import { useMutation } from "@tanstack/react-query";
+import { Building2, LogOut, Moon, Sun, UserRound } from "lucide-react";
 import { useEffect, useRef, useState, type ReactNode } from "react";
-import { setToken } from "../api/token";
+import { logOut } from "../api/login";
+import { describeCaller } from "../pages/accounts/Profile";
+import { ErrorAlert } from "../ui/alerts";
 import { Status } from "../ui/values";
 import { Logo } from "./Logo";
 import { SECTIONS, type PageEntry } from "./pages";
@@ -29,14 +34,19 @@ function ThemeSwitch() {
 
 /** The top bar and navigation around a page. */
 export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenants: string[]; children: ReactNode }) {
-  const { page } = useRoute();
-  const { tenant, isGlobal } = useScope();
+  const { page, params } = useRoute();
+  const client = params.get("client");
+  const { tenant, tenantChosen, isGlobal, caller } = useScope();
+  const linkTo = (path: string) => href(path, tenantChosen ? { tenant } : {});
+  const offersAll = page === "overview";
+  const { name } = describeCaller(caller.who);
+  const logout = useMutation({ mutationFn: logOut });
   const [menuOpen, setMenuOpen] = useState(false);
   const main = useRef<HTMLElement>(null);
   useEffect(() => {
     main.current?.focus({ preventScroll: true });
     scrollTo(0, 0);
-  }, [page]);
+  }, [page, client]);
 
   return (
     <div className="frame">
@@ -53,17 +63,32 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
         {isGlobal ? (
           <NativeSelect
             aria-label="Current tenant"
-            w={190}
+            className="tenant-select"
             leftSection={<Building2 size={16} />}
-            data={[...new Set([...tenants, tenant])]}
-            value={tenant}
+            data={[...(offersAll ? [{ value: "", label: "All tenants" }] : []), ...new Set([...tenants, tenant])]}
+            value={offersAll && !tenantChosen ? "" : tenant}
             onChange={(event) => navigate(page, { tenant: event.target.value })}
           />
         ) : (
           <Status color="blue">{tenant}</Status>
         )}
+        <Button
+          component="a"
+          href={linkTo("profile")}
+          variant="default"
+          px={9}
+          fw={500}
+          flex="none"
+          aria-label={`Your login: ${name} · ${caller.role}`}
+          onClick={() => setMenuOpen(false)}
+        >
+          <UserRound size={16} />
+          <span className="caller">
+            {name} · {caller.role}
+          </span>
+        </Button>
         <ThemeSwitch />
-        <ActionIcon variant="default" size={36} aria-label="Log out" title="Log out" onClick={() => setToken(null)}>
+        <ActionIcon variant="default" size={36} aria-label="Log out" title="Log out" onClick={() => logout.mutate()}>
           <LogOut size={16} />
         </ActionIcon>
       </header>
@@ -78,9 +103,9 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
               .map(({ path, label, Icon }) => (
                 <NavLink
                   key={path}
-                  py={6}
+                  py={5}
                   label={label}
-                  href={href(path, { tenant })}
+                  href={linkTo(path)}
                   leftSection={<Icon size={16} />}
                   aria-current={path === page ? "page" : undefined}
                   onClick={() => setMenuOpen(false)}
@@ -90,6 +115,12 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
         ))}
       </nav>
       <main className="content" ref={main} tabIndex={-1}>
+        {logout.error && (
+          <Box mb="md">
+            You are still logged in.
+            <ErrorAlert error={logout.error} />
+          </Box>
+        )}
         {children}
       </main>
     </div>

@@ -1,42 +1,100 @@
-import { Button, Center, Code, Paper, Stack, Text, TextInput, Title } from "@mantine/core";
+import { Button, Center, Code, Divider, Paper, Stack, Title } from "@mantine/core";
+import { useDocumentTitle } from "@mantine/hooks";
 import { useMutation } from "@tanstack/react-query";
-import { cache } from "../api/cache";
-import { api } from "../api/client";
-import { setToken } from "../api/token";
-import { ErrorAlert } from "../ui/alerts";
-import { submitHandler, type FormValues } from "../ui/form";
+import { useEffect, useState } from "react";
+import { logIn, useConsoleSettings } from "../api/login";
+import { ErrorAlert, Warning } from "../ui/alerts";
+import type { FormValues } from "../ui/form";
+import { Form, FormError, TextInput } from "../ui/inputs";
+import { Note } from "../ui/Page";
+import { useBranding } from "./branding";
 import { Logo } from "./Logo";
 
-async function logIn(form: FormValues) {
-  const token = form.text("token").trim();
-  await api.GET("/scope", { headers: { Authorization: `Bearer ${encodeURIComponent(token)}` } });
-  // The previous token may have had a wider scope.
-  cache.removeQueries();
-  setToken(token);
+const SSO_ERRORS = new Map([
+  ["expired", "Single sign-on took too long, or did not start at the console's public URL. Try again."],
+  ["denied", "The identity provider refused the login, or you cancelled it."],
+  ["provider", "The identity provider is unreachable or sent an invalid response. The broker's log has the details."],
+  ["no_role", "None of your groups has a role in this console. Ask an administrator for access."],
+  ["unavailable", "The broker cannot store logins at the moment. Try again, or use an API token."],
+]);
+
+/** Reads `?login_error=` and removes it, so that a reload does not repeat the message. */
+function useSsoError() {
+  const [code] = useState(() => new URLSearchParams(location.search).get("login_error"));
+  useEffect(() => {
+    if (code) history.replaceState(null, "", location.pathname + location.hash);
+  }, [code]);
+  return code && (SSO_ERRORS.get(code) ?? "Single sign-on failed.");
 }
 
-export function Login() {
-  const login = useMutation({ mutationFn: logIn });
+function CredentialsForm({ byToken }: { byToken: boolean }) {
+  const login = useMutation({
+    mutationFn: (form: FormValues) =>
+      logIn(
+        byToken ? { token: form.text("token").trim() } : { name: form.text("name"), password: form.text("password") },
+      ),
+  });
+  return (
+    <Form submit={login.mutate} error={login.error}>
+      {byToken ? (
+        <>
+          <TextInput name="token" label="API token" type="password" required autoFocus />
+          <Note>
+            On its first start, the broker writes a token to its log and to <Code>bootstrap-token</Code> in the data
+            directory. If you lost yours, run <Code>mast token reset</Code>.
+          </Note>
+        </>
+      ) : (
+        <>
+          <TextInput
+            name="name"
+            label="Name"
+            description="For a tenant's account: TENANT:NAME"
+            autoComplete="username"
+            autoCapitalize="none"
+            required
+            autoFocus
+          />
+          <TextInput name="password" label="Password" type="password" autoComplete="current-password" required />
+        </>
+      )}
+      <FormError />
+      <Button type="submit" loading={login.isPending}>
+        Log in
+      </Button>
+    </Form>
+  );
+}
+
+/** `failure` is the reason why an existing login could not be checked. */
+export function Login({ failure }: { failure: Error | null }) {
+  const settings = useConsoleSettings().data;
+  const [byToken, setByToken] = useState(!settings?.accounts);
+  const ssoError = useSsoError();
+  useDocumentTitle(`Log in · ${useBranding().name}`);
   return (
     <Center component="main" mih="100vh" p="md">
       <Paper withBorder shadow="sm" p="xl" w="100%" maw={420}>
-        <form onSubmit={submitHandler(login.mutate)}>
-          <Stack>
-            <Logo />
-            <Title order={1} size="h3">
-              Log in to the console
-            </Title>
-            <TextInput name="token" label="API token" type="password" autoComplete="off" required autoFocus />
-            <ErrorAlert error={login.error} />
-            <Button type="submit" loading={login.isPending}>
-              Log in
-            </Button>
-            <Text size="sm" c="dimmed">
-              On its first start, mast writes a token to its log and to <Code>bootstrap-token</Code> in the data
-              directory. If you lost yours, run <Code>mast token reset</Code>.
-            </Text>
-          </Stack>
-        </form>
+        <Stack>
+          <Logo />
+          <Title order={1} size="h3">
+            Log in to the console
+          </Title>
+          <ErrorAlert error={failure} />
+          {ssoError && <Warning>{ssoError}</Warning>}
+          {settings?.oidc && (
+            <>
+              <Button component="a" href="api/v1/oidc-login" variant="light">
+                Use single sign-on
+              </Button>
+              <Divider label="or" />
+            </>
+          )}
+          <CredentialsForm key={String(byToken)} byToken={byToken} />
+          <Button variant="subtle" fw={500} onClick={() => setByToken(!byToken)}>
+            {byToken ? "Use a name and password" : "Use an API token"}
+          </Button>
+        </Stack>
       </Paper>
     </Center>
   );

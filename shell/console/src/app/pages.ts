@@ -7,26 +7,32 @@ import {
   Fingerprint,
   Gauge,
   KeyRound,
+  ListTree,
   Network,
-  Pin,
   Plug,
   Rss,
   ScrollText,
+  Send,
+  Settings2,
   ShieldCheck,
+  UserRoundCog,
   UsersRound,
   type LucideIcon,
 } from "lucide-react";
 import type { ComponentType } from "react";
+import { Accounts } from "../pages/accounts/Accounts";
 import { Audit } from "../pages/Audit";
 import { Authenticators } from "../pages/authenticators/Authenticators";
 import { Bans } from "../pages/bans/Bans";
 import { Clients } from "../pages/clients/Clients";
-import { Subscriptions } from "../pages/clients/Subscriptions";
 import { Cluster } from "../pages/Cluster";
 import { Listeners } from "../pages/listeners/Listeners";
+import { MqttClient } from "../pages/mqtt/MqttClient";
 import { Overview } from "../pages/overview/Overview";
 import { Retained } from "../pages/retained/Retained";
 import { Rules } from "../pages/rules/Rules";
+import { Settings } from "../pages/settings/Settings";
+import { Subscriptions } from "../pages/subscriptions/Subscriptions";
 import { Limits } from "../pages/tenants/Limits";
 import { Tenants } from "../pages/tenants/Tenants";
 import { Tokens } from "../pages/Tokens";
@@ -48,8 +54,9 @@ export const PAGES: PageEntry[] = [
   { path: "overview", label: "Overview", section: "Monitor", Icon: Activity, View: Overview },
   { path: "clients", label: "Clients", section: "Monitor", Icon: Plug, View: Clients },
   { path: "subscriptions", label: "Subscriptions", section: "Monitor", Icon: Rss, View: Subscriptions },
-  { path: "retained", label: "Retained", section: "Monitor", Icon: Pin, View: Retained },
+  { path: "topics", label: "Topics", section: "Monitor", Icon: ListTree, View: Retained },
   { path: "why", label: "Why", section: "Monitor", Icon: CircleHelp, View: Why },
+  { path: "mqtt", label: "MQTT client", section: "Monitor", Icon: Send, View: MqttClient },
   { path: "users", label: "Users", section: "Tenant settings", Icon: UsersRound, View: Users },
   { path: "rules", label: "Rules", section: "Tenant settings", Icon: ShieldCheck, View: Rules },
   { path: "limits", label: "Limits", section: "Tenant settings", Icon: Gauge, View: Limits },
@@ -64,7 +71,9 @@ export const PAGES: PageEntry[] = [
   },
   { path: "listeners", label: "Listeners", section: "Administration", Icon: Cable, View: Listeners, globalOnly: true },
   { path: "bans", label: "Bans", section: "Administration", Icon: Ban, View: Bans },
+  { path: "accounts", label: "Accounts", section: "Administration", Icon: UserRoundCog, View: Accounts },
   { path: "tokens", label: "Tokens", section: "Administration", Icon: KeyRound, View: Tokens },
   { path: "audit", label: "Audit", section: "Administration", Icon: ScrollText, View: Audit },
   { path: "cluster", label: "Cluster", section: "Administration", Icon: Network, View: Cluster, globalOnly: true },
+  { path: "settings", label: "Settings", section: "Administration", Icon: Settings2, View: Settings, globalOnly: true },
 ];

@@ -9,7 +9,7 @@ function subscribe(notify: () => void) {
 export function useRoute() {
   const hash = useSyncExternalStore(subscribe, () => location.hash);
   const [page, query] = hash.slice("#/".length).split("?");
-  return { hash, page: page || "overview", params: new URLSearchParams(query) };
+  return { page: page || "overview", params: new URLSearchParams(query) };
 }
 
 export const href = (page: string, params: Record<string, string>) => `#/${page}?${new URLSearchParams(params)}`;

@@ -1,11 +1,28 @@
 import { createContext, useContext } from "react";
+import type { Schemas } from "../api/client";
+
+export type Role = Schemas["Role"];
+
+/** Each role includes those before it. */
+const ROLES: Role[] = ["viewer", "operator", "admin"];
 
 interface Scope {
   /** The tenant on screen. */
   tenant: string;
-  /** Whether the token covers all tenants and the broker itself. */
+  /** Whether `tenant` comes from the route or the login instead of being the default. */
+  tenantChosen: boolean;
+  /** Whether the login covers all tenants and the broker itself. */
   isGlobal: boolean;
+  caller: Schemas["Scope"];
 }
 
-export const ScopeContext = createContext<Scope>({ tenant: "", isGlobal: false });
-export const useScope = () => useContext(ScopeContext);
+export const ScopeContext = createContext<Scope | null>(null);
+
+export function useScope() {
+  const scope = useContext(ScopeContext);
+  if (!scope) throw new Error("useScope requires a login");
+  return scope;
+}
+
+/** Whether the login has at least this role. An operation's role is its `x-role` in the OpenAPI document. */
+export const useHasRole = (role: Role) => ROLES.indexOf(useScope().caller.role) >= ROLES.indexOf(role);

@@ -29,11 +29,11 @@ export function Audit() {
           Action: (record) => <Status color={ACTION_COLORS[record.action] ?? "blue"}>{record.action}</Status>,
           Object: (record) => <Literal>{record.object}</Literal>,
           Tenant: (record) => record.tenant ?? "–",
-          Token: (record) => <Literal>{record.who}</Literal>,
+          By: (record) => <Literal>{record.who}</Literal>,
         }}
         actions={({ object, before, after }) =>
           (before ?? after) != null && (
-            <RowButton label="Details">
+            <RowButton label="Details" needs="viewer">
               <Dialog title={object}>
                 <Snapshot title="Before" value={before} />
                 <Snapshot title="After" value={after} />

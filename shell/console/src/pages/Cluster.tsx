@@ -1,10 +1,11 @@
-import { Checkbox, TextInput } from "@mantine/core";
+import { Checkbox, Group } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf, hasCode, type Schemas } from "../api/client";
 import { ErrorAlert, Warning } from "../ui/alerts";
 import { DataTable } from "../ui/DataTable";
 import { ConfirmButton, FormDialog, RowButton } from "../ui/dialog";
 import { formatBytes, formatCount } from "../ui/format";
+import { TextInput } from "../ui/inputs";
 import { Heading, Loading, Note, Page } from "../ui/Page";
 import { Facts, Literal, Meter, Status } from "../ui/values";
 
@@ -20,7 +21,7 @@ async function loadCluster(): Promise<Schemas["ClusterView"]> {
   try {
     return await bodyOf(api.GET("/cluster"));
   } catch (error) {
-    if (hasCode(error, "no_cluster")) return { nodes: [], problems: [] };
+    if (hasCode(error, "no_cluster")) return { nodes: [], problems: [], streams: [], partitions: 0 };
     throw error;
   }
 }
@@ -30,7 +31,7 @@ function DrainButton({ node }: { node: Schemas["NodeView"] }) {
   const params = { path: { node: node.name } };
   if (node.state === "draining") {
     return (
-      <RowButton label="Resume">
+      <RowButton label="Resume" needs="operator">
         <FormDialog
           title={`Stop draining ${node.name}?`}
           verb="Resume"
@@ -44,6 +45,7 @@ function DrainButton({ node }: { node: Schemas["NodeView"] }) {
   return (
     <ConfirmButton
       verb="Drain"
+      needs="operator"
       subject={node.name}
       submit={(form) =>
         api.POST("/cluster/nodes/{node}/drain", {
@@ -59,21 +61,37 @@ function DrainButton({ node }: { node: Schemas["NodeView"] }) {
   );
 }
 
-function Stream({ stream }: { stream: Schemas["StreamView"] }) {
-  const replicas = stream.replicas.map(
-    ({ name, offline, current, lag }) =>
-      `${name}: ${offline ? "offline" : current ? "current" : `${formatCount(lag)} behind`}`,
-  );
+function Storage({ cluster: { stream: total, streams, partitions } }: { cluster: Schemas["ClusterView"] }) {
   return (
     <>
       <Heading>Storage</Heading>
       <Facts
         facts={{
-          Leader: stream.leader ?? <Status color="red">None</Status>,
-          Messages: formatCount(stream.messages),
-          Size: <Meter label="Stream size" used={stream.bytes} limit={stream.max_bytes} format={formatBytes} />,
-          "Configured copies": stream.wanted,
-          Replicas: replicas.join("\n") || "None",
+          "Log partitions": partitions,
+          Messages: total && formatCount(total.messages),
+          Size: total && <Meter label="Storage" used={total.bytes} limit={total.max_bytes} format={formatBytes} />,
+        }}
+      />
+      <DataTable
+        label="Streams"
+        empty="No stream responds."
+        items={streams}
+        columns={{
+          Stream: (stream) => <Literal>{stream.name}</Literal>,
+          Leader: (stream) => stream.leader ?? <Status color="red">None</Status>,
+          Messages: (stream) => formatCount(stream.messages),
+          Size: (stream) => formatBytes(stream.bytes),
+          "Configured copies": (stream) => stream.wanted,
+          Replicas: ({ replicas }) => (
+            <Group gap={4}>
+              {replicas.length === 0 && "–"}
+              {replicas.map(({ name, offline, current, lag }) => (
+                <Status key={name} color={offline ? "red" : current ? "green" : "yellow"}>
+                  {name}: {offline ? "offline" : current ? "current" : `${formatCount(lag)} behind`}
+                </Status>
+              ))}
+            </Group>
+          ),
         }}
       />
     </>
@@ -114,7 +132,7 @@ export function Cluster() {
           actions={(node) => <DrainButton node={node} />}
         />
       )}
-      {data?.stream && <Stream stream={data.stream} />}
+      {data && data.nodes.length > 0 && <Storage cluster={data} />}
     </Page>
   );
 }

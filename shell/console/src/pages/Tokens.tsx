@@ -1,11 +1,12 @@
-import { Button, Checkbox, CopyButton, TextInput } from "@mantine/core";
+import { Button, CopyButton } from "@mantine/core";
 import { api, bodyOf, hasCode, type Schemas } from "../api/client";
-import { setToken } from "../api/token";
-import { useScope } from "../app/scope";
+import { logIn } from "../api/login";
+import { useScope, type Role } from "../app/scope";
 import { Warning } from "../ui/alerts";
 import { ConfirmButton, Dialog, DialogButton, FormDialog } from "../ui/dialog";
-import { ExpiryField, TenantField } from "../ui/fields";
+import { ExpiryField, RoleField, TenantField } from "../ui/fields";
 import type { FormValues } from "../ui/form";
+import { TextInput } from "../ui/inputs";
 import { Page } from "../ui/Page";
 import { PagedTable } from "../ui/PagedTable";
 import { CodeBlock, Literal, Status, Time } from "../ui/values";
@@ -33,13 +34,17 @@ async function create(form: FormValues) {
   const body = {
     description: form.text("description"),
     tenant: form.optional("tenant"),
-    read_only: form.checked("read_only"),
+    role: form.text("role") as Role,
     expires_in: form.number("expires_in"),
   };
   const created = await bodyOf(api.POST("/tokens", { body }));
   if (created.bootstrap_revoked) {
     // If this tab was using the bootstrap token, continue with its replacement.
-    await api.GET("/scope").catch((error: unknown) => hasCode(error, "token_unknown") && setToken(created.token));
+    await api
+      .GET("/scope")
+      .catch((error: unknown) => (hasCode(error, "token_unknown") ? logIn({ token: created.token }) : undefined))
+      // The secret must be shown even if that fails.
+      .catch(() => undefined);
   }
   return <Secret created={created} />;
 }
@@ -53,7 +58,7 @@ function TokenForm() {
         <TenantField initial={tenant} />
         <ExpiryField />
       </div>
-      <Checkbox name="read_only" label="Read-only" />
+      <RoleField initial="admin" />
     </FormDialog>
   );
 }
@@ -78,7 +83,7 @@ export function Tokens() {
           ID: (token) => <Literal>{token.id}</Literal>,
           Description: (token) => token.description || "–",
           Scope: (token) => token.tenant ?? <Status color="blue">Global</Status>,
-          Access: (token) => (token.read_only ? "Read-only" : "Writable"),
+          Role: (token) => token.role,
           Created: (token) => <Time ms={token.created} />,
           Expires: (token) => <Time ms={token.expires} absent="Never" />,
         }}

@@ -14,6 +14,15 @@ export interface TableProps<Item> {
   rowKey?: (item: Item) => string | number;
 }
 
+export const Empty = ({ children }: { children: string }) => (
+  <Paper withBorder p={48}>
+    <Stack align="center" ta="center" gap="xs" c="dimmed">
+      <Inbox size={28} strokeWidth={1.5} />
+      <Note>{children}</Note>
+    </Stack>
+  </Paper>
+);
+
 export function DataTable<Item>({
   label,
   empty,
@@ -22,19 +31,10 @@ export function DataTable<Item>({
   rowKey,
   items,
 }: TableProps<Item> & { items: Item[] }) {
-  if (items.length === 0) {
-    return (
-      <Paper withBorder p={48}>
-        <Stack align="center" ta="center" gap="xs" c="dimmed">
-          <Inbox size={28} strokeWidth={1.5} />
-          <Note>{empty}</Note>
-        </Stack>
-      </Paper>
-    );
-  }
+  if (items.length === 0) return <Empty>{empty}</Empty>;
   return (
     <Paper withBorder className="table" role="region" aria-label={label} tabIndex={0}>
-      <Table highlightOnHover horizontalSpacing="md" verticalSpacing="xs">
+      <Table highlightOnHover horizontalSpacing="sm" verticalSpacing="xs">
         <Table.Thead>
           <Table.Tr>
             {Object.keys(columns).map((heading) => (

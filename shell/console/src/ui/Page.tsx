@@ -1,6 +1,7 @@
 import { Box, Center, Group, Loader, Stack, Text, Title } from "@mantine/core";
 import { useDocumentTitle } from "@mantine/hooks";
 import type { ReactNode } from "react";
+import { useBranding } from "../app/branding";
 
 interface Props {
   title: string;
@@ -10,7 +11,7 @@ interface Props {
 }
 
 export function Page({ title, summary, actions, children }: Props) {
-  useDocumentTitle(`${title} · mast`);
+  useDocumentTitle(`${title} · ${useBranding().name}`);
   return (
     <Stack>
       <Group mb={4}>

@@ -1,19 +1,22 @@
 import { Stack, Tabs } from "@mantine/core";
-import type { ReactNode } from "react";
+import { useState, type ReactNode } from "react";
 
 /** Tabs by label. Only the selected one is mounted, so the others do not poll. */
 export function TabSet({ tabs }: { tabs: Record<string, ReactNode> }) {
+  const [chosen, setChosen] = useState<string | null>(null);
+  // The values become element IDs, which cannot contain spaces.
+  const values = Object.keys(tabs).map(encodeURIComponent);
   return (
-    <Tabs defaultValue="0" keepMounted={false}>
+    <Tabs value={values.find((value) => value === chosen) ?? values[0]} onChange={setChosen} keepMounted={false}>
       <Tabs.List mb="md">
-        {Object.keys(tabs).map((label, index) => (
-          <Tabs.Tab key={label} value={String(index)}>
+        {Object.keys(tabs).map((label) => (
+          <Tabs.Tab key={label} value={encodeURIComponent(label)}>
             {label}
           </Tabs.Tab>
         ))}
       </Tabs.List>
-      {Object.entries(tabs).map(([label, content], index) => (
-        <Tabs.Panel key={label} value={String(index)}>
+      {Object.entries(tabs).map(([label, content]) => (
+        <Tabs.Panel key={label} value={encodeURIComponent(label)}>
           <Stack>{content}</Stack>
         </Tabs.Panel>
       ))}

@@ -27,6 +27,6 @@ export const Warning = ({ children }: { children: ReactNode }) => (
   </Alert>
 );
 
-export function MissingEdges({ edges }: { edges?: string[] }) {
+export function MissingEdges({ edges }: { edges?: string[] | null }) {
   return edges?.length ? <Warning>This view is incomplete: no response from {edges.join(", ")}.</Warning> : null;
 }

@@ -2,8 +2,9 @@ import { Button, Group, Modal, Stack, type ButtonProps } from "@mantine/core";
 import { useMutation } from "@tanstack/react-query";
 import { createContext, isValidElement, useContext, useRef, useState, type ReactNode } from "react";
 import { cache } from "../api/cache";
-import { ErrorAlert } from "./alerts";
-import { submitHandler, type FormValues } from "./form";
+import { useHasRole, type Role } from "../app/scope";
+import type { FormValues } from "./form";
+import { Form, FormError } from "./inputs";
 
 const ShowDialog = createContext<(dialog: ReactNode) => void>(() => undefined);
 
@@ -27,11 +28,12 @@ export function DialogHost({ children }: { children: ReactNode }) {
   );
 }
 
-type OpenerProps = Omit<ButtonProps, "children"> & { label: string; children: ReactNode };
+type OpenerProps = Omit<ButtonProps, "children"> & { label: string; needs?: Role; children: ReactNode };
 
-/** A button that opens its child dialog. */
-export function DialogButton({ label, children, ...props }: OpenerProps) {
+/** A button that opens its child dialog. It is hidden from roles below `needs`. */
+export function DialogButton({ label, needs = "admin", children, ...props }: OpenerProps) {
   const show = useContext(ShowDialog);
+  if (!useHasRole(needs)) return null;
   return (
     <Button {...props} onClick={() => show(children)}>
       {label}
@@ -79,32 +81,30 @@ export function FormDialog({ title, verb = "Save", danger, submit, children }: F
     change.mutate(form, { onSuccess: (next) => show(isValidElement(next) ? next : null) });
   return (
     <Dialog title={title}>
-      <form autoComplete="off" onSubmit={submitHandler(send)}>
-        <Stack>
-          {children}
-          <Stack className="form-footer">
-            <ErrorAlert error={change.error} />
-            <Group justify="end" gap="xs">
-              <Button variant="default" onClick={() => show(null)}>
-                Cancel
-              </Button>
-              <Button type="submit" color={danger ? "red" : undefined} loading={change.isPending}>
-                {verb}
-              </Button>
-            </Group>
-          </Stack>
+      <Form submit={send} error={change.error}>
+        {children}
+        <Stack className="form-footer">
+          <FormError />
+          <Group justify="end" gap="xs">
+            <Button variant="default" onClick={() => show(null)}>
+              Cancel
+            </Button>
+            <Button type="submit" color={danger ? "red" : undefined} loading={change.isPending}>
+              {verb}
+            </Button>
+          </Group>
         </Stack>
-      </form>
+      </Form>
     </Dialog>
   );
 }
 
-type ConfirmProps = Pick<FormProps, "submit" | "children"> & { verb: string; subject: string };
+type ConfirmProps = Pick<FormProps, "submit" | "children"> & { verb: string; subject: string; needs?: Role };
 
 /** A destructive row action. The children explain its consequence. */
-export function ConfirmButton({ verb, subject, ...form }: ConfirmProps) {
+export function ConfirmButton({ verb, subject, needs, ...form }: ConfirmProps) {
   return (
-    <RowButton label={verb} color="red">
+    <RowButton label={verb} needs={needs} color="red">
       <FormDialog danger title={`${verb} ${subject}?`} verb={verb} {...form} />
     </RowButton>
   );

@@ -1,9 +1,9 @@
 // Fields that several forms share.
-import { NativeSelect, TextInput } from "@mantine/core";
 import { useDebouncedCallback } from "@mantine/hooks";
 import { Search } from "lucide-react";
 import { useTenantNames } from "../api/tenants";
-import { useScope } from "../app/scope";
+import { useScope, type Role } from "../app/scope";
+import { NativeSelect, TextInput } from "./inputs";
 
 const DAY_SECONDS = 86_400;
 const LIFETIMES = [
@@ -15,7 +15,7 @@ const LIFETIMES = [
 
 export const ExpiryField = () => <NativeSelect name="expires_in" label="Expires" data={LIFETIMES} />;
 
-/** Hidden for a tenant token, whose tenant the server fills in. */
+/** Hidden for a tenant's login, whose tenant the server fills in. */
 export function TenantField({ initial = "" }: { initial?: string }) {
   const { isGlobal } = useScope();
   const names = useTenantNames().data ?? [];
@@ -33,15 +33,44 @@ export function TenantField({ initial = "" }: { initial?: string }) {
 }
 
 export function SearchField({ label, onSearch }: { label: string; onSearch: (text: string | undefined) => void }) {
-  const search = useDebouncedCallback(onSearch, 250);
+  const search = useDebouncedCallback(onSearch, 350);
   return (
     <TextInput
       type="search"
       aria-label={label}
       placeholder={label}
-      w={260}
+      flex="1 1 220px"
+      maw={360}
       leftSection={<Search size={15} />}
       onChange={(event) => search(event.target.value || undefined)}
+    />
+  );
+}
+
+export const ROLE_SUMMARIES: Record<Role, string> = {
+  viewer: "reads and subscribes",
+  operator: "reads, publishes and acts on clients",
+  admin: "has full access, including settings and credentials",
+};
+
+export function RoleField({ initial }: { initial: Role }) {
+  const roles = Object.entries(ROLE_SUMMARIES).map(([value, summary]) => ({ value, label: `${value}: ${summary}` }));
+  return <NativeSelect name="role" label="Role" data={roles} defaultValue={initial} />;
+}
+
+interface ChoiceProps<Value> {
+  label: string;
+  /** Values by their text. The first is selected initially. */
+  options: Record<string, Value>;
+  onChoose: (value: Value) => void;
+}
+
+export function Choice<Value>({ label, options, onChoose }: ChoiceProps<Value>) {
+  return (
+    <NativeSelect
+      aria-label={label}
+      data={Object.keys(options)}
+      onChange={(event) => onChoose(options[event.target.value] as Value)}
     />
   );
 }

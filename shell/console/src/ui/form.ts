@@ -1,4 +1,5 @@
 import type { SyntheticEvent } from "react";
+import { fieldError } from "../api/client";
 
 /** Reads a submitted form by field name. */
 export class FormValues {
@@ -15,6 +16,11 @@ export class FormValues {
 
   number(name: string) {
     return this.text(name) ? Number(this.text(name)) : undefined;
+  }
+
+  file(name: string) {
+    const value = this.data.get(name);
+    return value instanceof File && value.name ? value : undefined;
   }
 
   checked(name: string) {
@@ -41,7 +47,7 @@ export class FormValues {
     return Object.fromEntries(
       this.lines(name).map((line) => {
         const equals = line.indexOf("=");
-        if (equals < 1) throw new Error(`Invalid line "${line}" in ${name}: expected name=value.`);
+        if (equals < 1) throw fieldError(name, `Invalid line "${line}": expected name=value.`);
         return [line.slice(0, equals), line.slice(equals + 1)];
       }),
     );

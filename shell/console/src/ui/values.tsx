@@ -29,6 +29,10 @@ export function Status({
   );
 }
 
+export const ConnectionState = ({ connected }: { connected: boolean }) => (
+  <Status color={connected ? "green" : "gray"}>{connected ? "Connected" : "Offline"}</Status>
+);
+
 export const Locked = () => (
   <Status color="gray">
     <Lock size={10} /> Configuration file
@@ -37,7 +41,9 @@ export const Locked = () => (
 
 export function Time({ ms, absent = "–" }: { ms?: number | null; absent?: string }) {
   return ms ? (
-    <time>{new Date(ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" })}</time>
+    <time>
+      {new Date(ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" })}
+    </time>
   ) : (
     absent
   );

@@ -1,17 +1,23 @@
-import { Checkbox, Textarea } from "@mantine/core";
-import { api, bodyOf, ifMatch, type Schemas } from "../../api/client";
+import { Checkbox } from "@mantine/core";
+import { api, bodyOf, fieldError, ifMatch, type Schemas } from "../../api/client";
 import { Warning } from "../../ui/alerts";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
+import { Textarea } from "../../ui/inputs";
 
 const JWT = { section: "[jwt]", template: { algorithms: ["RS256"], jwks_url: "", issuer: "", tenant_claim: "tenant" } };
 const HTTP = { section: "[http_auth]", template: { url: "", headers: [], timeout: "5s" } };
 
 function parseSettings(text: string) {
-  const settings: Schemas["NewAuthenticator"]["settings"] = JSON.parse(text);
+  let settings: Schemas["NewAuthenticator"]["settings"];
+  try {
+    settings = JSON.parse(text);
+  } catch (error) {
+    throw fieldError("settings", (error as SyntaxError).message);
+  }
   // The API returns each header as "name: ...". Sending that back would overwrite the secret.
   if ([settings?.headers].flat().some((header) => String(header).endsWith(": ..."))) {
-    throw new Error("The broker does not return header values. Enter them again to change the settings.");
+    throw fieldError("settings", "The broker does not return header values. Enter them again to change the settings.");
   }
   return settings;
 }

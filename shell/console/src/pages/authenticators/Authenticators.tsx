@@ -1,8 +1,9 @@
 import { api, ifMatch, type Schemas } from "../../api/client";
 import { ConfirmButton, RowButton } from "../../ui/dialog";
-import { Page } from "../../ui/Page";
+import { Heading, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Locked, Status } from "../../ui/values";
+import { ChainForm } from "../listeners/forms";
 import { AuthenticatorForm } from "./AuthenticatorForm";
 
 const PURPOSES: Record<string, string> = {
@@ -38,7 +39,10 @@ function Actions({ authenticator }: { authenticator: Schemas["AuthenticatorView"
 
 export function Authenticators() {
   return (
-    <Page title="Authenticators" summary="How clients prove their identity. Set their order on the Listeners page.">
+    <Page
+      title="Authenticators"
+      summary="How clients prove their identity. Each listener tries its authenticators in order."
+    >
       <PagedTable
         label="Authenticators"
         empty="No authenticators."
@@ -50,6 +54,22 @@ export function Authenticators() {
           Listeners: ({ listeners }) => <Literal>{listeners.join(", ")}</Literal>,
         }}
         actions={(authenticator) => <Actions authenticator={authenticator} />}
+      />
+      <Heading>Order by listener</Heading>
+      <PagedTable
+        label="Listeners"
+        empty="No listeners."
+        load={(query) => api.GET("/listeners", { params: { query } })}
+        rowKey={(listener) => listener.name}
+        columns={{
+          Listener: ({ name }) => <Literal>{name}</Literal>,
+          Order: ({ authenticators }) => authenticators.join(" → ") || "None",
+        }}
+        actions={(listener) => (
+          <RowButton label="Reorder">
+            <ChainForm listener={listener} />
+          </RowButton>
+        )}
       />
     </Page>
   );

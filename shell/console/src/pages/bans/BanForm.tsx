@@ -1,10 +1,11 @@
-import { NativeSelect, TextInput } from "@mantine/core";
+import { useState } from "react";
 import { api } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { Warning } from "../../ui/alerts";
 import { FormDialog } from "../../ui/dialog";
 import { ExpiryField, TenantField } from "../../ui/fields";
 import type { FormValues } from "../../ui/form";
+import { NativeSelect, TextInput } from "../../ui/inputs";
 
 const KINDS = [
   { value: "client_id", label: "Client ID (* matches any text)" },
@@ -15,7 +16,7 @@ const KINDS = [
 const create = (form: FormValues) =>
   api.POST("/bans", {
     body: {
-      [form.text("kind")]: form.text("value"),
+      [form.text("kind")]: form.text(form.text("kind")),
       tenant: form.optional("tenant"),
       reason: form.text("reason"),
       expires_in: form.number("expires_in"),
@@ -24,12 +25,13 @@ const create = (form: FormValues) =>
 
 export function BanForm({ client }: { client?: string }) {
   const { tenant } = useScope();
+  const [kind, setKind] = useState("client_id");
   return (
     <FormDialog danger title="New ban" verb="Ban" submit={create}>
       {client?.includes("*") && <Warning>This client ID contains *, so the ban can also match other clients.</Warning>}
       <div className="columns">
-        <NativeSelect name="kind" label="Match by" data={KINDS} />
-        <TextInput name="value" label="Value" defaultValue={client} required data-autofocus />
+        <NativeSelect name="kind" label="Match by" data={KINDS} onChange={(event) => setKind(event.target.value)} />
+        <TextInput name={kind} label="Value" defaultValue={client} required data-autofocus />
         <TenantField initial={tenant} />
         <ExpiryField />
       </div>

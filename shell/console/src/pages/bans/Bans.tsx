@@ -13,7 +13,7 @@ export function Bans() {
       title="Bans"
       summary="Matching clients are disconnected and cannot log in."
       actions={
-        <DialogButton label="New ban">
+        <DialogButton label="New ban" needs="operator">
           <BanForm />
         </DialogButton>
       }
@@ -40,6 +40,7 @@ export function Bans() {
           ) : (
             <ConfirmButton
               verb="Remove"
+              needs="operator"
               subject={`the ban on ${subjectOf(ban)}`}
               submit={() => api.DELETE("/bans/{id}", { params: { path: { id: ban.id } } })}
             >

@@ -6,16 +6,15 @@ import { useScope } from "../../app/scope";
 import { ErrorAlert, Warning } from "../../ui/alerts";
 import { DialogButton, FormDialog } from "../../ui/dialog";
 import { formatBytes, formatCount, yesNo } from "../../ui/format";
-import { Heading, Loading, Page } from "../../ui/Page";
+import { Loading, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Facts, Status, Time } from "../../ui/values";
+import { TabSet } from "../../ui/TabSet";
+import { ConnectionState, Facts, Time } from "../../ui/values";
 import { BanForm } from "../bans/BanForm";
+import { SUBSCRIPTION_COLUMNS } from "../subscriptions/SubscriberTable";
 import { DropTable } from "../why/Drops";
-import { SUBSCRIPTION_COLUMNS } from "./Subscriptions";
-
-export const ConnectionState = ({ connected }: { connected: boolean }) => (
-  <Status color={connected ? "green" : "gray"}>{connected ? "Connected" : "Offline"}</Status>
-);
+import { Queue } from "./Queue";
+import { Trace } from "./Trace";
 
 function SessionFacts({ session }: { session: Schemas["SessionView"] }) {
   const { connection } = session;
@@ -24,6 +23,7 @@ function SessionFacts({ session }: { session: Schemas["SessionView"] }) {
       facts={{
         State: <ConnectionState connected={session.connected} />,
         Since: <Time ms={connection?.since ?? session.away_since} />,
+        "Last disconnect": session.last_disconnect,
         User: session.user ?? "Anonymous",
         Type: session.client_type,
         Edge: session.node,
@@ -47,7 +47,7 @@ function SessionFacts({ session }: { session: Schemas["SessionView"] }) {
 export function ClientDetail({ client }: { client: string }) {
   const { tenant } = useScope();
   const params = { path: { tenant, client } };
-  const { data, error, isPending } = useQuery({
+  const { data, error, isFetched } = useQuery({
     queryKey: ["session", params],
     queryFn: () => bodyOf(api.GET("/tenants/{tenant}/sessions/{client}", { params })),
   });
@@ -56,7 +56,7 @@ export function ClientDetail({ client }: { client: string }) {
   const actions = (
     <>
       {session?.connected && (
-        <DialogButton label="Disconnect" variant="default">
+        <DialogButton label="Disconnect" needs="operator" variant="default">
           <FormDialog
             danger
             title={`Disconnect ${client}?`}
@@ -68,7 +68,7 @@ export function ClientDetail({ client }: { client: string }) {
         </DialogButton>
       )}
       {session?.connected === false && (
-        <DialogButton label="End session" variant="default">
+        <DialogButton label="End session" needs="operator" variant="default">
           <FormDialog
             danger
             title={`End the session of ${client}?`}
@@ -79,7 +79,7 @@ export function ClientDetail({ client }: { client: string }) {
           </FormDialog>
         </DialogButton>
       )}
-      <DialogButton label="Ban" color="red" variant="light">
+      <DialogButton label="Ban" needs="operator" color="red" variant="light">
         <BanForm client={client} />
       </DialogButton>
     </>
@@ -95,24 +95,30 @@ export function ClientDetail({ client }: { client: string }) {
       actions={actions}
     >
       {ended ? <Warning>This client has no session.</Warning> : <ErrorAlert error={error} />}
-      {isPending && <Loading />}
-      {session && (
-        <>
-          <SessionFacts session={session} />
-          <Heading>Subscriptions</Heading>
-          <PagedTable
-            label="Subscriptions"
-            empty="This client has no subscriptions."
-            inputs={[tenant, client]}
-            load={(query) =>
-              api.GET("/tenants/{tenant}/sessions/{client}/subscriptions", { params: { ...params, query } })
-            }
-            columns={SUBSCRIPTION_COLUMNS}
-          />
-        </>
+      {!isFetched && <Loading />}
+      {session && <SessionFacts session={session} />}
+      {isFetched && (
+        <TabSet
+          tabs={{
+            ...(session && {
+              Subscriptions: (
+                <PagedTable
+                  label="Subscriptions"
+                  empty="This client has no subscriptions."
+                  inputs={[tenant, client]}
+                  load={(query) =>
+                    api.GET("/tenants/{tenant}/sessions/{client}/subscriptions", { params: { ...params, query } })
+                  }
+                  columns={SUBSCRIPTION_COLUMNS}
+                />
+              ),
+              Queue: <Queue client={client} />,
+            }),
+            "Dropped messages": <DropTable client={client} />,
+            "Packet trace": <Trace client={client} />,
+          }}
+        />
       )}
-      <Heading>Dropped messages</Heading>
-      <DropTable client={client} />
     </Page>
   );
 }

@@ -4,7 +4,7 @@ import { yesNo } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Locked, Status } from "../../ui/values";
-import { CertificateForm, ChainForm, ListenerForm } from "./forms";
+import { CertificateForm, ListenerForm } from "./forms";
 
 function Actions({ listener }: { listener: Schemas["ListenerView"] }) {
   const { name, kind, owner } = listener;
@@ -31,7 +31,7 @@ export function Listeners() {
   return (
     <Page
       title="Listeners"
-      summary="The addresses that accept MQTT connections. Select a listener's authenticators to reorder them."
+      summary="The addresses that accept MQTT connections."
       actions={
         <DialogButton label="New listener">
           <ListenerForm />
@@ -50,11 +50,7 @@ export function Listeners() {
           Tenant: (listener) => listener.tenant ?? "All",
           Anonymous: (listener) => yesNo(listener.allow_anonymous),
           "Max. clients": (listener) => listener.max_connections || "–",
-          Authenticators: (listener) => (
-            <RowButton label={listener.authenticators.join(" → ") || "None"}>
-              <ChainForm listener={listener} />
-            </RowButton>
-          ),
+          Authenticators: (listener) => listener.authenticators.join(" → ") || "None",
         }}
         actions={(listener) => <Actions listener={listener} />}
       />

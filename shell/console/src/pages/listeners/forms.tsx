@@ -1,10 +1,11 @@
-import { Checkbox, NativeSelect, Textarea, TextInput } from "@mantine/core";
+import { Checkbox } from "@mantine/core";
 import { useState } from "react";
 import { api, ifMatch, type Schemas } from "../../api/client";
 import { Warning } from "../../ui/alerts";
 import { FormDialog } from "../../ui/dialog";
 import { TenantField } from "../../ui/fields";
 import type { FormValues } from "../../ui/form";
+import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
 
 type Listener = Schemas["ListenerView"];
 
@@ -84,7 +85,7 @@ export function ListenerForm() {
           ]}
         />
         <TextInput name="bind" label="IP addresses" defaultValue="127.0.0.1" required />
-        <TextInput name="port" label="Port" type="number" min={0} max={65535} required />
+        <TextInput name="port" label="Port" type="number" min={1} max={65535} required />
         <TenantField />
         <TextInput name="max_connections" label="Maximum connections" type="number" min={0} placeholder="No limit" />
       </div>

@@ -2,17 +2,19 @@ import { Paper, useComputedColorScheme } from "@mantine/core";
 import { useElementSize } from "@mantine/hooks";
 import { useEffect, useRef } from "react";
 import uPlot from "uplot";
-import { formatCount } from "../../ui/format";
+import { formatBytes, formatCount } from "../../ui/format";
 import { Heading } from "../../ui/Page";
 import type { Sample } from "./samples";
 
 export interface Series {
   label: string;
   color: string;
+  bytes?: boolean;
   read: (sample: Sample, previous?: Sample) => number | null;
 }
 
 const MIN_SPAN_SECONDS = 30;
+const POWERS_OF_TWO = Array.from({ length: 50 }, (_, power) => 2 ** power);
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
 const clock = (seconds: number) => new Date(seconds * 1000).toLocaleTimeString("en-GB");
 
@@ -25,10 +27,11 @@ function legendValue(format: (value: number) => string): uPlot.Series.Value {
 }
 
 function options(series: Series[], width: number, dark: boolean): uPlot.Options {
+  const bytes = series[0]?.bytes;
   const axis = { stroke: dark ? "#9ea8bb" : "#5a6475", ticks: { show: false } };
   return {
     width,
-    height: 190,
+    height: 180,
     cursor: { y: false, drag: { x: false } },
     scales: {
       x: { range: (_plot, min, max) => [Math.min(min, max - MIN_SPAN_SECONDS), max] },
@@ -38,9 +41,10 @@ function options(series: Series[], width: number, dark: boolean): uPlot.Options 
       { ...axis, size: 28, space: 90, grid: { show: false }, values: (_plot, ticks) => ticks.map(clock) },
       {
         ...axis,
-        size: 44,
+        size: bytes ? 62 : 44,
+        ...(bytes && { incrs: POWERS_OF_TWO }),
         grid: { stroke: "#8891a52b", width: 1 },
-        values: (_plot, ticks) => ticks.map((tick) => compact.format(tick)),
+        values: (_plot, ticks) => ticks.map((tick) => (bytes ? formatBytes(tick) : compact.format(tick))),
       },
     ],
     series: [
@@ -51,7 +55,7 @@ function options(series: Series[], width: number, dark: boolean): uPlot.Options 
         fill: `${color}18`,
         width: 2,
         points: { show: false },
-        value: legendValue(formatCount),
+        value: legendValue(bytes ? formatBytes : formatCount),
       })),
     ],
   };
@@ -74,7 +78,7 @@ export function Chart({ title, series, samples }: { title: string; series: Serie
   // A new width or theme creates a new plot, which needs the data again.
   useEffect(() => {
     plot.current?.setData([
-      samples.map((sample) => sample.seconds),
+      samples.map((sample) => sample.at / 1000),
       ...series.map(({ read }) => samples.map((sample, index) => read(sample, samples[index - 1]))),
     ]);
   }, [samples, series, width, dark]);

@@ -2,7 +2,8 @@ import { Paper, Text } from "@mantine/core";
 import { useScope } from "../../app/scope";
 import { ErrorAlert, MissingEdges } from "../../ui/alerts";
 import { formatBytes, formatCount } from "../../ui/format";
-import { Loading, Page } from "../../ui/Page";
+import { Loading, Note, Page } from "../../ui/Page";
+import { Alarms } from "./Alarms";
 import { Chart, type Series } from "./Chart";
 import { FirstClient } from "./FirstClient";
 import { rateOf, useSamples, type Sample } from "./samples";
@@ -16,18 +17,25 @@ const CHARTS: Record<string, Series[]> = {
     { label: "Connections", color: "#5c7cfa", read: (sample) => sample.connections },
     { label: "Sessions", color: "#12b886", read: (sample) => sample.sessions },
   ],
-  "Stored backlog": [{ label: "Messages", color: "#f08c00", read: (sample) => sample.log_messages }],
+  Backlog: [
+    { label: "In memory", color: "#f08c00", read: (sample) => sample.queued },
+    { label: "Stored", color: "#5c7cfa", read: (sample) => sample.log_messages },
+  ],
+  Storage: [{ label: "Size", color: "#9775fa", bytes: true, read: (sample) => sample.log_bytes }],
   "Drops per second": [{ label: "Dropped", color: "#fa5252", read: rateOf("dropped") }],
 };
 
+const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 });
+const formatTotal = (value: number) => (value < 1e6 ? formatCount(value) : compact.format(value));
+
 function Totals({ sample }: { sample: Sample }) {
   const totals = {
-    Connections: formatCount(sample.connections),
-    Subscriptions: formatCount(sample.subscriptions),
-    "Retained topics": formatCount(sample.retained_messages),
-    "Backlog size": formatBytes(sample.log_bytes),
-    "Total received": formatCount(sample.published),
-    "Total dropped": formatCount(sample.dropped),
+    Connections: formatTotal(sample.connections),
+    Subscriptions: formatTotal(sample.subscriptions),
+    "Retained topics": formatTotal(sample.retained),
+    "Message storage": formatBytes(sample.log_bytes),
+    "Total received": formatTotal(sample.published),
+    "Total dropped": formatTotal(sample.dropped),
   };
   return (
     <dl className="tiles">
@@ -46,19 +54,26 @@ function Totals({ sample }: { sample: Sample }) {
 }
 
 export function Overview() {
-  const { tenant } = useScope();
-  const { data: samples = [], error, isPending } = useSamples(tenant);
+  const scope = useScope();
+  const tenant = scope.tenantChosen ? scope.tenant : undefined;
+  const { data, error, isPending } = useSamples(tenant);
+  const samples = data?.samples ?? [];
   const latest = samples.at(-1);
   return (
-    <Page title="Overview" summary={`Live traffic of tenant ${tenant}. Totals are counted since startup.`}>
+    <Page
+      title="Overview"
+      summary={`The last 15 minutes of ${tenant ? `tenant ${tenant}` : "all tenants"}. Totals are counted since startup.`}
+      actions={data && <Note>Version {data.version}</Note>}
+    >
       <ErrorAlert error={error} />
+      <Alarms tenant={tenant} />
       {isPending && <Loading />}
       {latest && (
         <>
           <MissingEdges edges={latest.missing} />
           {latest.connections <= 1 && latest.published === 0 && <FirstClient />}
           <Totals sample={latest} />
-          <div className="columns">
+          <div className="charts">
             {Object.entries(CHARTS).map(([title, series]) => (
               <Chart key={title} title={title} series={series} samples={samples} />
             ))}

@@ -1,39 +1,37 @@
-// The broker keeps no history, so the console samples a tenant's counters while the overview is open.
 import { useQuery } from "@tanstack/react-query";
 import { cache } from "../../api/cache";
 import { api, bodyOf, type Schemas } from "../../api/client";
 
-const SAMPLE_INTERVAL_MS = 2000;
-const HISTORY_SECONDS = 600;
+const POLL_INTERVAL_MS = 3000;
+/** Live samples cover this period. The broker's coarser history covers the time before it, and pauses. */
+const LIVE_SPAN_MS = 60_000;
 
-export type Sample = Schemas["Usage"] & { seconds: number; dropped: number; missing?: string[] };
+export type Sample = Schemas["Sample"] & { missing?: string[] | null };
 
-export function useSamples(tenant: string) {
+/** The counters of a tenant, or of all tenants. */
+export function useSamples(tenant?: string) {
   return useQuery({
     queryKey: ["samples", tenant],
-    refetchInterval: SAMPLE_INTERVAL_MS,
-    async queryFn({ queryKey }): Promise<Sample[]> {
-      const path = { tenant };
-      const [usage, drops] = await Promise.all([
-        bodyOf(api.GET("/tenants/{tenant}/usage", { params: { path } })),
-        bodyOf(api.GET("/tenants/{tenant}/drops", { params: { path, query: { limit: 1 } } })),
-      ]);
-      const seconds = Date.now() / 1000;
-      const dropped = Object.values(drops.totals).reduce((sum, count) => sum + count, 0);
-      const earlier = cache.getQueryData<Sample[]>(queryKey) ?? [];
-      return [
-        ...earlier.filter((sample) => sample.seconds > seconds - HISTORY_SECONDS),
-        { ...usage, seconds, dropped },
+    refetchInterval: POLL_INTERVAL_MS,
+    async queryFn({ queryKey }) {
+      const { now, history, missing, version } = await bodyOf(api.GET("/overview", { params: { query: { tenant } } }));
+      const earlier = cache.getQueryData<{ live: Sample[] }>(queryKey)?.live ?? [];
+      // Samples less than a second apart would give erratic rates.
+      const live = [
+        ...earlier.filter(({ at }) => at > now.at - LIVE_SPAN_MS && at < now.at - 1000),
+        { ...now, missing },
       ];
+      const gaps = history.filter(({ at }) => live.every((sample) => Math.abs(sample.at - at) > POLL_INTERVAL_MS));
+      const samples: Sample[] = [...gaps, ...live].sort((a, b) => a.at - b.at);
+      return { live, samples, version };
     },
   });
 }
 
-/** A counter's increase per second. Null, a gap in the chart, if a node restarted or did not respond. */
+/** A counter's increase per second: 0 across a restart, and a gap in the chart where other edges responded. */
 export function rateOf(counter: "published" | "delivered" | "dropped") {
   return (sample: Sample, previous?: Sample) => {
-    if (!previous || previous.missing?.length || sample.missing?.length) return null;
-    const rate = (sample[counter] - previous[counter]) / (sample.seconds - previous.seconds);
-    return Number.isFinite(rate) && rate >= 0 ? rate : null;
+    if (!previous || String(previous.missing ?? "") !== String(sample.missing ?? "")) return null;
+    return Math.max(0, (1000 * (sample[counter] - previous[counter])) / (sample.at - previous.at));
   };
 }

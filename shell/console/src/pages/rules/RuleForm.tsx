@@ -1,8 +1,9 @@
-import { Divider, NativeSelect, Textarea, TextInput } from "@mantine/core";
+import { Divider } from "@mantine/core";
 import { Warning } from "../../ui/alerts";
 import { FormDialog } from "../../ui/dialog";
 import { toLines, type FormValues } from "../../ui/form";
 import { formatPairs } from "../../ui/format";
+import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
 import { replaceRules, type Rule, type RuleList } from "./ruleList";
 
 const RETAIN_CHOICES = [

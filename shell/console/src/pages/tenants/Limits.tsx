@@ -1,8 +1,9 @@
-import { Checkbox, TextInput } from "@mantine/core";
+import { Checkbox } from "@mantine/core";
 import { api, ifMatch, type Schemas } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { ConfirmButton, FormDialog, RowButton } from "../../ui/dialog";
 import { formatBytes, formatCount } from "../../ui/format";
+import { TextInput } from "../../ui/inputs";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Locked, Meter, Status } from "../../ui/values";

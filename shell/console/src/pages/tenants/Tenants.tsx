@@ -1,10 +1,11 @@
-import { Anchor, TextInput } from "@mantine/core";
+import { Anchor } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
-import { api, bodyOf, ifMatch, type Schemas } from "../../api/client";
+import { api, bodyOf, fieldError, ifMatch, type Schemas } from "../../api/client";
 import { href, navigate } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
+import { TextInput } from "../../ui/inputs";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Locked, Meter, Status } from "../../ui/values";
@@ -43,7 +44,7 @@ function TenantActions({ tenant }: { tenant: Tenant }) {
   if (tenant.state === "ending") return <Status color="yellow">Deleting</Status>;
   const target = { params: { path: { tenant: tenant.name } }, headers: ifMatch(tenant) };
   async function remove(form: FormValues) {
-    if (form.text("name") !== tenant.name) throw new Error("The name does not match.");
+    if (form.text("name") !== tenant.name) throw fieldError("name", "The name does not match.");
     await api.DELETE("/tenants/{tenant}", target);
     if (selected === tenant.name) navigate("tenants", {});
   }
@@ -60,7 +61,7 @@ function TenantActions({ tenant }: { tenant: Tenant }) {
         </FormDialog>
       </RowButton>
       <ConfirmButton verb="Delete" subject={tenant.name} submit={remove}>
-        Its clients are disconnected. Its sessions, messages, users, rules and tokens are permanently deleted.
+        Its clients are disconnected. Its sessions, messages, users, rules, accounts and tokens are permanently deleted.
         <TextInput name="name" label="Type the tenant's name to confirm" required data-autofocus />
       </ConfirmButton>
     </>

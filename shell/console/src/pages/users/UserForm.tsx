@@ -1,9 +1,10 @@
-import { Checkbox, NativeSelect, Textarea, TextInput } from "@mantine/core";
+import { Checkbox } from "@mantine/core";
 import { api, ifMatch, type Schemas } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { FormDialog } from "../../ui/dialog";
-import type { FormValues } from "../../ui/form";
+import { toLines, type FormValues } from "../../ui/form";
 import { formatPairs } from "../../ui/format";
+import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
 
 /** Edits `user`, or creates one. */
 export function UserForm({ user }: { user?: Schemas["UserView"] }) {
@@ -12,6 +13,7 @@ export function UserForm({ user }: { user?: Schemas["UserView"] }) {
     const fields = {
       password: form.optional("password"),
       client_type: form.optional("client_type") as Schemas["ClientType"] | undefined,
+      groups: form.lines("groups"),
       attributes: form.pairs("attributes"),
       enabled: form.checked("enabled"),
       superuser: form.checked("superuser"),
@@ -53,12 +55,20 @@ export function UserForm({ user }: { user?: Schemas["UserView"] }) {
         placeholder="Any"
         defaultValue={user?.client_id ?? ""}
       />
-      <Textarea
-        name="attributes"
-        label="Attributes"
-        description="One name=value per line, for placeholders in rules."
-        defaultValue={formatPairs(user?.attributes)}
-      />
+      <div className="columns">
+        <Textarea
+          name="groups"
+          label="Groups"
+          description="One per line, for conditions in rules."
+          defaultValue={toLines(user?.groups)}
+        />
+        <Textarea
+          name="attributes"
+          label="Attributes"
+          description="One name=value per line, for placeholders in rules."
+          defaultValue={formatPairs(user?.attributes)}
+        />
+      </div>
       <Checkbox name="enabled" label="Enabled" defaultChecked={user?.enabled ?? true} />
       <Checkbox
         name="superuser"

@@ -5,6 +5,7 @@ import { formatPairs } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Status } from "../../ui/values";
+import { ImportForm } from "./ImportForm";
 import { UserForm } from "./UserForm";
 
 export function Users() {
@@ -14,9 +15,14 @@ export function Users() {
       title="Users"
       summary={`MQTT clients log in as ${tenant}:NAME. Changes apply from the next login.`}
       actions={
-        <DialogButton label="New user">
-          <UserForm />
-        </DialogButton>
+        <>
+          <DialogButton label="Import CSV" variant="default">
+            <ImportForm />
+          </DialogButton>
+          <DialogButton label="New user">
+            <UserForm />
+          </DialogButton>
+        </>
       }
     >
       <PagedTable
@@ -34,6 +40,7 @@ export function Users() {
             </>
           ),
           "Client type": (user) => user.client_type ?? "Default",
+          Groups: (user) => <Literal>{user.groups.join(", ")}</Literal>,
           "Client ID pattern": (user) => <Literal>{user.client_id}</Literal>,
           Attributes: (user) => <Literal>{formatPairs(user.attributes)}</Literal>,
         }}

@@ -1,10 +1,11 @@
-import { Group, NativeSelect } from "@mantine/core";
+import { Group } from "@mantine/core";
 import { useSetState } from "@mantine/hooks";
 import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { SearchField } from "../../ui/fields";
 import { formatCount } from "../../ui/format";
+import { NativeSelect } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Status, Time } from "../../ui/values";

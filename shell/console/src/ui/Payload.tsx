@@ -1,10 +1,12 @@
 import { Code } from "@mantine/core";
-import { Warning } from "../../ui/alerts";
-import { formatBytes } from "../../ui/format";
-import { TabSet } from "../../ui/TabSet";
-import { CodeBlock } from "../../ui/values";
+import { Warning } from "./alerts";
+import { Dialog, RowButton } from "./dialog";
+import { formatBytes } from "./format";
+import { TabSet } from "./TabSet";
+import { CodeBlock, Literal } from "./values";
 
-const MAX_SHOWN_BYTES = 64 * 1024;
+export const MAX_SHOWN_BYTES = 64 * 1024;
+const PREVIEW_BYTES = 70;
 const BYTES_PER_ROW = 16;
 
 function hexDump(bytes: Uint8Array) {
@@ -37,15 +39,23 @@ function Json({ text }: { text: string }) {
   return json ? <CodeBlock>{json}</CodeBlock> : <Warning>These bytes are not valid JSON.</Warning>;
 }
 
-export function Payload({ base64 }: { base64: string }) {
-  const binary = atob(base64);
-  const bytes = Uint8Array.from(binary.slice(0, MAX_SHOWN_BYTES), (char) => char.charCodeAt(0));
+/** Decodes as much of a payload as is shown. */
+export const fromBase64 = (base64: string) =>
+  Uint8Array.from(atob(base64).slice(0, MAX_SHOWN_BYTES), (char) => char.charCodeAt(0));
+
+interface Props {
+  /** The start of the payload, whose whole length is `size`. */
+  bytes: Uint8Array;
+  size: number;
+}
+
+export function Payload({ bytes, size }: Props) {
   const text = new TextDecoder().decode(bytes);
   return (
     <>
-      {binary.length > bytes.length && (
+      {size > bytes.length && (
         <Warning>
-          Showing the first {formatBytes(bytes.length)} of {formatBytes(binary.length)}.
+          Showing the first {formatBytes(bytes.length)} of {formatBytes(size)}.
         </Warning>
       )}
       <TabSet
@@ -62,3 +72,17 @@ export function Payload({ base64 }: { base64: string }) {
     </>
   );
 }
+
+export function PayloadPreview({ bytes }: Pick<Props, "bytes">) {
+  const cut = bytes.length > PREVIEW_BYTES;
+  const text = new TextDecoder().decode(bytes.subarray(0, PREVIEW_BYTES), { stream: cut });
+  return <Literal>{text.replace(/\s+/g, " ") + (cut ? "…" : "")}</Literal>;
+}
+
+export const PayloadButton = ({ topic, bytes, size }: Props & { topic: string }) => (
+  <RowButton label="View" needs="viewer">
+    <Dialog title={topic}>
+      <Payload bytes={bytes} size={size} />
+    </Dialog>
+  </RowButton>
+);

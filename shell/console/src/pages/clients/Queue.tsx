@@ -1,0 +1,49 @@
+import { Group } from "@mantine/core";
+import { api, bodyOf } from "../../api/client";
+import { useScope } from "../../app/scope";
+import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
+import { formatBytes, formatCount } from "../../ui/format";
+import { Note } from "../../ui/Page";
+import { PagedTable } from "../../ui/PagedTable";
+import { fromBase64, PayloadButton, PayloadPreview } from "../../ui/Payload";
+import { RefreshButton } from "../../ui/RefreshButton";
+import { Literal, Status, Time } from "../../ui/values";
+
+export function Queue({ client }: { client: string }) {
+  const params = { path: { tenant: useScope().tenant, client } };
+  async function purge() {
+    const { purged } = await bodyOf(api.DELETE("/tenants/{tenant}/sessions/{client}/queue", { params }));
+    return <Dialog title="Queue purged">Messages dropped: {formatCount(purged)}</Dialog>;
+  }
+  return (
+    <>
+      <Group gap="xs">
+        <RefreshButton />
+        <DialogButton label="Purge" color="red" variant="light" needs="operator">
+          <FormDialog danger title={`Purge the queue of ${client}?`} verb="Purge" submit={purge}>
+            Unsent messages are permanently dropped. Messages in flight and those of shared groups stay.
+          </FormDialog>
+        </DialogButton>
+        <Note>Up to 100 of the oldest messages. Viewing does not remove them.</Note>
+      </Group>
+      <PagedTable
+        onDemand
+        label="Queued messages"
+        empty="The queue is empty."
+        inputs={[params]}
+        load={() => api.GET("/tenants/{tenant}/sessions/{client}/queue", { params })}
+        columns={{
+          Topic: (message) => <Literal>{message.topic}</Literal>,
+          Payload: (message) => <PayloadPreview bytes={fromBase64(message.payload)} />,
+          State: ({ inflight }) => (
+            <Status color={inflight ? "blue" : "gray"}>{inflight ? "In flight" : "Waiting"}</Status>
+          ),
+          QoS: (message) => message.qos,
+          Size: (message) => formatBytes(message.size),
+          Expires: (message) => <Time ms={message.expires} absent="Never" />,
+        }}
+        actions={({ topic, payload, size }) => <PayloadButton topic={topic} bytes={fromBase64(payload)} size={size} />}
+      />
+    </>
+  );
+}

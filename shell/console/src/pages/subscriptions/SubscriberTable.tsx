@@ -1,0 +1,41 @@
+import { api, type Schemas } from "../../api/client";
+import { useScope } from "../../app/scope";
+import type { TableProps } from "../../ui/DataTable";
+import { yesNo } from "../../ui/format";
+import { PagedTable } from "../../ui/PagedTable";
+import { ConnectionState, Literal } from "../../ui/values";
+import { ClientLink } from "../clients/ClientLink";
+
+const RETAIN_HANDLING = ["Always", "If new", "Never"];
+
+export const SUBSCRIPTION_COLUMNS: TableProps<Schemas["SubscriptionView"]>["columns"] = {
+  "Topic filter": (subscription) => <Literal>{subscription.filter}</Literal>,
+  QoS: (subscription) => subscription.qos,
+  "No Local": (subscription) => yesNo(subscription.no_local),
+  "Retain As Published": (subscription) => yesNo(subscription.retain_as_published),
+  "Send retained": (subscription) => RETAIN_HANDLING[subscription.retain_handling],
+};
+
+export function SubscriberTable(filters: { topic?: string; search?: string; filter?: string }) {
+  const { tenant } = useScope();
+  return (
+    <PagedTable<Schemas["Ranked_SubscriberView"]["items"][number]>
+      onDemand
+      label="Subscribers"
+      empty="No subscriptions found."
+      inputs={[tenant, filters]}
+      load={(page) =>
+        api.GET("/tenants/{tenant}/subscribers", { params: { path: { tenant }, query: { ...page, ...filters } } })
+      }
+      columns={{
+        "Client ID": ({ client }) => <ClientLink client={client} />,
+        State: ({ connected, node }) => (
+          <>
+            <ConnectionState connected={connected} /> {node}
+          </>
+        ),
+        ...(filters.filter ? { QoS: ({ qos }) => qos } : SUBSCRIPTION_COLUMNS),
+      }}
+    />
+  );
+}
