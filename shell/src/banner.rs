@@ -18,7 +18,7 @@ pub fn starts(config: &Config) {
     );
     for address in &config.admin_addresses {
         tracing::info!(%address, "metrics and health");
-        tracing::info!(url = format_args!("http://{address}/"), "web console");
+        tracing::info!(url = format_args!("{}://{address}/", config.admin.scheme()), "web console");
     }
 }
 

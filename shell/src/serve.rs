@@ -11,6 +11,7 @@ use std::{
 };
 
 use self::http::{HttpBindError, HttpState};
+use crate::admin::process::{ADMIN_LISTENER, Process, Reloads};
 use crate::{
     admin::api::wire::Door,
     auth::{AuthError, AuthState, Checked},
@@ -145,7 +146,7 @@ pub fn run<E: Engine + Send + 'static>(
         };
         let max_body = usize::try_from(config.limits.max_admin_body).unwrap_or(usize::MAX);
         let router = http::router(state, max_body);
-        let door = HttpDoor::new(&config.limits);
+        let door = HttpDoor::with_tls(&config.limits, tls.get(ADMIN_LISTENER).cloned().map(http::secure));
         door.register(&metrics);
         for socket in admin {
             tokio::spawn(serve_admin(Arc::clone(&door), socket, router.clone()));
@@ -155,9 +156,9 @@ pub fn run<E: Engine + Send + 'static>(
             config: Arc::clone(&config),
             listeners,
             auth: Arc::clone(&auth),
-            metrics,
-            health,
-            admin: api,
+            metrics: metrics.clone(),
+            health: health.clone(),
+            admin: Arc::clone(&api),
         };
         let starting = async {
             let started = tokio::task::spawn_blocking(move || start(context)).await;
@@ -172,6 +173,10 @@ pub fn run<E: Engine + Send + 'static>(
             // Nobody was let in yet, so there is nothing to drain.
             () = until_stopped(&mut signals, &mut reload) => return Ok(()),
         };
+        let (handle, mut reloads) = Process::new(health, tls.clone());
+        if let Some(admin) = api.load_full() {
+            handle.attach(&admin, &metrics);
+        }
         banner::log_advice(&config, &auth);
         doors.iter().for_each(banner::Door::log);
         listening.ready();
@@ -179,9 +184,9 @@ pub fn run<E: Engine + Send + 'static>(
         tokio::spawn(notify::watchdog(engine.pulse()));
         let mut reloader = Reloader { sources, config, log, auth, tls };
         if reload {
-            reload_all(&mut engine, &mut reloader);
+            reload_all(&mut engine, &mut reloader).unwrap_or_default();
         }
-        live(&mut engine, &mut signals, &mut reloader, &listening).await
+        live(&mut engine, &mut signals, &mut reloader, &mut reloads, &listening).await
     });
     // A start that was called off may still be at work; what it writes is written as if it were killed.
     runtime.shutdown_background();
@@ -218,15 +223,20 @@ async fn live<E: Engine>(
     engine: &mut E,
     signals: &mut Signals,
     reloader: &mut Reloader<'_>,
+    reloads: &mut Reloads,
     listening: &Component,
 ) -> Result<(), ServeError> {
     loop {
         let request = tokio::select! {
             request = signals.next() => request,
+            Some(reply) = reloads.recv() => {
+                reply.send(reload_all(engine, reloader).map_err(|error| error.to_string())).unwrap_or_default();
+                continue;
+            }
             reason = engine.failed() => return Err(ServeError::Engine(reason)),
         };
         match request {
-            Request::Reload => reload_all(engine, reloader),
+            Request::Reload => drop(reload_all(engine, reloader)),
             Request::Drain => break,
             Request::StopNow => return Ok(()),
         }
@@ -245,16 +255,19 @@ async fn live<E: Engine>(
     Ok(())
 }
 
-fn reload_all<E: Engine>(engine: &mut E, reloader: &mut Reloader<'_>) {
+/// Logs and returns the outcome: the warnings, or the error.
+fn reload_all<E: Engine>(engine: &mut E, reloader: &mut Reloader<'_>) -> Result<Vec<String>, ServeError> {
     notify::tell(notify::Phase::Reloading);
-    match reloader.reload() {
-        Ok(config) => {
-            remark(engine.reload(&config));
+    let result = reloader.reload().map(|(config, remarks)| [remarks, engine.reload(&config)].concat());
+    match &result {
+        Ok(remarks) => {
+            remark(remarks.clone());
             tracing::info!("the configuration was reloaded");
         }
         Err(error) => tracing::error!(%error, "the reload failed; keeping the previous configuration"),
     }
     notify::tell(notify::Phase::Ready);
+    result
 }
 
 async fn until_stop_now(signals: &mut Signals) {
@@ -273,6 +286,9 @@ type TlsByName = BTreeMap<String, Arc<TlsListener>>;
 pub fn load_tls(config: &Config) -> Result<TlsByName, TlsError> {
     let max_chain = usize::try_from(config.limits.max_cert_chain).unwrap_or(usize::MAX);
     let mut all = TlsByName::new();
+    if let Some(files) = config.admin.tls() {
+        all.insert(ADMIN_LISTENER.to_owned(), Arc::new(TlsListener::load(&files, true, max_chain)?));
+    }
     for listener in &config.listeners {
         if let Some(files) = &listener.tls {
             let tls = TlsListener::load(files, listener.ws.is_some(), max_chain)?;
@@ -308,7 +324,7 @@ struct Reloader<'a> {
 
 impl Reloader<'_> {
     /// Reads everything first and changes nothing before all of it is good.
-    fn reload(&mut self) -> Result<Arc<Config>, ServeError> {
+    fn reload(&mut self) -> Result<(Arc<Config>, Vec<String>), ServeError> {
         let config = Arc::new(self.sources.load()?);
         let checked = Checked::read(&config)?;
         let mut prepared: Vec<(&TlsListener, PreparedTls)> = Vec::new();
@@ -317,15 +333,18 @@ impl Reloader<'_> {
                 prepared.push((tls, tls.prepare(files)?));
             }
         }
-        remark(checked.remarks());
+        if let (Some(files), Some(tls)) = (config.admin.tls(), self.tls.get(ADMIN_LISTENER)) {
+            prepared.push((tls, tls.prepare(&files)?));
+        }
+        let remarks = [checked.remarks(), needs_restart(&self.config, &config)].concat();
         self.auth.replace(checked)?;
         for (tls, prepared) in prepared {
             tls.apply(prepared);
         }
         self.log.set_level(config.node.log_level)?;
-        remark(needs_restart(&self.config, &config));
+
         self.config = Arc::clone(&config);
-        Ok(config)
+        Ok((config, remarks))
     }
 }
 
@@ -339,7 +358,11 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
         ("listener.*", places(old) != places(new)),
         ("node.shards", old.node.shards != new.node.shards),
         ("node.data_dir", old.data_dir != new.data_dir),
-        ("admin", old.admin != new.admin),
+        (
+            "admin",
+            (&old.admin.bind, &old.admin.token, old.admin.scheme())
+                != (&new.admin.bind, &new.admin.token, new.admin.scheme()),
+        ),
         ("store", old.store != new.store),
         ("record", old.record != new.record),
         ("cluster", old.cluster != fixed),

@@ -19,6 +19,8 @@ pub struct Answer {
     pub status: u16,
     /// Header lines, in small letters.
     pub headers: String,
+    /// The first `Set-Cookie` value.
+    pub cookie: Option<String>,
     pub text: String,
 }
 
@@ -131,7 +133,12 @@ impl Api {
         let answer = String::from_utf8_lossy(&answer).into_owned();
         let (head, text) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {answer:?}"));
         let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).expect("a status");
-        Answer { status, headers: head.to_lowercase(), text: text.to_owned() }
+        Answer {
+            status,
+            headers: head.to_lowercase(),
+            cookie: head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).map(str::to_owned),
+            text: text.to_owned(),
+        }
     }
 
     pub fn get(&self, path: &str) -> Answer {

@@ -3,8 +3,13 @@
 //! Every question names its tenant: nothing of another one can come back. Only [`Ask::DropSums`], [`Ask::Connections`]
 //! and [`Ask::Nodes`] are about all: they bring bare numbers, for administration itself.
 
+#[doc(hidden)]
+pub mod inspect;
+pub(crate) mod queue;
 pub(crate) mod read;
 mod tenant;
+
+pub use crate::session::disconnected::Disconnected;
 
 use crate::authz::Denied;
 use crate::codec::{Reason, SubOptions, Version};
@@ -45,6 +50,8 @@ pub struct SessionFilter {
 /// A question or command.
 #[derive(Clone, Debug)]
 pub enum Ask {
+    #[doc(hidden)]
+    Inspect(inspect::Inspection),
     /// Nothing; the answer tells that everything before was taken in.
     Fence,
     /// How many clients are connected, of all tenants. Answered with [`Answer::Connections`].
@@ -166,6 +173,8 @@ pub enum Ask {
 /// The answer.
 #[derive(Clone, Debug)]
 pub enum Answer {
+    #[doc(hidden)]
+    Inspected(inspect::Inspected),
     /// It is done.
     Done,
     /// There is none such.
@@ -258,6 +267,8 @@ pub struct SessionInfo {
     pub will: bool,
     /// How often it was connected.
     pub epoch: u64,
+    /// How its last connection on this node ended.
+    pub last_disconnect: Option<Disconnected>,
 }
 
 /// What is told of a connection.
@@ -307,6 +318,9 @@ impl Shard {
 
         let answer = match ask {
             Ask::Fence => Some(Answer::Done),
+            Ask::Inspect(inspection) => {
+                inspect::run(&mut self.cx, &self.groups, &mut self.persistence, token, inspection)
+            }
             Ask::Connections => {
                 let open = self.cx.plane.conns.iter().flatten().filter(|c| c.phase != Phase::Closing);
                 Some(Answer::Connections(open.count() as u64))

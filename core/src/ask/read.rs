@@ -111,6 +111,7 @@ fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
         lag: session.feed.behind.then(|| session.feed.read_pos.distance_to(&cx.plane.head)),
         will: session.will.is_some(),
         epoch: session.epoch,
+        last_disconnect: session.last_disconnect,
     };
     info.connection = conn.and_then(|id| cx.plane.conn(id)).map(|conn| ConnectionInfo {
         id: conn.id,

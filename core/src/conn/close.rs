@@ -8,6 +8,7 @@ use crate::conn::acks::AckState;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::session::Subscription;
+use crate::session::disconnected::Disconnected;
 use crate::session::rights;
 use crate::shard::Shard;
 use crate::shard::input::{Effect, LogEvent};
@@ -75,29 +76,33 @@ impl Shard {
                 debug_assert!(!failed, "a DISCONNECT of ours always encodes");
             }
         }
-        self.shut(id, true);
+        self.end(id, true, true, Disconnected::ByBroker(reason));
     }
 
     /// Takes the connection from its session and tells the driver to close it once its output is written.
     pub(crate) fn shut(&mut self, id: ConnId, publish_will: bool) {
-        self.end(id, publish_will, true);
+        self.end(id, publish_will, true, Disconnected::Lost);
     }
 
-    fn end(&mut self, id: ConnId, publish_will: bool, flush: bool) {
+    fn end(&mut self, id: ConnId, publish_will: bool, flush: bool, how: Disconnected) {
         let Some(conn) = self.cx.plane.conn(id).filter(|c| c.phase != Phase::Closing) else { return };
         let session = conn.session;
         self.cx.effects.push(Effect::Close { conn: id, flush });
-        self.leave(id, session, publish_will);
+        self.leave(id, session, publish_will, how);
     }
 
     /// The session loses its connection.
-    fn leave(&mut self, id: ConnId, session: SessionId, publish_will: bool) {
+    fn leave(&mut self, id: ConnId, session: SessionId, publish_will: bool, how: Disconnected) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         let was_online = conn.phase == Phase::Online;
         conn.phase = Phase::Closing;
         let hold = core::mem::take(&mut conn.hold);
         self.count_unprocessed(id, session, &hold);
         let will = publish_will && !self.said_goodbye(id, session, &hold);
+        if let Some(session) = self.cx.plane.session(session).filter(|_| was_online) {
+            session.last_disconnect =
+                Some(if will == publish_will { how } else { Disconnected::ByClient(Reason::SUCCESS) });
+        }
         self.detach(id, session, will, was_online);
     }
 
@@ -155,7 +160,7 @@ impl Shard {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         let (phase, session) = (conn.phase, conn.session);
         if phase != Phase::Closing {
-            self.leave(id, session, true);
+            self.leave(id, session, true, Disconnected::Lost);
         }
         self.cx.plane.counters.disconnects += 1;
         if let Some(mut conn) = self.cx.plane.conns[id.idx as usize].take()
@@ -186,7 +191,7 @@ impl Shard {
         large.sort_by_key(|(bytes, id)| (Reverse(*bytes), id.idx));
         for (_, id) in large.iter().take(large.len().div_ceil(8)) {
             self.cx.plane.counters.cuts[Cut::Memory as usize] += 1;
-            self.end(*id, true, false);
+            self.end(*id, true, false, Disconnected::ByBroker(Reason::SERVER_BUSY));
         }
     }
 
@@ -199,7 +204,7 @@ impl Shard {
     ) -> Result<(), Violation> {
         self.change_expiry(id, session, disconnect)?;
         // [MQTT-3.14.4-3] 0x04 asks for the will; every other reason from a client but 0x00 is unclean too.
-        self.shut(id, disconnect.reason != Reason::SUCCESS);
+        self.end(id, disconnect.reason != Reason::SUCCESS, true, Disconnected::ByClient(disconnect.reason));
         Ok(())
     }
 

@@ -23,6 +23,27 @@ use smallvec::SmallVec;
 /// Messages asked for in one page.
 const PAGE: usize = 256;
 
+impl Group {
+    pub(crate) fn reader(&self, cx: &Context) -> Reader {
+        let (feed, now) = (&self.feed, cx.plane.now.wall);
+        let (max_messages, max_bytes) =
+            (cx.plane.settings.queue_messages / 2, cx.plane.settings.queue_bytes / 2);
+        // A group without persistent members owes nothing but what was spilled for it or offered since.
+        let filters = [LogFilter { filter: self.filter.clone(), start: Position::start() }];
+        let read = LogRead {
+            tenant: self.tenant,
+            filters: Arc::from(filters),
+            spill_of: Some(self.uid),
+            partition: EMBEDDED,
+            after: feed.read_pos.get(EMBEDDED),
+            max_entries: (max_messages.saturating_sub(feed.pending.len())).clamp(1, PAGE) as u32,
+            max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
+            now,
+        };
+        Reader::new(read, &feed.read_pos, cx.is_partitioned(), false)
+    }
+}
+
 impl Groups {
     /// Makes all groups read the messages that will not be announced.
     pub(crate) fn read_missed(&mut self, cx: &mut Context) {
@@ -50,7 +71,6 @@ impl Groups {
 
     /// Asks for the next page, if the group is behind and has room.
     pub(super) fn read_next(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let now = cx.plane.now.wall;
         let (max_messages, max_bytes) =
             (cx.plane.settings.queue_messages / 2, cx.plane.settings.queue_bytes / 2);
         let Some(group) = self.get(id) else { return };
@@ -64,19 +84,7 @@ impl Groups {
         {
             return;
         }
-        // A group without persistent members owes nothing but what was spilled for it or offered since.
-        let filters = [LogFilter { filter: group.filter.clone(), start: Position::start() }];
-        let read = LogRead {
-            tenant: group.tenant,
-            filters: Arc::from(filters),
-            spill_of: Some(group.uid),
-            partition: EMBEDDED,
-            after: feed.read_pos.get(EMBEDDED),
-            max_entries: (max_messages.saturating_sub(feed.pending.len())).clamp(1, PAGE) as u32,
-            max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
-            now,
-        };
-        let read = Reader::new(read, &feed.read_pos, cx.is_partitioned(), false).page();
+        let read = group.reader(cx).page();
         let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, read);
         if let Some(group) = self.get(id) {
             group.feed.reading = Some(op);

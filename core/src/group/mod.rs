@@ -235,6 +235,10 @@ pub(crate) struct Groups {
 crate::field::fields! { Groups { slab, by_name, waiting, restored, rejoining, led, candidacies, unleading, joins, orphans } }
 
 impl Groups {
+    pub fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = &Group> {
+        self.slab.iter().map(|(_, _, group)| group).filter(move |group| group.tenant == tenant)
+    }
+
     pub fn count(&self, tenant: TenantId) -> usize {
         self.by_name.keys().filter(|name| name.0 == tenant).count()
     }

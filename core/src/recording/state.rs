@@ -56,7 +56,7 @@ fields! {
     Session {
         conn, mount, uid, feed, out, persistent, client_id, principal, claims, rights, expiry_secs, epoch, stored,
         subscriptions, inbound, inbound_unsure, will, away, moved, backlog, reviving, scans, replays, busy, waiting,
-        log_filters, newest_start,
+        log_filters, newest_start, last_disconnect,
     }
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
@@ -137,7 +137,7 @@ variants! {
     Drop {
         0 OfflineQos0, 1 SlowConsumerQos0, 2 Expired, 3 TooLargeForClient, 4 OfflineLimit, 5 LogTrimmed, 6 StoreRefused,
         7 NotAuthorized, 8 GroupUnavailable, 9 MatchBudget, 10 StoreDamaged, 11 RateLimited, 12 RetainedLimit,
-        13 ConnectionClosed
+        13 ConnectionClosed, 14 Purged
     }
     Origin { 0 Log, 1 Live, 2 Retained { replay }, 3 Group { group, delivery } }
     Target { 0 Session(session), 1 Group { idx, generation } }
@@ -181,7 +181,8 @@ variants! {
         29 Owned { node },
         30 Verify { client },
         31 Retained { tenant, filter, token },
-        32 LowWater { request }
+        32 LowWater { request },
+        33 Inspect { token, then }
     }
     Timer {
         0 Idle(conn), 3 Sweep, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

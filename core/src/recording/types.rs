@@ -165,7 +165,8 @@ variants! {
         15 EndTenant { tenant },
         16 ForgetTenant { tenant },
         17 SessionWithBacklog { tenant, client },
-        18 Orphans
+        18 Orphans,
+        19 Inspect(inspection)
     }
     RuleEffect { 0 Allow, 1 Deny }
     Action { 0 Publish, 1 Subscribe, 2 Receive, 3 All }

@@ -208,6 +208,10 @@ fn put_answer(answer: &Answer, out: &mut Sink) {
             next.put(out);
         }
         // It has a hash map in it, whose order depends on the machine.
+        // Payloads are not recorded.
+        Answer::Inspected(crate::ask::inspect::Inspected::Queue(messages)) => {
+            out.number(messages.len() as u64)
+        }
         Answer::Drops(drops) => drops.iter().flat_map(|d| d.totals().0).flatten().for_each(|n| out.number(n)),
         other => out.raw(format!("{other:?}").as_bytes()),
     }

@@ -2,6 +2,7 @@
 
 use crate::settings::Settings;
 pub(crate) mod absences;
+pub(crate) mod disconnected;
 pub(crate) mod end;
 pub(crate) mod expiry;
 pub(crate) mod feed;
@@ -154,6 +155,8 @@ pub(crate) struct Session {
     pub log_filters: Option<Arc<[LogFilter]>>,
     /// Messages of the log up to here may be older than one of its subscriptions.
     pub newest_start: Position,
+    /// Not stored.
+    pub last_disconnect: Option<disconnected::Disconnected>,
 }
 
 /// An absence. Within a life of the process it is measured by the monotonic clock, so that no step of the
@@ -251,6 +254,7 @@ impl Session {
             waiting: None,
             log_filters: None,
             newest_start: Position::start(),
+            last_disconnect: None,
         }
     }
 

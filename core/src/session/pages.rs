@@ -105,7 +105,7 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
 }
 
 /// True if `op` is the read that the session waits for; it waits no more then.
-fn take_read(cx: &mut Context, op: OpId, id: SessionId) -> bool {
+pub(crate) fn take_read(cx: &mut Context, op: OpId, id: SessionId) -> bool {
     let Some(session) = cx.plane.session(id) else { return false };
     if session.feed.reading != Some(op) {
         return false;
@@ -116,7 +116,7 @@ fn take_read(cx: &mut Context, op: OpId, id: SessionId) -> bool {
 
 /// True if the session reads the log by other filters than when it asked. The store may have come to it only after
 /// the SUBACK, so that the answer passes over messages that the new subscription is owed.
-fn subscribed_since(cx: &mut Context, id: SessionId) -> bool {
+pub(crate) fn subscribed_since(cx: &mut Context, id: SessionId) -> bool {
     cx.plane.session(id).is_some_and(|s| s.log_filters.is_none())
 }
 
@@ -225,7 +225,10 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
         read_next(cx, quotas, id);
         return;
     }
-    take_page(cx, id, page);
+    take_page(cx, id, page, |cx, queued| {
+        cx.plane.counters.replayed += 1;
+        cx.plane.enqueue(id, queued);
+    });
     let head = cx.plane.head.clone();
     let Some(session) = cx.plane.session(id) else { return };
     session.feed.catch_up(&head);
@@ -233,7 +236,13 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
     read_next(cx, quotas, id);
 }
 
-fn take_page(cx: &mut Context, id: SessionId, page: Page) {
+/// Advances the session past a page, and passes the messages that it is owed to `take`.
+pub(crate) fn take_page(
+    cx: &mut Context,
+    id: SessionId,
+    page: Page,
+    mut take: impl FnMut(&mut Context, Queued),
+) {
     cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
     let Some(session) = cx.plane.session(id) else { return };
     let after = session.feed.read_pos.get(EMBEDDED);
@@ -265,9 +274,8 @@ fn take_page(cx: &mut Context, id: SessionId, page: Page) {
         if !rights::may_receive(cx, id, &entry.message, qos) {
             continue;
         }
-        cx.plane.counters.replayed += 1;
-        cx.plane.enqueue(
-            id,
+        take(
+            cx,
             Queued {
                 message: entry.message,
                 pos: Some(pos),

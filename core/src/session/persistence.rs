@@ -264,7 +264,7 @@ impl Persistence {
     }
 
     /// Stores a cursor that the sweep has advanced, unless the session's record is being written.
-    pub(super) fn store_swept(&mut self, cx: &mut Context, id: SessionId) {
+    pub(crate) fn store_swept(&mut self, cx: &mut Context, id: SessionId) {
         let idle =
             cx.plane.session(id).filter(|s| s.conn.is_none() && !s.busy && s.stored.revision.is_some());
         if idle.is_some_and(|session| core::mem::take(&mut session.stored.swept)) {

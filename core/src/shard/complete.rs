@@ -15,6 +15,7 @@ use crate::session::persistence::Fenced;
 use crate::session::plane::Followup;
 use crate::session::sharing;
 use crate::shard::Shard;
+use crate::shard::input::Effect;
 use crate::shard::input::LogEvent;
 use crate::shard::ops::Op;
 use crate::shard::ops::Waiter;
@@ -133,6 +134,7 @@ impl Shard {
             | Op::Backlog { .. }
             | Op::Expire { .. }
             | Op::Count { .. }
+            | Op::Inspect { .. }
             | Op::Revive { .. }
             | Op::GroupPage { .. }
             | Op::Arrive { .. }
@@ -165,6 +167,11 @@ impl Shard {
             }
             Op::Expire { session, epoch } => {
                 self.expiry.backlog_front_read(&mut self.cx, &mut self.persistence, session, epoch, result)
+            }
+            Op::Inspect { token, then } => {
+                let answer =
+                    then.finish(&mut self.cx, &self.quotas, &mut self.persistence, (id, token), result);
+                self.cx.effects.extend(answer.map(|answer| Effect::Answer { token, answer }));
             }
             Op::Count { session, token } => read::backlog_counted(&mut self.cx, token, session, result),
             Op::Revive { session } => pages::bodies_read(&mut self.cx, &self.quotas, id, session, result),
@@ -221,6 +228,7 @@ impl Shard {
             | Op::Backlog { .. }
             | Op::Expire { .. }
             | Op::Count { .. }
+            | Op::Inspect { .. }
             | Op::Revive { .. }
             | Op::GroupPage { .. }
             | Op::Arrive { .. }
@@ -369,7 +377,9 @@ fn name(op: &Op) -> &'static str {
         Op::Cursor { .. } => "cursor",
         Op::Spill { .. } | Op::GroupSpill { .. } => "overflow of a slow consumer",
         Op::Page { .. } | Op::GroupPage { .. } => "replay",
-        Op::Bound { .. } | Op::Backlog { .. } | Op::Expire { .. } | Op::Count { .. } => "offline limit",
+        Op::Bound { .. } | Op::Backlog { .. } | Op::Expire { .. } | Op::Count { .. } | Op::Inspect { .. } => {
+            "offline limit"
+        }
         Op::Revive { .. } => "messages in flight",
         Op::Away { .. } => "session going away",
         Op::End { .. } => "session end",

@@ -239,6 +239,12 @@ impl Shard {
         self.cx.plane.sessions.get(session.idx, session.generation)?.conn
     }
 
+    /// The received bytes of a connection that are not processed yet. They start at a packet.
+    #[doc(hidden)]
+    pub fn unprocessed(&self, id: ConnId) -> &[u8] {
+        self.cx.plane.conns.get(id.idx as usize).and_then(Option::as_ref).map_or(&[], |conn| &conn.hold)
+    }
+
     /// The bytes that wait for a socket.
     pub fn output(&mut self, conn: ConnId) -> Option<&mut OutBuf> {
         self.cx.plane.conn(conn).map(|c| &mut c.out)

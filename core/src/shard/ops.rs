@@ -121,6 +121,8 @@ pub(crate) enum Op {
     Retained { tenant: TenantId, filter: Box<str>, token: u64 },
     /// Waits for this shard's earlier commits, and then reports its low-water marks.
     LowWater { request: u64 },
+    /// A read for an admin request.
+    Inspect { token: u64, then: crate::ask::queue::Then },
 }
 
 /// The outstanding operations.

@@ -40,10 +40,12 @@ pub enum Drop {
     RetainedLimit,
     /// A QoS 0 PUBLISH still waited for its turn when its connection was taken over or closed.
     ConnectionClosed,
+    /// An operator purged the queue.
+    Purged,
 }
 
 /// All reasons, in the order of their numbers.
-pub const DROPS: [(Drop, &str); 14] = [
+pub const DROPS: [(Drop, &str); 15] = [
     (Drop::OfflineQos0, "offline_qos0"),
     (Drop::SlowConsumerQos0, "slow_consumer_qos0"),
     (Drop::Expired, "expired"),
@@ -58,6 +60,7 @@ pub const DROPS: [(Drop, &str); 14] = [
     (Drop::RateLimited, "rate_limited"),
     (Drop::RetainedLimit, "retained_limit"),
     (Drop::ConnectionClosed, "connection_closed"),
+    (Drop::Purged, "purged"),
 ];
 
 impl Drop {

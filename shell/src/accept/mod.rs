@@ -4,6 +4,7 @@
 pub mod authenticate;
 pub mod failures;
 pub mod greet;
+pub(crate) mod local;
 mod prefixed;
 
 use crate::accept::authenticate::Authenticator;

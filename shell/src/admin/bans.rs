@@ -61,7 +61,9 @@ impl BanObject {
         Ok(Ban {
             id: self.id.clone(),
             tenant: self.tenant.clone(),
-            who: who.map_err(|(field, what)| Problem::invalid(format!("{field}: {what}"), "correct it"))?,
+            who: who.map_err(|(field, what)| {
+                Problem::invalid(format!("{field}: {what}"), "correct it").at(field)
+            })?,
             until: self.until.map(Wall),
             reason: self.reason.clone(),
         })

@@ -296,6 +296,19 @@ impl Control {
         Some(id)
     }
 
+    pub(crate) fn acceptor(&self) -> &Acceptor {
+        &self.acceptor
+    }
+
+    pub(crate) const fn store(&self) -> &StoreHandle {
+        &self.store
+    }
+
+    /// The tenants that are served.
+    pub(crate) fn registry(&self) -> Registry {
+        self.tenants().served()
+    }
+
     /// Starts the accept loops of a listener.
     pub fn listen(&self, open: OpenListener) -> std::io::Result<Vec<JoinHandle<()>>> {
         self.acceptor.listen(open)
@@ -376,6 +389,7 @@ impl Control {
                     .chain(user.client_type.map(ClientType::attribute))
                     .collect(),
                 superuser: user.superuser,
+                groups: user.groups.clone(),
             });
         }
         self.auth.set_stored_with_holders(list, holders)

@@ -125,6 +125,14 @@ pub struct Doors {
 }
 
 impl Doors {
+    /// The TLS listeners by name.
+    pub(crate) fn secured(&self) -> Vec<(String, Arc<TlsListener>)> {
+        crate::nats::shared::lock(&self.open)
+            .iter()
+            .filter_map(|(name, open)| Some((name.clone(), open.tls.clone()?)))
+            .collect()
+    }
+
     fn open(&self) -> MutexGuard<'_, BTreeMap<String, Open>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -208,7 +216,9 @@ pub fn chain_of(words: &[String]) -> Result<Vec<Authenticator>, Problem> {
             Some(authenticator) => chain.push(authenticator),
             None => {
                 let what = "valid authenticators are certificate, jwt, password and http, each at most once";
-                return Err(Problem::invalid(what, "omit authenticators to use all of them"));
+                return Err(
+                    Problem::invalid(what, "omit authenticators to use all of them").at("authenticators")
+                );
             }
         }
     }
@@ -223,16 +233,18 @@ impl DoorObject {
             return Err(Problem::invalid(
                 "a listener's name must be 1 to 64 characters from A-Z, a-z, 0-9, _ and -",
                 "choose another name",
-            ));
+            )
+            .at("name"));
         }
         if self.bind.is_empty() || self.bind.len() > 16 || self.port == 0 {
             let what = "a listener requires 1 to 16 addresses in bind, and a port";
-            return Err(Problem::invalid(what, "set both, for example \"0.0.0.0\" and 1884"));
+            return Err(Problem::invalid(what, "set both, for example \"0.0.0.0\" and 1884").at("bind"));
         }
         let mut addresses = Vec::new();
         for text in &self.bind {
             let ip: IpAddr = text.parse().map_err(|_| {
                 Problem::invalid("bind contains an invalid IP address", "write addresses without a port")
+                    .at("bind")
             })?;
             addresses.push(SocketAddr::new(ip, self.port));
         }
@@ -296,7 +308,7 @@ impl Admin {
         let tls = match &settings.tls {
             Some(files) => {
                 Some(Arc::new(TlsListener::load(files, settings.ws.is_some(), max_chain).map_err(|e| {
-                    Problem::invalid(e.to_string(), "correct the files, or use different ones")
+                    Problem::invalid(e.to_string(), "correct the files, or use different ones").at("cert")
                 })?))
             }
             None => None,
@@ -334,7 +346,7 @@ impl Admin {
         let files = files.ok_or_else(|| Problem::missing("certificate"))?;
         let prepared = tls
             .prepare(&files)
-            .map_err(|e| Problem::invalid(e.to_string(), "send valid certificates and keys"))?;
+            .map_err(|e| Problem::invalid(e.to_string(), "send valid certificates and keys").at("cert"))?;
         Ok(NewCertificates(tls, prepared))
     }
 

@@ -109,6 +109,9 @@ impl Admin {
     /// Whoever gets the name of a deleted tenant next starts without what this node noted by itself. To be called behind
     /// the users: a wrong password of one of them would be kept again.
     pub(super) fn forget_traces(&self, tenant: &str) {
+        self.backlogs.forget(tenant);
+        self.history.forget(tenant);
+        self.traces.forget(tenant);
         self.drops.forget(tenant);
         self.control.auth.bans.lift(|ban| ban.tenant.as_deref() == Some(tenant));
         self.control.auth.refused.forget(tenant);
@@ -141,6 +144,7 @@ async fn end_on(admin: &Arc<Admin>, shard: ShardIx, tenant: TenantId) -> Result<
             | Answer::Usage(_)
             | Answer::Limits(_)
             | Answer::Denials(_)
+            | Answer::Inspected(_)
             | Answer::Drops(_)
             | Answer::DropSums(_) => return Err(Problem::slow()),
         }

@@ -8,6 +8,7 @@
 pub mod api;
 pub mod audit;
 pub mod authenticators;
+mod backlogs;
 pub mod bans;
 pub mod control;
 pub mod desk;
@@ -18,11 +19,16 @@ pub mod ending;
 pub mod eviction;
 pub mod follow;
 pub(crate) mod handover;
+mod history;
+mod identity;
+mod oidc;
+pub(crate) mod process;
 pub(crate) mod reconcile;
 pub(crate) mod recovery;
 pub mod rules;
 pub mod state;
 pub mod tokens;
+mod traces;
 pub mod write;
 
 pub use crate::model::{problem, records};
@@ -72,6 +78,12 @@ pub struct Admin {
     /// Set in a cluster.
     pub edge: OnceLock<Arc<Edge>>,
     endings: Endings,
+    backlogs: backlogs::Backlogs,
+    history: history::History,
+    login_throttle: identity::Throttle,
+    traces: traces::Traces,
+    websockets: api::mqtt::WebSockets,
+    process: OnceLock<process::Process>,
     clock: Clock,
     told: Arc<Told>,
     /// Number of the next record in the audit, as known when the present change began.
@@ -230,6 +242,12 @@ impl Admin {
             recordings,
             edge: OnceLock::new(),
             endings: Endings::default(),
+            backlogs: backlogs::Backlogs::default(),
+            history: history::History::default(),
+            login_throttle: identity::Throttle::new(),
+            traces: traces::Traces::default(),
+            websockets: api::mqtt::WebSockets::default(),
+            process: OnceLock::new(),
             clock,
             changing: tokio::sync::Mutex::new(()),
             this: OnceLock::new(),
@@ -397,8 +415,7 @@ impl Admin {
         if config.admin_addresses.is_empty() || !self.state().marks.is_empty() {
             return Ok(());
         }
-        let random =
-            |_| Problem::new(503, "no_random", "failed to get random bytes from the system", "try again");
+        let random = |_| Problem::no_random();
         let (token, digest) = tokens::make().map_err(random)?;
         let id = tokens::make_id().map_err(random)?;
         // First the file: a token that nobody can read would be of no use to anybody.
@@ -419,6 +436,7 @@ impl Admin {
                     digest,
                     tenant: None,
                     read_only: false,
+                    operator: false,
                     expires: None,
                     created,
                     bootstrap: true,

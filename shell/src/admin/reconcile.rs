@@ -7,6 +7,7 @@ use super::records::{
     AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, UserObject, kind_of, parts_of,
 };
 use super::state::Kind;
+use crate::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use mast_core::store::key::Key;
 use std::sync::Arc;
 
@@ -77,6 +78,7 @@ macro_rules! read_on_demand {
 }
 
 read_on_demand!(TokenObject, MarkObject, AuditObject, super::drops::DropsObject);
+read_on_demand!(OperatorObject, LoginObject, BrandingObject);
 
 impl Resource for UserObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {

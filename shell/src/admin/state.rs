@@ -12,6 +12,7 @@ use super::records::{
 };
 use super::rules::RulesObject;
 use super::{Admin, Batch};
+use crate::model::operators::{BrandingObject, LoginObject, OperatorObject};
 use crate::store::AdminRecord;
 use mast_core::store::key::Key;
 use mast_core::store::port::CommittedRecord;
@@ -112,6 +113,9 @@ kinds! {
     DoorObject => listeners,
     ChainObject => chains,
     TokenObject => tokens,
+    OperatorObject => operators,
+    LoginObject => logins,
+    BrandingObject => branding,
     MarkObject => marks,
     AuditObject => audit,
     DropsObject => drops,

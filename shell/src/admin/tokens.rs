@@ -94,6 +94,7 @@ mod tests {
             digest,
             tenant: None,
             read_only: false,
+            operator: false,
             expires: Some(1000),
             created: 0,
             bootstrap: false,

@@ -54,6 +54,7 @@ pub struct StoredUser {
     pub attributes: BTreeMap<String, String>,
     /// Rules of its tenant don't bind it.
     pub superuser: bool,
+    pub groups: Vec<String>,
 }
 
 /// What a user that is kept in the store is bound to.
@@ -241,12 +242,18 @@ impl AuthState {
         let mut profiles = HashMap::new();
         let mut tenants: BTreeMap<Arc<str>, Vec<(String, StoredHash)>> = BTreeMap::new();
         for user in users {
-            if user.client_id.is_some() || user.superuser || !user.attributes.is_empty() {
+            if user.client_id.is_some()
+                || user.superuser
+                || !user.groups.is_empty()
+                || !user.attributes.is_empty()
+            {
                 let client_id = user.client_id.map(|pattern| pattern.replace("%u", &user.name));
                 let attributes: Attributes =
                     user.attributes.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
                 let attributes = (!attributes.is_empty()).then(|| Arc::new(attributes));
-                let claims = Claims { superuser: user.superuser, attributes, ..Claims::default() };
+                let groups = (!user.groups.is_empty())
+                    .then(|| user.groups.iter().map(|group| Box::from(&**group)).collect());
+                let claims = Claims { superuser: user.superuser, attributes, groups, ..Claims::default() };
                 profiles.insert((user.tenant.to_string(), user.name.clone()), Profile { client_id, claims });
             }
             tenants.entry(user.tenant).or_default().push((user.name, user.hash));

@@ -112,6 +112,18 @@ enum Command {
     Cluster(admin::ClusterArgs),
     /// Move an edge's clients to other edges before a restart.
     Drain(admin::DrainArgs),
+    /// Show a running broker's counters and alarms. Exits with 1 if an alarm is critical.
+    Status(admin::StatusArgs),
+    /// Make a running broker, or all edges, reload the configuration, and show the outcome.
+    Reload(admin::Access),
+    /// Show a client's packets for a limited time.
+    Trace(admin::TraceArgs),
+    /// Publish a message with an admin token instead of MQTT credentials.
+    Publish(admin::PublishArgs),
+    /// Manage the web console's accounts.
+    Operator(admin::OperatorArgs),
+    /// Show or set the web console's name, logo and colour.
+    Branding(admin::BrandingArgs),
     /// Execute nats-server on behalf of the parent mast process.
     #[command(hide = true)]
     NatsServer(ChildArgs),
@@ -288,6 +300,12 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Record(args) => admin::record(args),
         Command::Cluster(args) => admin::cluster(args),
         Command::Drain(args) => admin::drain(args),
+        Command::Reload(access) => admin::reload(&access),
+        Command::Status(args) => admin::status(args),
+        Command::Trace(args) => admin::trace(args),
+        Command::Publish(args) => admin::publish(args),
+        Command::Operator(args) => admin::operator(args),
+        Command::Branding(args) => admin::branding(args),
         Command::NatsServer(args) => Err(Failure::new(crate::cluster::child::become_server(&args))),
         Command::Completion { shell } => {
             let mut script = Vec::new();

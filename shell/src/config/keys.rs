@@ -3,6 +3,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use super::console::Oidc;
 use super::{
     bans::{BanKeys, Flapping},
     cluster::Cluster,
@@ -281,6 +282,14 @@ section! {
         bind: Vec<String> = "127.0.0.1:18083", Kind::List;
         /// Bearer token that `/metrics` requires. Empty: none.
         token: Option<String> = "", Kind::Secret;
+        /// Certificate chain in PEM. With `tls_key`, the endpoint serves HTTPS only.
+        tls_cert: Option<PathBuf> = "", Kind::Text;
+        /// Private key in PEM.
+        tls_key: Option<PathBuf> = "", Kind::Text;
+        /// The console's URL as browsers see it, including a proxy's sub-path. Single sign-on requires it.
+        public_url: Option<String> = "", Kind::Text;
+        /// How long a console login lasts.
+        login_lifetime: Duration = "12h", Kind::Time { min_ms: 1_000, max_ms: 2_592_000_000 };
     }
 }
 
@@ -328,6 +337,7 @@ pub const SECTIONS: &[SectionDef] = &[
     SectionDef { path: &["offline"], doc: Offline::DOC, keys: Offline::KEYS },
     SectionDef { path: &["store"], doc: Store::DOC, keys: Store::KEYS },
     SectionDef { path: &["admin"], doc: Admin::DOC, keys: Admin::KEYS },
+    SectionDef { path: &["oidc"], doc: Oidc::DOC, keys: Oidc::KEYS },
     SectionDef { path: &["record"], doc: Record::DOC, keys: Record::KEYS },
     SectionDef { path: &["tenants"], doc: Tenants::DOC, keys: Tenants::KEYS },
     SectionDef { path: &["tenant_limits"], doc: tenant_limits::DOC_ALL, keys: &tenant_limits::KEYS },

@@ -2,6 +2,7 @@
 
 pub mod bans;
 pub mod cluster;
+pub(crate) mod console;
 pub(crate) mod core_settings;
 pub mod error;
 pub mod given;
@@ -64,6 +65,7 @@ pub struct Config {
     pub offline: Offline,
     pub store: Store,
     pub admin: Admin,
+    pub oidc: console::Oidc,
     pub record: Record,
     /// Addresses of `admin.bind`.
     pub admin_addresses: Vec<std::net::SocketAddr>,
@@ -191,6 +193,8 @@ impl Sources {
         let offline = section!(Offline, "offline");
         let store = section!(Store, "store");
         let admin = section!(Admin, "admin");
+        let oidc = section!(console::Oidc, "oidc");
+        console::check(layers, &admin, &oidc);
         let record = section!(Record, "record");
         let tenants = section!(Tenants, "tenants");
         let jwt = section!(Jwt, "jwt");
@@ -254,6 +258,7 @@ impl Sources {
             offline,
             store,
             admin,
+            oidc,
             record,
             admin_addresses,
             tenants: names,

@@ -62,6 +62,7 @@ pub(super) struct ConnIo {
     pub closing: Closing,
     pub peer: Box<str>,
     pub tenant: TenantId,
+    pub version: mast_core::codec::Version,
     _permit: Option<Permit>,
 }
 
@@ -105,9 +106,11 @@ impl Driver {
             closing: Closing::No,
             peer,
             tenant: admission.identity.tenant,
+            version: admission.version,
             _permit: permit,
         };
         self.slots[id.idx as usize].io = Some(io);
+        self.trace_arrival(id, &admission);
         self.feed(Input::Admit { conn: id, admission });
         self.mark(id);
         Some(id)
@@ -214,6 +217,7 @@ impl Driver {
         }
         io.reset_secs = 0;
         if io.transport.is_plain() {
+            self.trace_input(id, raw);
             self.feed(Input::Received { conn: id, bytes: raw });
         } else {
             let mut mqtt = Vec::new();
@@ -222,6 +226,7 @@ impl Driver {
             let answers = out.len() > io.raw_at;
             io.raw = out;
             if !mqtt.is_empty() {
+                self.trace_input(id, &mqtt);
                 self.feed(Input::Received { conn: id, bytes: &mqtt });
             }
             if answers {

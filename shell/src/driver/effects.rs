@@ -132,6 +132,7 @@ impl Driver {
             | Answer::Usage(_)
             | Answer::Limits(_)
             | Answer::Denials(_)
+            | Answer::Inspected(_)
             | Answer::Drops(_)
             | Answer::DropSums(_)
             | Answer::Left { .. } => Vec::new(),

@@ -56,6 +56,7 @@ impl Driver {
                     Ok(0) => {}
                     Ok(n) => {
                         let now = self.clock.now();
+                        self.trace_output(id, n);
                         self.shard.wrote(now, id, n);
                         self.run(now);
                         continue;
@@ -95,6 +96,7 @@ impl Driver {
                 Ok(0) => {}
                 Ok(n) => {
                     let now = self.clock.now();
+                    self.trace_output(id, n);
                     self.shard.wrote(now, id, n);
                     self.run(now);
                 }

@@ -85,6 +85,8 @@ pub enum Mail {
     Relieve { cut: bool },
     /// Clients go to other nodes, or no longer.
     Move(Option<MoveOrder>),
+    /// Starts a packet trace.
+    Trace(std::sync::Arc<super::trace::Trace>),
     /// Be recorded from now on, or no longer.
     Record(Option<Box<Tape>>),
     /// Say goodbye to all clients.
@@ -107,6 +109,7 @@ impl Mail {
             | Mail::Ask(..)
             | Mail::Relieve { .. }
             | Mail::Move(_)
+            | Mail::Trace(_)
             | Mail::Record(_)
             | Mail::Drain(_) => 1,
         }

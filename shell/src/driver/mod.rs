@@ -8,6 +8,7 @@
 pub mod clock;
 pub mod mailbox;
 pub mod socket;
+pub(crate) mod trace;
 pub mod transport;
 
 mod conn;
@@ -73,6 +74,7 @@ pub(crate) struct Driver {
     paused: usize,
     /// Closing connections and their deadlines, ascending.
     closing: VecDeque<(Mono, ConnId)>,
+    traces: trace::Traces,
     peers: Vec<Arc<Mailbox>>,
     /// Mail of this turn, by receiving shard.
     post: Vec<Vec<Mail>>,
@@ -189,6 +191,7 @@ impl Driver {
             }
             slot.generation = slot.generation.wrapping_add(1);
             self.free.push(id.idx);
+            self.trace_end(id);
         }
     }
 

@@ -176,6 +176,7 @@ async fn live(
         parked: VecDeque::new(),
         paused: 0,
         closing: VecDeque::new(),
+        traces: super::trace::Traces::default(),
         peers,
         post: setup.mailboxes.iter().map(|_| Vec::new()).collect(),
         store,
@@ -364,6 +365,7 @@ fn take_mail(driver: &mut Driver, now: Now, mail: Mail) -> Option<ConnId> {
             }
             memory::give_back();
         }
+        Mail::Trace(trace) => driver.start_trace(trace),
         Mail::Move(order) => driver.hand(now, Input::Move(order)),
         Mail::Record(tape) => driver.record(tape.map(|tape| *tape)),
         Mail::Drain(reason) => driver.hand(now, Input::Drain { reason }),

@@ -61,6 +61,8 @@ struct Loaded {
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     files: TlsFiles,
     rotation: Mutex<Rotation>,
+    /// When the certificate expires, in seconds since 1970.
+    expires: Option<u64>,
 }
 
 impl Loaded {
@@ -91,6 +93,12 @@ pub struct TlsListener {
 }
 
 impl TlsListener {
+    /// When the certificate expires, in seconds since 1970.
+    pub(crate) fn expires(&self, now: Wall) -> Option<u64> {
+        self.reload_if_rotated(now);
+        self.loaded.load().expires
+    }
+
     /// Loads the files. `websocket` chooses the application protocol; a client's chain may have `max_chain` bytes.
     pub fn load(files: &TlsFiles, websocket: bool, max_chain: usize) -> Result<Self, TlsError> {
         let protocol: &[u8] = if websocket { b"http/1.1" } else { b"mqtt" };
@@ -183,6 +191,9 @@ fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
     };
     let certs = certs.and_then(Pem::certificates).map_err(|e| file(&files.cert, &e))?;
     let key = key.and_then(Pem::private_key).map_err(|e| file(&files.key, &e))?;
+    let expires = certs.first().and_then(|leaf| {
+        x509_parser::parse_x509_certificate(leaf).ok()?.1.validity().not_after.timestamp().try_into().ok()
+    });
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|e| TlsError::Setup(e.to_string()))?;
@@ -210,6 +221,7 @@ fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
         verifier,
         files: files.clone(),
         rotation,
+        expires,
     })
 }
 

@@ -2,5 +2,6 @@
 
 pub mod client_type;
 pub(crate) mod excerpt;
+pub(crate) mod operators;
 pub mod problem;
 pub mod records;

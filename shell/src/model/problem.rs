@@ -8,28 +8,70 @@ use serde::Serialize;
 const OVERTAKEN: &str = "overtaken";
 
 /// An error of the API. Codes are stable; the texts are for people.
-#[derive(Debug, Clone, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Clone)]
 pub struct Problem {
     /// Stands for the kind of problem.
-    #[schema(value_type = String)]
     pub code: &'static str,
     /// What is wrong, and where.
     pub what: String,
     /// What can be done.
     pub way_out: String,
-    #[serde(skip)]
-    #[schema(ignore)]
     pub status: u16,
+    /// The request field at fault.
+    pub field: Option<&'static str>,
 }
 
+/// An error.
+#[derive(Serialize, utoipa::ToSchema)]
+struct ProblemBody<'a> {
+    /// A stable identifier.
+    code: &'a str,
+    /// What is wrong.
+    message: &'a str,
+    /// How to fix it.
+    hint: &'a str,
+    /// The request field at fault, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<&'a str>,
+    /// The same as `message`.
+    what: &'a str,
+    /// The same as `hint`.
+    way_out: &'a str,
+}
+
+impl Serialize for Problem {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Problem { code, what, way_out, .. } = self;
+        ProblemBody { code, message: what, hint: way_out, field: self.field, what, way_out }
+            .serialize(serializer)
+    }
+}
+
+impl utoipa::PartialSchema for Problem {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        ProblemBody::schema()
+    }
+}
+
+impl utoipa::ToSchema for Problem {}
+
 impl Problem {
+    /// Names the request field at fault.
+    pub(crate) fn at(self, field: &'static str) -> Problem {
+        Problem { field: Some(field), ..self }
+    }
+
+    pub(crate) fn no_random() -> Problem {
+        Problem::new(503, "no_random", "failed to get random bytes from the system", "try again")
+    }
+
     pub fn new(
         status: u16,
         code: &'static str,
         what: impl Into<String>,
         way_out: impl Into<String>,
     ) -> Problem {
-        Problem { code, what: what.into(), way_out: way_out.into(), status }
+        Problem { code, what: what.into(), way_out: way_out.into(), status, field: None }
     }
 
     /// Another node's change came first.

@@ -70,6 +70,8 @@ pub struct UserObject {
     /// For the placeholders of rules.
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
     /// Rules do not bind it, within its tenant.
     #[serde(default)]
     pub superuser: bool,
@@ -131,6 +133,9 @@ pub struct TokenObject {
     /// The tenant that it is for; `None` = all, and the broker itself.
     pub tenant: Option<String>,
     pub read_only: bool,
+    /// With `read_only`: it may still act on clients and messages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub operator: bool,
     /// Milliseconds since the epoch.
     pub expires: Option<u64>,
     pub created: u64,
@@ -292,6 +297,7 @@ mod tests {
             client_id: None,
             attributes: BTreeMap::new(),
             superuser: false,
+            groups: Vec::new(),
             enabled: true,
             created: 0,
         };
@@ -301,6 +307,7 @@ mod tests {
             digest: "$secret$".into(),
             tenant: None,
             read_only: false,
+            operator: false,
             expires: None,
             created: 0,
             bootstrap: false,

@@ -60,7 +60,7 @@ pub fn register(
 }
 
 /// The name under which the tenants beyond the bound are summed up. No tenant can have it.
-const OTHER: &str = "_other";
+pub(crate) const OTHER: &str = "_other";
 
 fn shard_samples(setups: &[Arc<ShardSetup>], store: &StoreHandle, max_tenants: usize, out: &mut Samples) {
     let mut sum = Counters::default();

@@ -14,11 +14,13 @@ use std::{
 };
 
 use axum::Router;
+use axum::extract::ConnectInfo;
 use hyper::{Request, body::Incoming, server::conn::http1, service::Service};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::{net::TcpStream, task::AbortHandle};
 
 use super::Metrics;
@@ -30,6 +32,16 @@ const ANSWER: Duration = Duration::from_secs(30);
 const LIFETIME: Duration = Duration::from_secs(300);
 /// Pause after the system ran out of something that only time gives back.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
+
+/// A connection, with or without TLS.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+/// Runs the TLS handshake of a connection.
+pub(crate) type Secure = Box<
+    dyn Fn(TcpStream) -> futures_util::future::BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync,
+>;
 
 /// One open connection.
 struct Slot {
@@ -50,6 +62,7 @@ pub struct HttpDoor {
     max_connections: usize,
     head_timeout: Duration,
     slots: Mutex<Slots>,
+    secure: Option<Secure>,
     cut_late: AtomicU64,
     cut_full: AtomicU64,
 }
@@ -66,10 +79,15 @@ impl Drop for Held {
 impl HttpDoor {
     /// With the bounds of a configuration.
     pub fn new(limits: &Limits) -> Arc<HttpDoor> {
+        HttpDoor::with_tls(limits, None)
+    }
+
+    pub(crate) fn with_tls(limits: &Limits, secure: Option<Secure>) -> Arc<HttpDoor> {
         Arc::new(HttpDoor {
             max_connections: limits.max_admin_connections,
             head_timeout: limits.admin_timeout,
             slots: Mutex::default(),
+            secure,
             cut_late: AtomicU64::new(0),
             cut_full: AtomicU64::new(0),
         })
@@ -128,11 +146,25 @@ impl HttpDoor {
     }
 
     async fn run(self: Arc<Self>, stream: TcpStream, router: Router, busy: Arc<AtomicBool>) {
-        let service = Bounded { inner: TowerToHyperService::new(router), busy };
+        let Ok(peer) = stream.set_nodelay(true).and(stream.peer_addr()) else { return };
+        let stream: Box<dyn Stream> = match &self.secure {
+            None => Box::new(stream),
+            Some(secure) => match tokio::time::timeout(self.head_timeout, secure(stream))
+                .await
+                .unwrap_or_else(|late| Err(late.into()))
+            {
+                Ok(stream) => stream,
+                Err(error) => {
+                    return tracing::debug!(%error, %peer, "TLS handshake failed at the admin endpoint");
+                }
+            },
+        };
+        let service = Bounded { inner: TowerToHyperService::new(router), busy, peer };
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.head_timeout)
-            .serve_connection(TokioIo::new(stream), service);
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
@@ -161,6 +193,7 @@ impl HttpDoor {
 /// The routes, each request with a deadline.
 struct Bounded {
     inner: TowerToHyperService<Router>,
+    peer: std::net::SocketAddr,
     busy: Arc<AtomicBool>,
 }
 
@@ -169,11 +202,12 @@ impl Service<Request<Incoming>> for Bounded {
     type Error = std::convert::Infallible;
     type Future = std::pin::Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
-    fn call(&self, request: Request<Incoming>) -> Self::Future {
+    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         use axum::{
             http::{StatusCode, header::CONNECTION},
             response::IntoResponse,
         };
+        request.extensions_mut().insert(ConnectInfo(self.peer));
         self.busy.store(true, Ordering::Relaxed);
         let (answer, busy) = (self.inner.call(request), Arc::clone(&self.busy));
         Box::pin(async move {

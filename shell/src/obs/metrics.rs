@@ -114,7 +114,7 @@ impl Samples {
         family
     }
 
-    fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         let mut out = String::new();
         for (name, family) in self.families {
             let help = family.help.replace('\\', "\\\\").replace('\n', "\\n");

@@ -17,17 +17,34 @@ pub fn register(metrics: &Metrics, node: &str) {
 
 /// What cannot be read is left out: a metric that is missing says more than a wrong zero.
 fn process(samples: &mut Samples) {
+    if let Some(bytes) = status_bytes("VmSize:") {
+        samples.gauge("process_virtual_memory_bytes", "Virtual memory.", &[], bytes);
+    }
+    if let Some(threads) = stat_field(20) {
+        samples.gauge("process_threads", "Threads.", &[], threads);
+    }
+    if let Some(start) = start_time() {
+        samples.gauge("process_start_time_seconds", "Start time since the epoch.", &[], start);
+    }
     if let Some(bytes) = resident_bytes() {
-        samples.gauge("mast_process_resident_memory_bytes", "Resident memory.", &[], bytes);
+        for name in ["mast_process_resident_memory_bytes", "process_resident_memory_bytes"] {
+            samples.gauge(name, "Resident memory.", &[], bytes);
+        }
     }
     if let Some(seconds) = cpu_seconds() {
-        samples.counter_f64("mast_process_cpu_seconds_total", "CPU time, user and system.", &[], seconds);
+        for name in ["mast_process_cpu_seconds_total", "process_cpu_seconds_total"] {
+            samples.counter_f64(name, "CPU time, user and system.", &[], seconds);
+        }
     }
-    if let Ok(entries) = std::fs::read_dir("/proc/self/fd") {
-        samples.gauge("mast_process_open_files", "Open files.", &[], entries.count() as u64);
+    if let Ok(count) = std::fs::read_dir("/proc/self/fd").map(Iterator::count) {
+        for name in ["mast_process_open_files", "process_open_fds"] {
+            samples.gauge(name, "Open files.", &[], count as u64);
+        }
     }
     if let Some(limit) = open_file_limit() {
-        samples.gauge("mast_process_max_files", "Limit on open files.", &[], limit);
+        for name in ["mast_process_max_files", "process_max_fds"] {
+            samples.gauge(name, "Limit on open files.", &[], limit);
+        }
     }
 }
 
@@ -47,13 +64,31 @@ fn status_bytes(name: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kb| kb * 1024)
 }
 
+/// A field of /proc/self/stat, numbered as in proc(5).
+fn stat_field(number: usize) -> Option<u64> {
+    // The second field is the name in parentheses and may hold anything.
+    std::fs::read_to_string("/proc/self/stat")
+        .ok()?
+        .rsplit_once(')')?
+        .1
+        .split_whitespace()
+        .nth(number - 3)?
+        .parse()
+        .ok()
+}
+
 fn cpu_seconds() -> Option<f64> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The second field is the name in parentheses and may hold anything; fields 14 and 15 are the times.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let user: f64 = fields.next()?.parse().ok()?;
-    let system: f64 = fields.next()?.parse().ok()?;
-    Some((user + system) / TICKS)
+    Some((stat_field(14)? + stat_field(15)?) as f64 / TICKS)
+}
+
+fn start_time() -> Option<u64> {
+    let boot: u64 = std::fs::read_to_string("/proc/stat")
+        .ok()?
+        .lines()
+        .find_map(|line| line.strip_prefix("btime "))?
+        .parse()
+        .ok()?;
+    Some(boot + stat_field(22)? / TICKS as u64)
 }
 
 /// The soft limit on open files.

@@ -13,6 +13,7 @@ use axum::{
 use subtle::ConstantTimeEq;
 
 use crate::admin::api::{self, wire, wire::Door};
+use crate::obs::http_door::{Secure, Stream};
 
 use crate::obs::{
     health::Health,
@@ -65,6 +66,16 @@ async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response
         }
     }
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], state.metrics.render()).into_response()
+}
+
+/// Accepts TLS connections with the admin endpoint's certificate.
+pub(super) fn secure(tls: Arc<crate::listen::tls::TlsListener>) -> Secure {
+    Box::new(move |stream| {
+        let tls = Arc::clone(&tls);
+        Box::pin(async move {
+            Ok(Box::new(tls.accept(stream, crate::driver::clock::Clock::wall()).await?) as Box<dyn Stream>)
+        })
+    })
 }
 
 async fn readyz(State(state): State<HttpState>) -> Response {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const PAIRS: usize = 50;
 const LOAD_TIME: Duration = Duration::from_secs(10);
 /// Devices that resume after each of the edge's five starts.
-const PROBES: usize = 200;
+const PROBES: usize = 100;
 
 fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
@@ -75,10 +75,10 @@ fn burst(writer: &mut Client, count: u16, retain: bool, topic: impl Fn(usize) ->
     (1..=count).for_each(|id| assert_eq!(writer.finish_publish(id, 1), 0));
 }
 
-/// A cluster whose first edge has 5,000 offline sessions, 10,000 retained and 40,000 other messages per unit of `scale`.
+/// A cluster whose first edge has 2,000 offline sessions, 10,000 retained and 40,000 other messages per unit of `scale`.
 fn filled(scale: usize) -> Cluster {
     let cluster = start(3, 2, 1);
-    let (edge, devices) = (&cluster.edges[0], 5000 * scale);
+    let (edge, devices) = (&cluster.edges[0], 2000 * scale);
     let report = |stage: &str| {
         println!(
             "{scale} x, {stage}: cores {:.1} CPU s, edges {:.1} and {:.1} CPU s; a core {:.0} MiB, the owner {:.0} MiB",

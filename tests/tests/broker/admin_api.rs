@@ -304,7 +304,8 @@ fn the_description_of_the_api_needs_a_token() {
     assert!(document["openapi"].as_str().is_some_and(|v| v.starts_with("3.1")));
     let paths = document["paths"].as_object().expect("paths");
     assert!(paths["/api/v1/tenants/{tenant}/users"]["post"].is_object());
-    for (path, operations) in paths {
+    // Identity providers add parameters of their own.
+    for (path, operations) in paths.iter().filter(|(path, _)| !path.contains("/oidc-")) {
         for method in operations.as_object().expect("operations").keys() {
             let path = format!("{}?nonsense=1", path.replace(['{', '}'], ""));
             api.send(&method.to_uppercase(), &path, "", b"{}").is(400, "query");

@@ -163,7 +163,7 @@ fn a_list_of_drops_is_ordered_cut_into_pages_and_kept_over_a_restart() {
     assert_eq!((&after["items"][0]["count"], &after["totals"]), (&json!(2), &json!({ "not_authorized": 7 })));
     broker.restart();
     assert_eq!(drops(&api, "acme", "topic=locked/b"), after, "nothing is counted twice");
-    assert_eq!(drops(&api, "globex", ""), json!({ "totals": {}, "items": [] }));
+    assert_eq!(drops(&api, "globex", ""), json!({ "totals": {}, "items": [], "total": 0 }));
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn whoever_gets_the_name_of_a_deleted_tenant_starts_with_an_empty_ledger() {
     api.delete("/api/v1/tenants/fleet");
     broker.until("the tenant to be gone", || api.get("/api/v1/tenants/fleet").status == 404);
     make();
-    assert_eq!(drops(&api, "fleet", ""), json!({ "totals": {}, "items": [] }));
+    assert_eq!(drops(&api, "fleet", ""), json!({ "totals": {}, "items": [], "total": 0 }));
     broker.restart();
-    assert_eq!(drops(&api, "fleet", ""), json!({ "totals": {}, "items": [] }));
+    assert_eq!(drops(&api, "fleet", ""), json!({ "totals": {}, "items": [], "total": 0 }));
 }

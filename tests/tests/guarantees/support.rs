@@ -1,8 +1,10 @@
 //! Setup shared by the modules of this test binary.
 
 use mast_tests::Client;
+use mast_tests::api::Answer;
 use mast_tests::nats::Servers;
 use mast_tests::{Broker, Connect, raw};
+use serde_json::Value;
 use std::process::Command;
 
 /// The number in the environment variable `name`, for longer runs, or `default`.
@@ -121,4 +123,44 @@ pub fn logged(api: &mast_tests::Api) -> u64 {
         .filter(|stream| stream["name"].to_string().contains("_LOG_"))
         .filter_map(|stream| stream["messages"].as_u64())
         .sum()
+}
+
+/// A browser that is logged in to the console.
+pub struct Browser {
+    api: mast_tests::Api,
+    pub cookie: String,
+    pub csrf: String,
+}
+
+impl Browser {
+    pub fn attempt(broker: &Broker, credentials: &Value) -> Answer {
+        mast_tests::Api::at(broker, "").send(
+            "POST",
+            "/api/v1/login",
+            "Content-Type: application/json\r\n",
+            credentials.to_string().as_bytes(),
+        )
+    }
+
+    pub fn log_in(broker: &Broker, credentials: &Value) -> Browser {
+        let answer = Browser::attempt(broker, credentials);
+        let csrf = answer.ok()["csrf_token"].as_str().expect("a CSRF token").to_owned();
+        Browser { api: mast_tests::Api::at(broker, ""), cookie: answer.cookie.expect("a cookie"), csrf }
+    }
+
+    /// Creates an account named after its role, and logs in.
+    pub fn with_role(broker: &Broker, tenant: Option<&str>, role: &str) -> Browser {
+        let account =
+            serde_json::json!({ "name": role, "role": role, "tenant": tenant, "password": "password" });
+        let id = &mast_tests::Api::first(broker).post("/api/v1/operators", &account).ok()["id"];
+        Browser::log_in(broker, &serde_json::json!({ "name": id, "password": "password" }))
+    }
+
+    pub fn headers(&self) -> String {
+        format!("Cookie: other=1; {}\r\nX-CSRF-Token: {}\r\n", self.cookie, self.csrf)
+    }
+
+    pub fn send(&self, method: &str, path: &str, body: &str) -> Answer {
+        self.api.send(method, &format!("/api/v1{path}"), &self.headers(), body.as_bytes())
+    }
 }

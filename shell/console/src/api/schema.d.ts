@@ -1124,6 +1124,7 @@ export interface components {
             addresses: string[];
             allow_anonymous: boolean;
             authenticators: string[];
+            chain_locked: boolean;
             kind: string;
             max_connections: number;
             name: string;
@@ -1328,6 +1329,7 @@ export interface components {
                 addresses: string[];
                 allow_anonymous: boolean;
                 authenticators: string[];
+                chain_locked: boolean;
                 kind: string;
                 max_connections: number;
                 name: string;
@@ -1440,6 +1442,7 @@ export interface components {
                 owner: string;
                 revision: number;
                 state: string;
+                users_locked: boolean;
             }[];
             next?: string | null;
             total?: number | null;
@@ -1711,6 +1714,7 @@ export interface components {
             owner: string;
             revision: number;
             state: string;
+            users_locked: boolean;
         };
         TokenView: {
             created: number;

@@ -31,5 +31,8 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     let mut rest = all.filter(seen).peekable();
     let items: Vec<AuditObject> = rest.by_ref().take(size).cloned().collect();
     let next = rest.peek().and(items.last()).map(|last| last.number.to_string());
-    Ok(answer(200, &Page { items, next }))
+    Ok(answer(
+        200,
+        &Page { items, next, total: Some(state.audit.values().map(|kept| &kept.value).filter(seen).count()) },
+    ))
 }

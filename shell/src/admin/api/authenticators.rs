@@ -104,7 +104,7 @@ pub async fn list(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
     let listeners = all(&caller.admin);
     let items = Authenticator::ALL.into_iter().map(|a| view(&caller.admin, a, &listeners)).collect();
-    Ok(answer(200, &Page { items, next: None }))
+    Ok(answer(200, &Page::whole(items)))
 }
 
 /// The authenticator of this name, if it has settings that the configuration leaves open.

@@ -135,12 +135,14 @@ fn end_of(new: &NewBan, now: u64) -> Result<Option<u64>, Problem> {
     match (new.expires_in, new.until) {
         (None, None) => Ok(None),
         (Some(0), None) => {
-            Err(Problem::invalid("expires_in must be at least 1 second", "omit it for a permanent ban"))
+            Err(Problem::invalid("expires_in must be at least 1 second", "omit it for a permanent ban")
+                .at("expires_in"))
         }
         (Some(seconds), None) => Ok(Some(now.saturating_add(seconds.saturating_mul(1000)))),
         (None, Some(until)) if until > now => Ok(Some(until)),
         (None, Some(_)) => {
-            Err(Problem::invalid("until is in the past", "send milliseconds since the epoch, in the future"))
+            Err(Problem::invalid("until is in the past", "send milliseconds since the epoch, in the future")
+                .at("until"))
         }
         (Some(_), Some(_)) => {
             Err(Problem::invalid("expires_in and until are mutually exclusive", "send at most one of them"))

@@ -170,9 +170,13 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "cluster",
     responses((status = 200, body = ClusterView), (status = "4XX", body = Problem)))]
 pub async fn status(caller: Caller) -> Result<Response, Problem> {
+    Ok(answer(200, &cluster_view(&caller).await?))
+}
+
+pub(super) async fn cluster_view(caller: &Caller) -> Result<ClusterView, Problem> {
     caller.is_global()?;
-    let edge = edge_of(&caller)?;
-    let log = log_of(&caller)?;
+    let edge = edge_of(caller)?;
+    let log = log_of(caller)?;
     let (nodes, infos) = tokio::join!(nodes(edge), log.stream_infos());
     let (mut streams, mut problems) = (Vec::new(), Vec::new());
     for (name, info) in &infos {
@@ -201,7 +205,7 @@ pub async fn status(caller: Caller) -> Result<Response, Problem> {
         let of = if node.role == Part::Core { "core" } else { "edge" };
         problems.extend(node.problems.iter().map(|problem| format!("{of} {}: {problem}", node.name)));
     }
-    Ok(answer(200, &ClusterView { nodes, stream, streams, partitions: log.partitions(), problems }))
+    Ok(ClusterView { nodes, stream, streams, partitions: log.partitions(), problems })
 }
 
 fn log_of(caller: &Caller) -> Result<&Log, Problem> {

@@ -50,6 +50,8 @@ pub struct DropsView {
     /// All of the tenant by reason, whatever was asked for; exact.
     pub totals: BTreeMap<String, u64>,
     pub items: Vec<DropEntry>,
+    /// The number of matching entries on all pages.
+    pub total: Option<usize>,
     /// To be sent as `after` for the next page; absent at the end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
@@ -104,6 +106,7 @@ pub async fn list(
     let mut named: Vec<(String, DropEntry)> =
         all.entries.into_iter().filter(wanted).map(|entry| (place(&entry), entry)).collect();
     named.sort_by(|a, b| a.0.cmp(&b.0));
-    let Page { items, next } = page_of(named.into_iter(), &Part { limit: query.limit, after: query.after })?;
-    Ok(answer(200, &DropsView { totals: all.totals, items, next }))
+    let Page { items, next, total } =
+        page_of(named.into_iter(), &Part { limit: query.limit, after: query.after })?;
+    Ok(answer(200, &DropsView { totals: all.totals, items, next, total }))
 }

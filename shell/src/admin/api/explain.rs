@@ -36,6 +36,7 @@ pub struct Question {
     pub user: Option<String>,
     #[serde(default)]
     pub client_id: String,
+    /// Empty: those of the user, if the API created it.
     #[serde(default)]
     pub groups: Vec<String>,
     /// Absent: those of the user, if the API made it.
@@ -81,11 +82,11 @@ pub async fn explain(
         Deed::Receive => Access::Receive,
     };
     let qos = QoS::from_bits(asked.qos).filter(|_| asked.qos < 3);
-    let qos = qos.ok_or_else(|| Problem::invalid("qos must be 0, 1 or 2", "send one of them"))?;
+    let qos = qos.ok_or_else(|| Problem::invalid("qos must be 0, 1 or 2", "send one of them").at("qos"))?;
     let request = question(access, &asked.topic, qos, asked.retain)
-        .map_err(|what| Problem::invalid(what, "send a valid MQTT topic"))?;
+        .map_err(|what| Problem::invalid(what, "send a valid MQTT topic").at("topic"))?;
     let address = |text: &String| {
-        let bad = |_| Problem::invalid("source is not an IP address", "send it without a port");
+        let bad = |_| Problem::invalid("source is not an IP address", "send it without a port").at("source");
         text.parse::<IpAddr>().map_err(bad)
     };
     let own = asked.user.as_deref().and_then(|user| caller.admin.control.auth.profile(&tenant, user));
@@ -96,7 +97,10 @@ pub async fn explain(
     let claims = Claims {
         superuser: asked.superuser.unwrap_or(own.superuser),
         attributes: asked.attributes.map(pairs).or(own.attributes),
-        groups: Some(asked.groups.into_iter().map(Into::into).collect()),
+        groups: own
+            .groups
+            .filter(|_| asked.groups.is_empty())
+            .or_else(|| Some(asked.groups.into_iter().map(Into::into).collect())),
         source: asked.source.as_ref().map(address).transpose()?,
     };
     let who =

@@ -1,17 +1,23 @@
 //! Limits of a tenant, by the names of the table that docs/limits.md lists.
 
 use super::Routes;
+use super::nodes;
+use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, answer, answer_of};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use crate::admin::records::LimitObject;
 use crate::store::client::LogUse;
+use axum::extract::{Request, State};
+use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::TenantId;
 use mast_core::sys::TenantUsage;
 use mast_core::tenant::limits::{LIMITS, Limit, Row, TenantLimits};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
 /// A limit of a tenant.
@@ -126,8 +132,57 @@ fn row_of(name: &str) -> Result<Row, Problem> {
     Row::named(name).ok_or_else(|| Problem::missing("limit"))
 }
 
-pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list)).routes(routes!(read, write, delete))
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
+    Routes::new()
+        .routes(routes!(list).layer(from_fn_with_state(handle.clone(), summed)))
+        .routes(routes!(read, write, delete).layer(from_fn_with_state(handle.clone(), summed)))
+}
+
+/// Adds another edge's view of a limit. All edges report the same store.
+fn add(sum: &mut Value, part: &Value) {
+    let own: &[&str] = match sum["name"].as_str() {
+        Some("log_bytes") => &[],
+        Some("retained_messages" | "retained_bytes") => &["/hits/enforced", "/hits/observed"],
+        _ => &["/hits/enforced", "/hits/observed", "/used"],
+    };
+    for field in own {
+        if let (Some(sum), Some(more)) = (sum.pointer_mut(field), part.pointer(field).and_then(Value::as_u64))
+        {
+            *sum = (sum.as_u64().unwrap_or(0) + more).into();
+        }
+    }
+}
+
+async fn summed(
+    State(handle): State<AdminHandle>,
+    request: Request,
+    next: axum::middleware::Next,
+) -> Response {
+    if request.method() != "GET" {
+        return next.run(request).await;
+    }
+    nodes::gathered(&handle, request, next, |sum, part| {
+        match sum.get_mut("items").and_then(Value::as_array_mut) {
+            Some(items) => items.iter_mut().enumerate().for_each(|(at, item)| add(item, &part["items"][at])),
+            None => add(sum, part),
+        }
+    })
+    .await
+}
+
+/// A tenant's limits with the usage on all edges.
+pub(super) async fn of_all_edges(caller: &Caller, tenant: &str) -> Result<Vec<Value>, Problem> {
+    let mut limits: Vec<Value> = all(&caller.admin, tenant, caller.tenant(tenant)?)
+        .await?
+        .iter()
+        .map(|limit| serde_json::json!(limit))
+        .collect();
+    if limits.iter().any(|limit| limit["value"].is_u64() && limit["used"].is_u64()) {
+        for part in nodes::get_from_others(caller, format!("/api/v1/tenants/{tenant}/limits")).await {
+            limits.iter_mut().enumerate().for_each(|(at, limit)| add(limit, &part["items"][at]));
+        }
+    }
+    Ok(limits)
 }
 
 /// Lists all tenant limits with their active value, its source and the current usage.
@@ -137,7 +192,7 @@ pub(super) fn routes() -> Routes {
 pub async fn list(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     let items = all(&caller.admin, &tenant, id).await?;
-    Ok(answer(200, &Page { items, next: None }))
+    Ok(answer(200, &Page::whole(items)))
 }
 
 /// Returns a limit.
@@ -169,9 +224,9 @@ pub async fn write(
     let row = row_of(&name)?;
     caller.admin.control.limit_owned_by_file(&tenant, row)?;
     let limit = Limit { value: new.value, observe: new.observe };
-    TenantLimits::default()
-        .set(&name, Some(limit))
-        .map_err(|bad| Problem::invalid(bad.0, "send a value in this range, or delete the limit"))?;
+    TenantLimits::default().set(&name, Some(limit)).map_err(|bad| {
+        Problem::invalid(bad.0, "send a value in this range, or delete the limit").at("value")
+    })?;
     let view = caller
         .admin
         .clone()

@@ -24,6 +24,8 @@ pub struct ListenerView {
     pub allow_anonymous: bool,
     /// Who says who a client is, in the order in which they are asked.
     pub authenticators: Vec<&'static str>,
+    /// The configuration file sets `authenticators`.
+    pub chain_locked: bool,
     pub max_connections: usize,
     /// `store`: made by the API. `file`: of the configuration, and to be changed there.
     pub owner: &'static str,
@@ -31,8 +33,14 @@ pub struct ListenerView {
     pub revision: u64,
 }
 
+/// The revision of a listener from the file, of which the API can change only the chain.
+fn chain_revision(admin: &Admin, name: &str) -> u64 {
+    admin.state().chains.get(&[name.to_owned()][..]).map_or(0, |kept| kept.revision)
+}
+
 fn view(admin: &Admin, listener: &Listener, owner: &'static str, revision: u64) -> ListenerView {
     ListenerView {
+        chain_locked: owner == "file" && !listener.automatic,
         name: listener.name.clone(),
         kind: listener.scheme(),
         addresses: match &listener.endpoint {
@@ -57,7 +65,10 @@ pub fn all(admin: &Admin) -> BTreeMap<String, ListenerView> {
         }
     }
     for listener in &admin.control.config().listeners {
-        all.insert(listener.name.clone(), view(admin, listener, "file", 0));
+        all.insert(
+            listener.name.clone(),
+            view(admin, listener, "file", chain_revision(admin, &listener.name)),
+        );
     }
     all
 }
@@ -85,7 +96,7 @@ pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Resp
         .clone()
         .change(|admin| async move {
             if all(&admin).contains_key(&door.name) {
-                return Err(Problem::exists("listener", "choose another name, or remove it first"));
+                return Err(Problem::exists("listener", "choose another name, or remove it first").at("name"));
             }
             if let Some(tenant) = &door.tenant {
                 caller.tenant(tenant)?;

@@ -56,7 +56,7 @@ fn view(attempts: Attempts, node: Option<String>) -> RefusedLogin {
 fn list(caller: &Caller, tenant: Option<&str>) -> Response {
     let (control, all) = (&caller.admin.control, caller.admin.control.auth.refused.list(tenant));
     let items = all.into_iter().map(|attempts| view(attempts, control.node())).collect();
-    answer(200, &Page::<RefusedLogin> { items, next: None })
+    answer(200, &Page::<RefusedLogin>::whole(items))
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {

@@ -1,23 +1,38 @@
 //! The HTTP API under `/api/v1`. Every route needs a token; a token of one tenant sees that tenant alone, and whatever is
 //! another's answers as if it did not exist.
 
+mod access;
 pub mod audit;
 pub mod authenticators;
 pub mod bans;
+mod branding;
 pub mod change;
+mod clients;
 pub mod cluster;
 pub mod drops;
 pub mod explain;
 pub mod limits;
 pub mod listeners;
+mod login;
 pub mod logins;
+pub(super) mod mqtt;
 pub mod nodes;
+mod operators;
+mod overview;
+mod publish;
+mod queue;
+mod ranking;
 pub mod recordings;
+mod reload;
 pub mod retained;
 pub mod rules;
 pub mod sessions;
+mod subscribers;
 pub mod tenants;
 pub mod tokens;
+mod topics;
+mod traces;
+mod user_import;
 pub mod users;
 pub mod wire;
 
@@ -64,16 +79,29 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(cluster::routes())
         .merge(drops::routes())
         .merge(explain::routes())
-        .merge(limits::routes())
+        .merge(limits::routes(handle))
         .merge(listeners::routes())
         .merge(logins::routes(handle))
         .merge(recordings::routes())
         .merge(retained::routes())
-        .merge(rules::routes())
+        .merge(rules::routes(handle))
         .merge(sessions::routes(handle))
         .merge(tenants::routes(handle))
         .merge(tokens::routes())
         .merge(users::routes())
+        .merge(branding::routes())
+        .merge(clients::routes(handle))
+        .merge(login::routes())
+        .merge(mqtt::routes())
+        .merge(operators::routes())
+        .merge(overview::routes(handle))
+        .merge(publish::routes())
+        .merge(queue::routes(handle))
+        .merge(reload::routes(handle))
+        .merge(subscribers::routes(handle))
+        .merge(topics::routes())
+        .merge(traces::routes(handle))
+        .merge(user_import::routes())
 }
 
 /// The routes.
@@ -84,6 +112,9 @@ pub fn router(handle: AdminHandle) -> Router {
         .method_not_allowed_fallback(|| async {
             Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
         })
+        .layer(axum::middleware::map_response(|response: Response| async {
+            ([("cache-control", "no-store"), ("x-content-type-options", "nosniff")], response)
+        }))
         .with_state(handle)
 }
 
@@ -96,8 +127,24 @@ async fn document(_caller: Caller) -> Response {
 }
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::to_value(routes(&AdminHandle::default()).into_openapi())
-        .expect("it has no maps with keys other than texts")
+    let mut document = serde_json::json!(routes(&AdminHandle::default()).into_openapi());
+    let mut operations = Vec::new();
+    for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
+        for (method, operation) in item.as_object_mut().into_iter().flatten() {
+            operation["x-role"] =
+                serde_json::json!(access::required_role(&method.to_ascii_uppercase(), path));
+            operations.push(operation);
+        }
+    }
+    // An operation is named after its handler. Where modules share that name, the tag tells them apart.
+    let ids: Vec<Value> = operations.iter().map(|operation| operation["operationId"].clone()).collect();
+    for (operation, id) in
+        operations.into_iter().zip(&ids).filter(|(_, id)| ids.iter().filter(|other| other == id).count() > 1)
+    {
+        operation["operationId"] =
+            [&operation["tags"][0], id].map(|part| part.as_str().unwrap_or_default()).join("_").into();
+    }
+    document
 });
 
 /// Names of the parameters that a query to this path may have.

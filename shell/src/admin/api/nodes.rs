@@ -10,6 +10,7 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Query, Request, State};
 use axum::http::Uri;
+use axum::http::header::ETAG;
 use axum::middleware::Next;
 use axum::response::Response;
 use hyper::service::Service;
@@ -94,7 +95,7 @@ pub async fn pass_on(
 ) -> Result<Response, Problem> {
     let edge = super::cluster::edge_of(caller)?;
     let uri = format!("/api/v1/cluster/nodes/{}/{what}", escape(node));
-    let token = caller.who.clone();
+    let token = caller.credential.clone();
     let question = Question::Api(ApiRequest { method: method.to_owned(), uri, token, body });
     let heard = edge.members.ask(Whom::Edge(node), &question, WRITES).await;
     if let Some(reply) = heard.replies.into_values().next() {
@@ -133,7 +134,7 @@ fn about_all(door: &Door, request: &Request) -> Option<(Arc<Edge>, Caller)> {
 
 fn question(request: &Request, caller: &Caller) -> Question {
     let uri = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
-    let (method, token) = (request.method().to_string(), caller.who.clone());
+    let (method, token) = (request.method().to_string(), caller.credential.clone());
     Question::Api(ApiRequest { method, uri, token, body: Value::Null })
 }
 
@@ -175,15 +176,23 @@ pub async fn merged(State(door): State<Door>, request: Request, next: Next) -> R
         let Value::Array(mut items) = all["items"].take() else { return };
         items.extend(part["items"].as_array().into_iter().flatten().cloned());
         items.sort_by_key(|item| std::cmp::Reverse(item["last"].as_u64()));
+        all["total"] = json!(items.len());
         all["items"] = Value::Array(items);
     })
     .await
 }
 
-async fn gathered(door: &Door, request: Request, next: Next, add: impl Fn(&mut Value, &Value)) -> Response {
+pub(super) async fn gathered(
+    door: &Door,
+    request: Request,
+    next: Next,
+    add: impl Fn(&mut Value, &Value),
+) -> Response {
     let Some((edge, caller)) = about_all(door, &request) else { return next.run(request).await };
     let question = question(&request, &caller);
-    let mut own = read(next.run(request).await).await;
+    let response = next.run(request).await;
+    let revision = response.headers().get(ETAG).cloned();
+    let mut own = read(response).await;
     if own.status != 200 {
         return respond(&own);
     }
@@ -197,7 +206,24 @@ async fn gathered(door: &Door, request: Request, next: Next, add: impl Fn(&mut V
         }
     }
     tell_missing(&mut own.body, missing);
-    respond(&own)
+    let mut response = respond(&own);
+    response.headers_mut().extend(revision.map(|revision| (ETAG, revision)));
+    response
+}
+
+/// The successful responses of the other edges, if there are any.
+pub(super) async fn get_from_others(caller: &Caller, uri: String) -> Vec<Value> {
+    let Some(edge) = caller.admin.edge.get() else { return Vec::new() };
+    let request =
+        ApiRequest { method: "GET".to_owned(), uri, token: caller.credential.clone(), body: Value::Null };
+    edge.members
+        .ask(Whom::Edges, &Question::Api(request), READS)
+        .await
+        .replies
+        .into_values()
+        .filter(|reply| reply.status == 200)
+        .map(|reply| reply.body)
+        .collect()
 }
 
 fn tell_missing(body: &mut Value, missing: Vec<String>) {

@@ -71,7 +71,7 @@ fn view(message: &Message) -> RetainedView {
     }
 }
 
-async fn scan(
+pub(super) async fn scan(
     admin: &Admin,
     tenant: TenantId,
     cursor: Box<RetainedCursor>,
@@ -118,7 +118,7 @@ pub async fn list(
         let (messages, next) = scan(&caller.admin, id, cursor, max).await?;
         items.extend(messages.iter().map(|message| view(message)));
         match next {
-            None => return Ok(answer(200, &Page { items, next: None })),
+            None => return Ok(answer(200, &Page { total: None, items, next: None })),
             Some(next) => cursor = next,
         }
         if items.len() >= size || (asked >= QUESTIONS && !items.is_empty()) {
@@ -127,7 +127,7 @@ pub async fn list(
     }
     // So many topics between two matches that the look for them was given up: the last match is where to go on.
     let next = items.last().map(|last| last.topic.clone());
-    Ok(answer(200, &Page { items, next }))
+    Ok(answer(200, &Page { total: None, items, next }))
 }
 
 async fn find(admin: &Admin, tenant: TenantId, topic: &str) -> Result<Arc<Message>, Problem> {

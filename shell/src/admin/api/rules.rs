@@ -2,14 +2,18 @@
 //! because its order is its meaning.
 
 use super::Routes;
+use super::nodes;
+use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use crate::admin::rules::{NODE, RuleSpec, RulesObject, build};
+use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_core::ask::{Answer, Ask};
 use mast_core::authz::{Access, Denied};
 use serde::{Deserialize, Serialize};
+use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
 /// A list of rules.
@@ -72,11 +76,11 @@ async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {
     caller.remove("list of rules", &[&of], may).await
 }
 
-pub(super) fn routes() -> Routes {
+pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
         .routes(routes!(read_node, write_node, delete_node))
         .routes(routes!(read, write, delete))
-        .routes(routes!(denied))
+        .routes(routes!(denied).layer(from_fn_with_state(handle.clone(), nodes::listed)))
 }
 
 /// Returns the node rules.

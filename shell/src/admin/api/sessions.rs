@@ -9,6 +9,7 @@ use crate::admin::problem::Problem;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt as _;
+use mast_core::ask::Disconnected;
 use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo, SubscriptionInfo};
 use mast_core::codec::{Reason, Version};
 use mast_core::ids::{ShardIx, TenantId};
@@ -53,6 +54,8 @@ pub struct SessionView {
     pub will: bool,
     /// How often it was connected.
     pub connects: u64,
+    /// How its last connection on this node ended. A restart forgets it.
+    pub last_disconnect: Option<String>,
 }
 
 /// The connection of a session.
@@ -115,7 +118,7 @@ pub struct SubscriptionQuery {
     after: Option<String>,
 }
 
-fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView {
+pub(super) fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView {
     let connection = info.connection.as_ref().map(|conn| ConnectionView {
         // What the log calls a connection has the client's name behind it.
         address: peer.split(" (").next().unwrap_or_default().to_owned(),
@@ -148,10 +151,16 @@ fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView {
         lag: info.lag,
         will: info.will,
         connects: info.epoch,
+        last_disconnect: info.last_disconnect.map(|how| match how {
+            Disconnected::Lost => "connection lost".to_owned(),
+            Disconnected::ByClient(Reason::SUCCESS) => "by the client".to_owned(),
+            Disconnected::ByClient(reason) => format!("by the client: {} ({:#04x})", reason.name(), reason.0),
+            Disconnected::ByBroker(reason) => format!("by the broker: {} ({:#04x})", reason.name(), reason.0),
+        }),
     }
 }
 
-fn subscription_view(client: &str, info: &SubscriptionInfo) -> SubscriptionView {
+pub(super) fn subscription_view(client: &str, info: &SubscriptionInfo) -> SubscriptionView {
     SubscriptionView {
         client: client.to_owned(),
         filter: info.filter.to_string(),
@@ -243,15 +252,20 @@ pub async fn list(
         connected: query.connected,
     };
     let (items, next) = page(&caller.admin, id, place, size, &filter).await?;
-    let items = with_backlogs(&caller.admin, id, items).await;
-    Ok(answer(200, &Page { items, next: next.map(Place::write) }))
+    let items = with_backlogs(&caller.admin, id, items, Duration::from_secs(2)).await;
+    Ok(answer(200, &Page { total: None, items, next: next.map(Place::write) }))
 }
 
 /// Counts the messages that listed sessions have in the log. A session that cannot be counted in time keeps its
-/// distance in the log as `lag`, which is an upper bound.
-async fn with_backlogs(admin: &Admin, tenant: TenantId, mut sessions: Vec<SessionView>) -> Vec<SessionView> {
+/// distance in the log as `lag`, which is only an estimate.
+pub(super) async fn with_backlogs(
+    admin: &Admin,
+    tenant: TenantId,
+    mut sessions: Vec<SessionView>,
+    limit: Duration,
+) -> Vec<SessionView> {
     const PARALLEL: usize = 16;
-    const TIMEOUT: Duration = Duration::from_secs(2);
+
     let count =
         futures_util::stream::iter(&mut sessions).for_each_concurrent(PARALLEL, |session| async move {
             if session.lag > Some(0)
@@ -260,11 +274,11 @@ async fn with_backlogs(admin: &Admin, tenant: TenantId, mut sessions: Vec<Sessio
                 *session = counted;
             }
         });
-    tokio::time::timeout(TIMEOUT, count).await.unwrap_or_default();
+    tokio::time::timeout(limit, count).await.unwrap_or_default();
     sessions
 }
 
-async fn one(admin: &Admin, tenant: TenantId, client: &str) -> Result<SessionView, Problem> {
+pub(super) async fn one(admin: &Admin, tenant: TenantId, client: &str) -> Result<SessionView, Problem> {
     let ask = Ask::SessionWithBacklog { tenant, client: client.into() };
     match admin.ask_of(tenant, client, ask).await.map_err(|_| Problem::slow())? {
         (Answer::Session(info), peers) => Ok(view(admin, &info, peers.first().map_or("", |peer| peer))),
@@ -285,7 +299,12 @@ pub async fn read(
 }
 
 /// Writes down in the audit what was done to a session.
-async fn note(caller: &Caller, action: &'static str, tenant: &str, client: &str) -> Result<(), Problem> {
+pub(super) async fn note(
+    caller: &Caller,
+    action: &'static str,
+    tenant: &str,
+    client: &str,
+) -> Result<(), Problem> {
     let (who, tenant, client) = (caller.who.clone(), tenant.to_owned(), client.to_owned());
     let noted = caller.admin.change(|admin| async move {
         let mut batch = admin.batch(&who);
@@ -378,7 +397,7 @@ pub async fn subscriptions(
     let size = page_size(query.limit)?;
     let (items, more) = subscriptions_of(&caller.admin, id, &client, query.after.as_deref(), size).await?;
     let next = items.last().filter(|_| more).map(|last| last.filter.clone());
-    Ok(answer(200, &Page { items, next }))
+    Ok(answer(200, &Page { total: None, items, next }))
 }
 
 /// Lists all of a tenant's subscriptions, grouped by session. A short or empty page may still have a next
@@ -411,17 +430,17 @@ pub async fn all_subscriptions(
             items.extend(more_items);
             if let (true, Some(last)) = (more, items.last()) {
                 let next = format!("{}:{}", place.write(), last.filter);
-                return Ok(answer(200, &Page { items, next: Some(next) }));
+                return Ok(answer(200, &Page { total: None, items, next: Some(next) }));
             }
         }
         after = None;
         match next {
-            None => return Ok(answer(200, &Page { items, next: None })),
+            None => return Ok(answer(200, &Page { total: None, items, next: None })),
             Some(next) => place = next,
         }
         if items.len() >= size {
             break;
         }
     }
-    Ok(answer(200, &Page { items, next: Some(place.write()) }))
+    Ok(answer(200, &Page { total: None, items, next: Some(place.write()) }))
 }

@@ -29,6 +29,8 @@ pub struct TenantView {
     pub state: &'static str,
     /// `store`: made by the API. `file`: of the configuration, and to be changed there.
     pub owner: &'static str,
+    /// A password file holds its users, so the API cannot change them.
+    pub users_locked: bool,
     /// Milliseconds since the epoch; 0 for tenants of the file.
     pub created: u64,
     /// Changes with every change; 0 for tenants of the file.
@@ -77,6 +79,7 @@ fn view(name: &str, made: Option<(&TenantObject, u64)>, of_file: bool) -> Tenant
         description: object.map(|o| o.description.clone()).unwrap_or_default(),
         state: if object.is_some_and(|o| o.ending) { "ending" } else { "serving" },
         owner: if of_file { "file" } else { "store" },
+        users_locked: false,
         created: object.map_or(0, |o| o.created),
         revision: revision.unwrap_or(0),
     }
@@ -85,9 +88,15 @@ fn view(name: &str, made: Option<(&TenantObject, u64)>, of_file: bool) -> Tenant
 /// The view of one tenant, if there is one of the name.
 fn look(admin: &Admin, name: &str) -> Option<TenantView> {
     let of_file = admin.control.is_of_file(name);
+    let users_locked = admin
+        .control
+        .config()
+        .tenant_sections
+        .get(name)
+        .is_some_and(|section| section.password_file.is_some());
     let state = admin.state();
     let made = state.get::<TenantObject>(&[name]).map(|kept| (&kept.value, kept.revision));
-    (of_file || made.is_some()).then(|| view(name, made, of_file))
+    (of_file || made.is_some()).then(|| TenantView { users_locked, ..view(name, made, of_file) })
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
@@ -132,7 +141,7 @@ fn name_problem(error: NameError) -> Problem {
 pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
-    check_name(&new.name).map_err(name_problem)?;
+    check_name(&new.name).map_err(|error| name_problem(error).at("name"))?;
     check_description(&new.description)?;
     let who = caller.who.clone();
     let view = caller
@@ -148,7 +157,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
                         way_out,
                     ));
                 }
-                Some(_) => return Err(Problem::exists("tenant", "choose another name")),
+                Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
                 None => {}
             }
             let object = TenantObject {
@@ -296,12 +305,14 @@ pub async fn metrics(admin: &Admin, name: &str) -> Result<String, Problem> {
             dropped.add(drops.totals());
         }
     }
+    let mut backlog = crate::obs::metrics::Samples::default();
+    admin.history.write_metrics(|tenant| (tenant == name).then(|| name.to_owned()), &mut backlog);
     let (own, name) = (Metrics::default(), name.to_owned());
     own.register(move |out| {
         tenant_samples(&name, &sum, out);
         drop_samples(&name, &dropped, out);
     });
-    Ok(own.render())
+    Ok(own.render() + &backlog.into_text())
 }
 
 fn add(sum: &mut Usage, counters: &TenantCounters) {

@@ -7,6 +7,7 @@ use crate::admin::problem::Problem;
 use crate::admin::records::TokenObject;
 use crate::admin::recovery;
 use crate::admin::tokens as secret;
+use crate::model::operators::Role;
 use axum::extract::State;
 use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
@@ -24,6 +25,7 @@ pub struct TokenView {
     /// Milliseconds since the epoch; absent: never.
     pub expires: Option<u64>,
     pub created: u64,
+    pub role: Role,
 }
 
 /// A token to be made.
@@ -39,6 +41,8 @@ pub struct NewToken {
     /// It ends after so many seconds; absent: never.
     #[schema(minimum = 1)]
     pub expires_in: Option<u64>,
+    /// The default is `admin`, or `viewer` with `read_only`.
+    pub role: Option<Role>,
 }
 
 /// A new token. Its secret is told here and never again.
@@ -57,9 +61,10 @@ fn view(token: &TokenObject) -> TokenView {
         id: token.id.clone(),
         description: token.description.clone(),
         tenant: token.tenant.clone(),
-        read_only: token.read_only,
+        read_only: token.role() == Role::Viewer,
         expires: token.expires,
         created: token.created,
+        role: token.role(),
     }
 }
 
@@ -92,6 +97,10 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
 pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Response, Problem> {
     caller.may_write()?;
     check_description(&new.description)?;
+    let role = new.role.unwrap_or(if new.read_only { Role::Viewer } else { Role::Admin });
+    if new.read_only && role != Role::Viewer {
+        return Err(Problem::invalid("read_only contradicts the role", "send only role").at("role"));
+    }
     let tenant = new.tenant.or_else(|| caller.tenant.clone());
     if let Some(tenant) = &tenant {
         caller.tenant(tenant)?;
@@ -102,8 +111,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
             "omit it for a token that never expires",
         ));
     }
-    let random =
-        |_| Problem::new(503, "no_random", "failed to get random bytes from the system", "try again");
+    let random = |_| Problem::no_random();
     let (token, digest) = secret::make().map_err(random)?;
     let id = secret::make_id().map_err(random)?;
     let created = caller.admin.now();
@@ -113,7 +121,8 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
         description: new.description,
         digest,
         tenant,
-        read_only: new.read_only,
+        read_only: role < Role::Admin,
+        operator: role == Role::Operator,
         expires,
         created,
         bootstrap: false,
@@ -191,18 +200,39 @@ pub async fn revoke(caller: Caller, Names(id): Names<String>) -> Result<Response
     Ok(done())
 }
 
-/// The scope of a token.
+/// A caller and its permissions.
 #[derive(Serialize, utoipa::ToSchema)]
 pub(crate) struct Scope {
-    /// Null for a global token.
+    /// Null for a global caller.
     tenant: Option<String>,
+    /// The ID of its token, `operator:ID` or `oidc:NAME`.
+    who: String,
+    role: Role,
+    /// It uses the bootstrap token, and should create an account.
+    bootstrap: bool,
+    /// With a cookie login: the value of the `X-CSRF-Token` header that changes require.
+    csrf_token: Option<String>,
 }
 
-/// Returns the scope of the token in this request.
+impl Scope {
+    pub(super) fn of(caller: &Caller, cookie: Option<&str>) -> Scope {
+        let bootstrap =
+            caller.admin.state().get::<TokenObject>(&[&caller.who]).is_some_and(|kept| kept.value.bootstrap);
+        Scope {
+            tenant: caller.tenant.clone(),
+            who: caller.who.clone(),
+            role: caller.role,
+            bootstrap,
+            csrf_token: cookie.map(super::access::csrf_token),
+        }
+    }
+}
+
+/// Returns the caller of this request.
 #[utoipa::path(get, path = "/api/v1/scope", tag = "tokens", operation_id = "token_scope",
     responses((status = 200, body = Scope), (status = "4XX", body = Problem)))]
 pub(crate) async fn scope(caller: Caller) -> Response {
-    answer(200, &Scope { tenant: caller.tenant })
+    answer(200, &Scope::of(&caller, super::access::login_cookie(&caller.headers)))
 }
 
 /// Creates a global token for `mast token reset`. The bearer value is a recovery key instead of a token.
@@ -218,6 +248,6 @@ pub(crate) async fn reset(State(door): State<Door>, request: Parts) -> Result<Re
         return Err(Problem::new(401, "bad_recovery_key", "invalid recovery key", hint));
     }
     tracing::warn!("creating a global token for `mast token reset`");
-    let new = NewToken { description: "reset".into(), tenant: None, read_only: false, expires_in: None };
+    let new = NewToken { description: "reset".into(), ..NewToken::default() };
     create(Caller::recovery(admin), Body(new)).await
 }

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 /// Longest user name and password, bytes.
 const NAME_MAX: usize = 256;
-const PASSWORD_MAX: usize = 1024;
+pub(super) const PASSWORD_MAX: usize = 1024;
 
 /// A user. Its password is not told, nor the hash of it.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -29,6 +29,7 @@ pub struct UserView {
     pub client_id: Option<String>,
     pub client_type: Option<ClientType>,
     pub attributes: BTreeMap<String, String>,
+    pub groups: Vec<String>,
     pub superuser: bool,
     pub enabled: bool,
     /// Milliseconds since the epoch.
@@ -52,6 +53,9 @@ pub struct NewUser {
     /// Values for the placeholders of rules. They hold none of `/ + #`.
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
+    /// The groups that rules can name.
+    #[serde(default)]
+    pub groups: Vec<String>,
     /// Rules do not bind it, within its tenant.
     #[serde(default)]
     pub superuser: bool,
@@ -69,6 +73,7 @@ pub struct UserChange {
     pub client_id: Option<String>,
     pub client_type: Option<ClientType>,
     pub attributes: Option<BTreeMap<String, String>>,
+    pub groups: Option<Vec<String>>,
     pub superuser: Option<bool>,
     pub enabled: Option<bool>,
 }
@@ -81,6 +86,7 @@ fn view(kept: &Kept<UserObject>) -> UserView {
         client_id: user.client_id.clone(),
         attributes: user.attributes.clone(),
         client_type: user.client_type,
+        groups: user.groups.clone(),
         superuser: user.superuser,
         enabled: user.enabled,
         created: user.created,
@@ -105,12 +111,12 @@ pub async fn list(
     let state = caller.admin.state();
     let users = state.of_tenant::<UserObject>(&tenant);
     let page = page_of(users.map(|kept| (kept.value.name.clone(), kept)), &part)?;
-    let page = Page { items: page.items.into_iter().map(view).collect(), next: page.next };
+    let page = Page { items: page.items.into_iter().map(view).collect(), next: page.next, total: page.total };
     Ok(answer(200, &page))
 }
 
 /// The users of a tenant belong to its file where the configuration names one.
-fn owned_by_file(admin: &Admin, tenant: &str, reader: Reader) -> Result<(), Problem> {
+pub(super) fn owned_by_file(admin: &Admin, tenant: &str, reader: Reader) -> Result<(), Problem> {
     let config = admin.control.config();
     let of_file = config.tenant_sections.get(tenant).is_some_and(|section| section.password_file.is_some());
     if of_file {
@@ -135,8 +141,7 @@ fn check_attributes(attributes: &BTreeMap<String, String>) -> Result<(), Problem
     if attributes.len() > 32 || !attributes.iter().all(|(name, value)| good_name(name) && good_value(value)) {
         return Err(Problem::invalid(
             "attributes: at most 32, names of A-Z, a-z, 0-9, _ and -, values of at most 256 bytes without / + #",
-            "a value can fill at most one topic level",
-        ));
+            "a value can fill at most one topic level").at("attributes"));
     }
     Ok(())
 }
@@ -148,13 +153,17 @@ fn check_pattern(pattern: &str, user: &str) -> Result<(), Problem> {
         return Err(Problem::invalid(
             "%u in client_id cannot be used with a user name that contains * or %",
             "write the pattern without %u",
-        ));
+        )
+        .at("client_id"));
     }
     Ok(())
 }
 
 /// The hash of a password, or a ready one. Hashing takes its time, and not that of a thread that serves others.
-async fn hash_of(password: Option<String>, hash: Option<String>) -> Result<Option<String>, Problem> {
+pub(super) async fn hash_of(
+    password: Option<String>,
+    hash: Option<String>,
+) -> Result<Option<String>, Problem> {
     match (password, hash) {
         (Some(_), Some(_)) => {
             Err(Problem::invalid("password and hash are mutually exclusive", "send one of them"))
@@ -180,7 +189,8 @@ async fn hash_of(password: Option<String>, hash: Option<String>) -> Result<Optio
                 return Err(Problem::invalid(
                     "a password must be 1 to 1024 bytes",
                     "choose another password",
-                ));
+                )
+                .at("password"));
             }
             let made = tokio::task::spawn_blocking(move || StoredHash::create(password.as_bytes())).await;
             match made {
@@ -191,18 +201,18 @@ async fn hash_of(password: Option<String>, hash: Option<String>) -> Result<Optio
     }
 }
 
-/// Creates a user. The user can log in once the request returns.
-#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/users", tag = "users", request_body = NewUser,
-    params(("tenant" = String, Path, description = "The tenant")),
-    responses((status = 201, body = UserView), (status = "4XX", body = Problem)))]
-pub async fn create(
-    caller: Caller,
-    Names(tenant): Names<String>,
-    Body(new): Body<NewUser>,
-) -> Result<Response, Problem> {
-    caller.tenant(&tenant)?;
-    caller.may_write()?;
-    check_label("a user name", &new.name, NAME_MAX)?;
+fn check_groups(groups: &[String]) -> Result<(), Problem> {
+    if groups.len() > 32 {
+        return Err(Problem::invalid("a user can be in at most 32 groups", "remove some").at("groups"));
+    }
+    groups
+        .iter()
+        .try_for_each(|group| check_label("a group name", group, 128))
+        .map_err(|problem| problem.at("groups"))
+}
+
+pub(super) fn check_new(new: &NewUser) -> Result<(), Problem> {
+    check_label("a user name", &new.name, NAME_MAX).map_err(|problem| problem.at("name"))?;
     check_attributes(&new.attributes)?;
     if let Some(pattern) = &new.client_id {
         check_pattern(pattern, &new.name)?;
@@ -213,6 +223,48 @@ pub async fn create(
             "send password or hash",
         ));
     }
+    check_groups(&new.groups)
+}
+
+pub(super) fn creation_time(admin: &Admin, names: &std::collections::BTreeSet<&str>) -> u64 {
+    // The oldest user holds a shared name, so a new one must be younger whatever this node's clock says.
+    let namesake = admin
+        .state()
+        .users
+        .values()
+        .filter(|kept| names.contains(&*kept.value.name))
+        .map(|kept| kept.value.created)
+        .max();
+    admin.now().max(namesake.map_or(0, |created| created + 1))
+}
+
+pub(super) fn new_user(tenant: String, new: NewUser, hash: String, created: u64) -> UserObject {
+    UserObject {
+        tenant,
+        name: new.name,
+        hash,
+        client_id: new.client_id,
+        attributes: new.attributes,
+        client_type: new.client_type,
+        groups: new.groups,
+        superuser: new.superuser,
+        enabled: new.enabled.unwrap_or(true),
+        created,
+    }
+}
+
+/// Creates a user. The user can log in once the request returns.
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/users", tag = "users", request_body = NewUser,
+    params(("tenant" = String, Path, description = "The tenant")),
+    responses((status = 201, body = UserView), (status = "4XX", body = Problem)))]
+pub async fn create(
+    caller: Caller,
+    Names(tenant): Names<String>,
+    Body(mut new): Body<NewUser>,
+) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    caller.may_write()?;
+    check_new(&new)?;
     let view = caller
         .admin
         .clone()
@@ -220,29 +272,13 @@ pub async fn create(
             caller.tenant(&tenant)?;
             owned_by_file(&admin, &tenant, caller.reader())?;
             if admin.state().get::<UserObject>(&[&tenant, &new.name]).is_some() {
-                return Err(Problem::exists("user", "change it with PATCH, or choose another name"));
+                return Err(
+                    Problem::exists("user", "change the existing one, or choose another name").at("name")
+                );
             }
-            let hash = hash_of(new.password, new.hash).await?.unwrap_or_default();
-            // The oldest user holds a shared name, so a new one must be younger whatever this node's clock says.
-            let namesake = admin
-                .state()
-                .users
-                .values()
-                .filter(|kept| kept.value.name == new.name)
-                .map(|kept| kept.value.created)
-                .max();
-            let created = admin.now().max(namesake.map_or(0, |created| created + 1));
-            let user = UserObject {
-                tenant,
-                name: new.name,
-                hash,
-                client_id: new.client_id,
-                attributes: new.attributes,
-                client_type: new.client_type,
-                superuser: new.superuser,
-                enabled: new.enabled.unwrap_or(true),
-                created,
-            };
+            let hash = hash_of(new.password.take(), new.hash.take()).await?.unwrap_or_default();
+            let created = creation_time(&admin, &[&*new.name].into());
+            let user = new_user(tenant, new, hash, created);
             keep(&caller, &admin, user).await
         })
         .await?;
@@ -280,6 +316,7 @@ pub async fn change(
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     caller.may_write()?;
+    check_groups(change.groups.as_deref().unwrap_or_default())?;
     if let Some(attributes) = &change.attributes {
         check_attributes(attributes)?;
     }
@@ -304,6 +341,7 @@ pub async fn change(
             }
             user.client_type = change.client_type.or(user.client_type);
             user.attributes = change.attributes.unwrap_or(user.attributes);
+            user.groups = change.groups.unwrap_or(user.groups);
             user.superuser = change.superuser.unwrap_or(user.superuser);
             user.enabled = change.enabled.unwrap_or(user.enabled);
             keep(&caller, &admin, user).await

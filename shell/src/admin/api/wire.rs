@@ -1,10 +1,12 @@
 //! What all resources share: who calls, how bodies, queries and names are read, how answers are written.
 
+use super::access;
 use super::nodes::PassedOn;
+use crate::admin::identity::{Principal, credential_of};
 use crate::admin::problem::Problem;
-use crate::admin::records::TokenObject;
 use crate::admin::{Admin, tokens};
 use crate::auth::rights::Reader;
+use crate::model::operators::Role;
 use arc_swap::ArcSwapOption;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, MatchedPath, Path, Query, Request};
@@ -29,13 +31,16 @@ pub type Door = AdminHandle;
 /// Who calls, by its token.
 pub struct Caller {
     pub admin: Arc<Admin>,
-    /// Id of the token.
+    /// The ID of its token, `operator:ID` or `oidc:NAME`.
     pub who: String,
     /// `None` = all tenants, and the broker itself.
     pub tenant: Option<String>,
     read_only: bool,
+    pub(super) role: Role,
+    /// See [`Principal::credential`].
+    pub(super) credential: String,
     /// Headers, for conditions.
-    headers: HeaderMap,
+    pub(super) headers: HeaderMap,
 }
 
 fn unauthorized(code: &'static str, what: &str) -> Problem {
@@ -48,7 +53,7 @@ fn unauthorized(code: &'static str, what: &str) -> Problem {
     )
 }
 
-fn admin_of(door: &Door) -> Result<Arc<Admin>, Problem> {
+pub(super) fn admin_of(door: &Door) -> Result<Arc<Admin>, Problem> {
     door.load_full().ok_or_else(|| {
         let way_out = "try again when /readyz reports ready; in a cluster, send the request to an edge";
         Problem::new(503, "starting", "the broker is starting, or this is a core", way_out)
@@ -58,25 +63,36 @@ fn admin_of(door: &Door) -> Result<Arc<Admin>, Problem> {
 /// The caller of a request with these headers.
 pub fn caller(door: &Door, headers: &HeaderMap) -> Result<Caller, Problem> {
     let admin = admin_of(door)?;
+    if let Some(cookie) = access::login_cookie(headers) {
+        return with_credential(door, &credential_of(cookie), headers);
+    }
     let given = headers
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok())
         .and_then(|value| value.strip_prefix("Bearer "))
         .ok_or_else(|| unauthorized("token_missing", "this request requires a token"))?;
-    let found = tokens::find(&admin.state(), given, admin.now()).cloned();
-    Ok(Caller::of(admin, found.ok_or_else(unknown)?, headers))
+    let found = tokens::find(&admin.state(), given, admin.now()).map(|token| token.id.clone());
+    with_credential(door, &found.ok_or_else(unknown)?, headers)
 }
 
 fn unknown() -> Problem {
     unauthorized("token_unknown", "this token is unknown or has expired")
 }
 
-/// The caller of a request that another edge has let in by the token of this id.
-fn passed_on(door: &Door, id: &str, headers: &HeaderMap) -> Result<Caller, Problem> {
+/// The caller with a credential that this or another edge has verified.
+pub(super) fn with_credential(door: &Door, credential: &str, headers: &HeaderMap) -> Result<Caller, Problem> {
     let admin = admin_of(door)?;
-    let found = admin.state().get::<TokenObject>(&[id]).map(|kept| kept.value.clone());
-    let token = found.filter(|token| token.expires.is_none_or(|at| at > admin.now()));
-    Ok(Caller::of(admin, token.ok_or_else(unknown)?, headers))
+    let Principal { who, tenant, role, credential } =
+        Principal::find(&admin, credential).ok_or_else(unknown)?;
+    Ok(Caller {
+        admin,
+        who,
+        tenant,
+        read_only: role < Role::Admin,
+        role,
+        credential,
+        headers: headers.clone(),
+    })
 }
 
 impl FromRequestParts<Door> for Caller {
@@ -84,12 +100,13 @@ impl FromRequestParts<Door> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, door: &Door) -> Result<Caller, Problem> {
         let caller = match parts.extensions.get::<PassedOn>() {
-            Some(passed) => passed_on(door, &passed.token, &parts.headers),
+            Some(passed) => with_credential(door, &passed.token, &parts.headers),
             None => caller(door, &parts.headers),
         }?;
         // Here, since every route has a caller, and not every one reads its query.
         check_query(parts)?;
-        Ok(caller)
+        let required = access::check(parts, caller.role)?;
+        Ok(Caller { read_only: caller.read_only && required != Role::Operator, ..caller })
     }
 }
 
@@ -114,12 +131,15 @@ pub(super) fn check_query(parts: &Parts) -> Result<(), Problem> {
 impl Caller {
     /// The holder of a valid recovery key.
     pub(super) fn recovery(admin: Arc<Admin>) -> Caller {
-        Caller { admin, who: "token-reset".into(), tenant: None, read_only: false, headers: HeaderMap::new() }
-    }
-
-    fn of(admin: Arc<Admin>, token: TokenObject, headers: &HeaderMap) -> Caller {
-        let TokenObject { id: who, tenant, read_only, .. } = token;
-        Caller { admin, who, tenant, read_only, headers: headers.clone() }
+        Caller {
+            admin,
+            who: "token-reset".into(),
+            tenant: None,
+            read_only: false,
+            role: Role::Admin,
+            credential: String::new(),
+            headers: HeaderMap::new(),
+        }
     }
 
     /// It may change what it may see.
@@ -283,23 +303,34 @@ pub fn escape(text: &str) -> String {
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct Page<T> {
     pub items: Vec<T>,
+    /// The number of entries on all pages, where the list knows it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total: Option<usize>,
     /// To be sent as `after` for the next page; absent at the end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+}
+
+impl<T> Page<T> {
+    pub(super) fn whole(items: Vec<T>) -> Page<T> {
+        Page { total: Some(items.len()), items, next: None }
+    }
 }
 
 /// A page of what `all` gives in the order of its names: what lies behind `after`.
 pub fn page_of<T>(all: impl Iterator<Item = (String, T)>, part: &Part) -> Result<Page<T>, Problem> {
     let size = page_size(part.limit)?;
     let after = part.after.as_deref();
-    let mut rest = all.filter(|(name, _)| after.is_none_or(|after| name.as_str() > after)).peekable();
+    let mut total = 0;
+    let mut rest =
+        all.inspect(|_| total += 1).filter(|(name, _)| after.is_none_or(|after| name.as_str() > after));
     let (mut items, mut last) = (Vec::new(), None);
     for (name, item) in rest.by_ref().take(size) {
         items.push(item);
         last = Some(name);
     }
-    let next = rest.peek().and(last);
-    Ok(Page { items, next })
+    let next = rest.last().and(last);
+    Ok(Page { items, next, total: Some(total) })
 }
 
 /// An answer in JSON.
@@ -337,7 +368,7 @@ pub fn check_label(what: &str, name: &str, max: usize) -> Result<(), Problem> {
 pub fn check_description(text: &str) -> Result<(), Problem> {
     if text.len() > 1024 || text.chars().any(char::is_control) {
         let what = "a description must be at most 1024 bytes without control characters";
-        return Err(Problem::invalid(what, "make it shorter"));
+        return Err(Problem::invalid(what, "make it shorter").at("description"));
     }
     Ok(())
 }

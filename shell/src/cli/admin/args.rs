@@ -97,6 +97,9 @@ pub struct UserFields {
     /// Exempt the user from the tenant's access rules.
     #[arg(long)]
     pub superuser: Option<bool>,
+    /// The groups that rules can name, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    pub groups: Option<Vec<String>>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -140,6 +143,11 @@ pub enum UserCommand {
         /// User name.
         name: String,
     },
+    /// Create users from a CSV file: all of them, or none.
+    Import {
+        /// A header row with name, password or hash, and optionally client_type, groups, client_id, superuser, enabled and attribute.NAME.
+        file: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -162,6 +170,9 @@ pub enum TokenCommand {
         /// Allow read access only.
         #[arg(long)]
         read_only: bool,
+        /// What the token may do. Default: admin.
+        #[arg(long, conflicts_with = "read_only")]
+        role: Option<crate::model::operators::Role>,
         /// Lifetime, in seconds or with units, such as 1d or 1h30m.
         #[arg(long, value_name = "DURATION", value_parser = seconds)]
         expires_in: Option<u64>,
@@ -225,6 +236,34 @@ pub enum SessionCommand {
     /// Delete the session of a client that is not connected.
     Delete {
         /// Client id.
+        client: String,
+    },
+    /// Search and sort sessions.
+    Find {
+        /// Text in the client ID, user name or address.
+        text: Option<String>,
+        /// What comes first: the lowest client ID, the highest count or the newest.
+        #[arg(long, default_value = "client", value_parser = ["client", "backlog", "drops", "subscriptions", "since"])]
+        sort: String,
+        /// Show at most this many.
+        #[arg(long, default_value_t = 50)]
+        limit: u64,
+    },
+    /// List the subscriptions that match a topic.
+    Subscribers {
+        /// A topic name.
+        topic: String,
+    },
+    /// List the shared subscription groups and their lag.
+    Groups,
+    /// Show a session's oldest queued messages. --json includes the payloads.
+    Queue {
+        /// The client ID.
+        client: String,
+    },
+    /// Drop a session's unsent messages.
+    Purge {
+        /// The client ID.
         client: String,
     },
 }

@@ -89,6 +89,7 @@ impl Client {
     ) -> Result<(u16, Bytes), Box<dyn std::error::Error>> {
         let scheme = if self.address.contains("://") { "" } else { "http://" };
         let url = format!("{scheme}{}{path}", self.address.trim_end_matches('/').trim_end_matches("/api/v1"));
+        let ca_file = std::env::var_os("MAST_ADMIN_CA").map(std::path::PathBuf::from);
         let request = hyper::Request::builder()
             .method(method)
             .uri(&url)
@@ -96,7 +97,8 @@ impl Client {
             .header(CONTENT_TYPE, "application/json")
             .body(body.into())?;
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let (status, body) = HttpClient::new(&url, None, PATIENCE, LARGEST)?.send(request).await?;
+            let (status, body) =
+                HttpClient::new(&url, ca_file.as_deref(), PATIENCE, LARGEST)?.send(request).await?;
             Ok((status.as_u16(), body))
         })
     }

@@ -6,8 +6,11 @@ mod bans;
 mod cluster;
 mod http;
 mod limits;
+mod messages;
+mod operators;
 mod recordings;
 mod show;
+mod status;
 
 use super::{ConfigArgs, Failure, print};
 use crate::admin::recovery::{self, DirectoryKey};
@@ -26,8 +29,11 @@ pub use bans::{BanArgs, run as ban};
 pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
 use http::{Client, escape};
 pub use limits::{LimitArgs, LoginsArgs, limit, logins};
+pub use messages::{PublishArgs, TraceArgs, publish, trace};
+pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
 use serde_json::{Map, Value, json};
+pub use status::{StatusArgs, reload, status};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
 
@@ -55,7 +61,11 @@ impl Access {
                         "admin.bind is empty, so this broker has no API; use --address to reach another broker",
                     )
                 })?;
-                first.to_string()
+                if config.admin.tls_cert.is_some() {
+                    config.admin.public_url.clone().unwrap_or_else(|| format!("https://{first}"))
+                } else {
+                    first.to_string()
+                }
             }
         };
         Ok(Job { client: Client { address, token }, json: self.json })
@@ -183,6 +193,10 @@ impl UserFields {
         if let Some(pattern) = self.client_id {
             body.insert("client_id".into(), json!(pattern));
         }
+        if let Some(mut groups) = self.groups {
+            groups.retain(|group| !group.is_empty());
+            body.insert("groups".into(), json!(groups));
+        }
         if let Some(superuser) = self.superuser {
             body.insert("superuser".into(), json!(superuser));
         }
@@ -252,9 +266,14 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
     match args.command {
         UserCommand::List => job.list(
             &users,
-            &["name", "enabled", "superuser", "client_id", "attributes", "client_type"],
+            &["name", "enabled", "superuser", "client_id", "attributes", "client_type", "groups"],
             u64::MAX,
         ),
+        UserCommand::Import { file } => {
+            let csv = user_file::read_text(&file)
+                .map_err(|error| Failure::new(format!("{}: {error}", file.display())))?;
+            job.send("POST", &format!("{}/user-import", args.of.base(&job)?), Some(&json!({ "csv": csv })))
+        }
         UserCommand::Show { name } => job.get(&at(&name)),
         UserCommand::Create { name, fields } => {
             let mut body = fields.body()?;
@@ -282,12 +301,13 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
     match args.command {
         TokenCommand::Reset { data_dir } => reset_token(&args.access, data_dir),
         TokenCommand::List => {
-            let columns = ["id", "tenant", "read_only", "expires", "description"];
+            let columns = ["id", "tenant", "read_only", "expires", "description", "role"];
             job()?.list("/api/v1/tokens", &columns, u64::MAX)
         }
-        TokenCommand::Create { tenant, read_only, expires_in, description } => {
+        TokenCommand::Create { tenant, read_only, role, expires_in, description } => {
             let body = json!({
-                "tenant": named_tenant(tenant), "read_only": read_only, "expires_in": expires_in, "description": description,
+                "tenant": named_tenant(tenant), "read_only": read_only,
+                "role": role, "expires_in": expires_in, "description": description,
             });
             job()?.create_token("/api/v1/tokens", Some(&body))
         }
@@ -299,7 +319,8 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
 
 pub fn session(args: SessionArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let sessions = format!("{}/sessions", args.of.base(&job)?);
+    let base = args.of.base(&job)?;
+    let sessions = format!("{base}/sessions");
     let at = |client: &str| format!("{sessions}/{}", escape(client));
     match args.command {
         SessionCommand::List { client_prefix, user, connected } => {
@@ -321,6 +342,46 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
             ];
             job.list(&format!("{sessions}{mark}{}", query.join("&")), &columns, u64::MAX)
         }
+        SessionCommand::Find { text, sort, limit } => {
+            let path = format!("{base}/clients?search={}&sort={sort}", escape(&text.unwrap_or_default()));
+            while sort == "backlog"
+                && job.client.send("GET", &format!("{path}&limit=1"), None)?["counting"] == true
+            {
+                std::thread::sleep(std::time::Duration::from_millis(500));
+            }
+            job.list(
+                &path,
+                &[
+                    "client",
+                    "user",
+                    "connected",
+                    "queued",
+                    "dropped",
+                    "connection.address",
+                    "last_disconnect",
+                ],
+                limit,
+            )
+        }
+        SessionCommand::Subscribers { topic } => job.list(
+            &format!("{base}/subscribers?topic={}", escape(&topic)),
+            &["filter", "client", "qos", "connected"],
+            u64::MAX,
+        ),
+        SessionCommand::Groups => job.list(
+            &format!("{base}/groups"),
+            &["name", "filter", "members", "connected", "inflight", "lag"],
+            u64::MAX,
+        ),
+        SessionCommand::Queue { client } => {
+            match job.client.send("GET", &format!("{}/queue", at(&client)), None)?["items"].take() {
+                Value::Array(items) if !job.json => {
+                    print(show::table(&items, &["topic", "qos", "inflight", "size", "expires"]).as_bytes())
+                }
+                items => job.show(&items),
+            }
+        }
+        SessionCommand::Purge { client } => job.send("DELETE", &format!("{}/queue", at(&client)), None),
         SessionCommand::Show { client } => job.get(&at(&client)),
         SessionCommand::Subscriptions { client } => {
             let columns = ["filter", "qos", "no_local", "retain_as_published", "retain_handling", "id"];

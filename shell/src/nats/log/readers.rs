@@ -102,6 +102,17 @@ impl Readers {
         sum
     }
 
+    /// The same for one token.
+    pub fn written_of(&self, node: &str, token: &str) -> Amount {
+        let mut sum = lock(&self.own).written.get(token).copied().unwrap_or_default();
+        lock(&self.all)
+            .iter()
+            .filter(|(name, _)| *name != node)
+            .filter_map(|(_, seen)| seen.report.written.get(token))
+            .for_each(|amount| sum.add(*amount));
+        sum
+    }
+
     /// Waits until this edge is certain that nothing was trimmed without its knowledge.
     pub async fn registered(&self) {
         drop(self.valid_until.subscribe().wait_for(|until| Some(Instant::now()) < *until).await);

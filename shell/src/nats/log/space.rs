@@ -92,10 +92,10 @@ impl Log {
 
     /// A tenant's bytes and messages.
     pub(in crate::nats) fn amount_of(&self, tenant: TenantId) -> (u64, u64) {
-        self.token(tenant)
-            .ok()
-            .and_then(|token| self.amounts().remove(&*token))
-            .map_or((0, 0), |amount| (amount.bytes, amount.count))
+        let Ok(token) = self.token(tenant) else { return (0, 0) };
+        let mut amount = self.readers.written_of(self.node(), &token);
+        amount.add(self.trim.borrow().queued.get(&*token).copied().unwrap_or_default());
+        (amount.bytes, amount.count)
     }
 
     pub(in crate::nats) fn usage(&self) -> BTreeMap<String, LogUse> {

@@ -65,11 +65,15 @@ export function Authenticators() {
           Listener: ({ name }) => <Literal>{name}</Literal>,
           Order: ({ authenticators }) => authenticators.join(" → ") || "None",
         }}
-        actions={(listener) => (
-          <RowButton label="Reorder">
-            <ChainForm listener={listener} />
-          </RowButton>
-        )}
+        actions={(listener) =>
+          listener.chain_locked ? (
+            <Locked />
+          ) : (
+            <RowButton label="Reorder">
+              <ChainForm listener={listener} />
+            </RowButton>
+          )
+        }
       />
     </Page>
   );

@@ -99,15 +99,13 @@ export function ListenerForm() {
 
 export function ChainForm({ listener }: { listener: Listener }) {
   const { name, authenticators } = listener;
-  // The chain of a listener from the file has its own revision, which the API does not return.
-  const headers = listener.owner === "store" ? ifMatch(listener) : {};
   return (
     <FormDialog
       title={`Authenticators of ${name}`}
       submit={(form) =>
         api.PUT("/listeners/{name}/authenticators", {
           params: { path: { name } },
-          headers,
+          headers: ifMatch(listener),
           body: { authenticators: form.words("authenticators") },
         })
       }

@@ -1,28 +1,38 @@
+import { useQuery } from "@tanstack/react-query";
 import { api, ifMatch } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
 import { formatPairs } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Literal, Status } from "../../ui/values";
+import { Literal, Locked, Status } from "../../ui/values";
 import { ImportForm } from "./ImportForm";
 import { UserForm } from "./UserForm";
 
 export function Users() {
   const { tenant } = useScope();
+  const { data: locked } = useQuery({
+    queryKey: ["users-locked", tenant],
+    queryFn: async () =>
+      (await api.GET("/tenants/{tenant}", { params: { path: { tenant } } })).data?.users_locked ?? false,
+  });
   return (
     <Page
       title="Users"
       summary={`MQTT clients log in as ${tenant}:NAME. Changes apply from the next login.`}
       actions={
-        <>
-          <DialogButton label="Import CSV" variant="default">
-            <ImportForm />
-          </DialogButton>
-          <DialogButton label="New user">
-            <UserForm />
-          </DialogButton>
-        </>
+        locked ? (
+          <Locked />
+        ) : (
+          <>
+            <DialogButton label="Import CSV" variant="default">
+              <ImportForm />
+            </DialogButton>
+            <DialogButton label="New user">
+              <UserForm />
+            </DialogButton>
+          </>
+        )
       }
     >
       <PagedTable

@@ -1,0 +1,138 @@
+//! Shows and purges the messages that a session is owed.
+
+use super::Answer;
+use super::inspect::Inspected;
+use crate::ids::{OpId, SessionId};
+use crate::quota::Quotas;
+use crate::session::feed::Source;
+use crate::session::persistence::Persistence;
+use crate::session::plane::Followup;
+use crate::session::{offline, pages, reads};
+use crate::shard::context::Context;
+use crate::shard::ops::Op;
+use crate::store::port::{CommitResult, LogEntry, ReadResult, Refusal};
+use crate::store::position::Position;
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Role};
+
+/// The most messages that are shown.
+const SHOWN: usize = 100;
+/// A limit that never applies. Without one, a cluster would read every message instead of counting.
+pub(super) const ALL: u64 = u32::MAX as u64;
+
+/// What a read is for.
+#[derive(Clone, Debug)]
+pub(crate) enum Then {
+    Count,
+    Peek(SessionId),
+    /// With where the purge ends, and the messages dropped so far.
+    Purge(SessionId, Position, u64),
+}
+
+crate::field::variants! { Then { 0 Count, 1 Peek(session), 2 Purge(session, end, count) } }
+
+pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
+    if !cx.plane.session(id)?.feed.behind {
+        return shown(cx, id, &[]);
+    }
+    let read = pages::log_read(cx, id)?.page();
+    cx.read(Op::Inspect { token, then: Then::Peek(id) }, read);
+    None
+}
+
+fn shown(cx: &mut Context, id: SessionId, logged: &[LogEntry]) -> Option<Answer> {
+    let (now, session) = (cx.plane.now.wall, cx.plane.session(id)?);
+    let unread =
+        logged.iter().filter(|entry| !session.feed.read_pos.covers(entry.seq.partition(), entry.seq));
+    let unsent =
+        session.feed.pending.iter().map(|queued| &queued.message).chain(unread.map(|entry| &entry.message));
+    let inflight = session.out.inflight.iter().filter_map(|entry| Some((entry.message.clone()?, true)));
+    let all = inflight
+        .chain(unsent.filter(|message| !message.is_expired(now)).map(|message| (message.clone(), false)));
+    Some(Answer::Inspected(Inspected::Queue(all.take(SHOWN).collect())))
+}
+
+/// Retained messages and those of shared groups stay, because their senders track them.
+pub(super) fn purge(
+    cx: &mut Context,
+    persistence: &mut Persistence,
+    token: u64,
+    id: SessionId,
+) -> Option<Answer> {
+    let session = cx.plane.session(id)?;
+    if session.reviving {
+        return Some(Answer::Busy);
+    }
+    let before = session.feed.pending.len();
+    session.feed.pending.retain(|queued| !matches!(queued.source, Source::Log | Source::Live));
+    session.feed.recount();
+    let count = (before - session.feed.pending.len()) as u64;
+    cx.plane.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(count, None));
+    purge_log(cx, persistence, token, id, cx.plane.head.clone(), count)
+}
+
+/// Reads the next page to drop, or stores the cursor once `end` is reached.
+fn purge_log(
+    cx: &mut Context,
+    persistence: &mut Persistence,
+    token: u64,
+    id: SessionId,
+    end: Position,
+    count: u64,
+) -> Option<Answer> {
+    let session = cx.plane.session(id)?;
+    if session.feed.behind && !session.feed.read_pos.covers_all(&end) {
+        let read = pages::log_read(cx, id)?.page();
+        // This replaces the session's own read, so nothing is delivered meanwhile.
+        cx.plane.session(id)?.feed.reading =
+            Some(cx.read(Op::Inspect { token, then: Then::Purge(id, end, count) }, read));
+        return None;
+    }
+    if session.conn.is_none() {
+        session.stored.swept = true;
+        persistence.store_swept(cx, id);
+        offline::unwatch_backlog(cx, id);
+        offline::watch_backlog(cx, id);
+    } else if session.persistent && !core::mem::replace(&mut session.stored.moved, true) {
+        cx.plane.followups.push(Followup::Moved(id));
+    }
+    if cx.plane.is_attached(id) {
+        cx.plane.pump(id);
+    }
+    Some(Answer::Inspected(Inspected::Count(count)))
+}
+
+impl Then {
+    /// `None` if another read follows.
+    pub(crate) fn finish(
+        self,
+        cx: &mut Context,
+        quotas: &Quotas,
+        persistence: &mut Persistence,
+        (op, token): (OpId, u64),
+        result: ReadResult,
+    ) -> Option<Answer> {
+        let failed = Some(Answer::Failed(CommitResult::Refused(Refusal::Unavailable)));
+        match self {
+            Then::Count => reads::measured(result)
+                .map(|found| Answer::Inspected(Inspected::Count(found.kept)))
+                .or(failed),
+            Then::Peek(id) => reads::page(result)
+                .map(|page| shown(cx, id, &page.entries).unwrap_or(Answer::Missing))
+                .or(failed),
+            Then::Purge(id, end, count) if pages::take_read(cx, op, id) => {
+                let answer = reads::page(result).map_or(failed, |page| {
+                    let mut dropped = 0;
+                    if !pages::subscribed_since(cx, id) {
+                        pages::take_page(cx, id, page, |_, _| dropped += 1);
+                    }
+                    cx.plane.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(dropped, None));
+                    purge_log(cx, persistence, token, id, end, count + dropped)
+                });
+                pages::read_next(cx, quotas, id);
+                answer
+            }
+            Then::Purge(..) => Some(Answer::Busy),
+        }
+    }
+}

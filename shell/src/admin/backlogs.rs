@@ -1,0 +1,101 @@
+//! Counts the backlogs of a tenant's sessions in the background, for sorting. Only the log knows them, and keeping a counter per
+//! offline session would slow down every publish.
+
+use crate::admin::Admin;
+use crate::model::problem::Problem;
+use crate::nats::shared::lock;
+use futures_util::StreamExt;
+use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo};
+use mast_core::ids::{ShardIx, TenantId};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+/// How long a request waits for a count.
+const WAIT: Duration = Duration::from_millis(400);
+/// A count is reused for this multiple of the time it took, unless it was quick.
+const REUSE: u32 = 30;
+const QUICK: Duration = Duration::from_millis(20);
+const PARALLEL: usize = 16;
+
+#[derive(Default)]
+struct Count {
+    /// Messages in the log, of the clients that have any.
+    logged: HashMap<Box<str>, u64>,
+    running: bool,
+    valid_until: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(super) struct Backlogs(Mutex<BTreeMap<String, watch::Sender<Count>>>);
+
+impl Backlogs {
+    pub fn forget(&self, tenant: &str) {
+        lock(&self.0).remove(tenant);
+    }
+}
+
+/// Visits this node's matching sessions, each with its address.
+pub(super) async fn each_session(
+    admin: &Admin,
+    tenant: TenantId,
+    filter: &SessionFilter,
+    mut visit: impl FnMut(SessionInfo, &str),
+) -> Result<(), Problem> {
+    for shard in (0..admin.desk.shards()).map(ShardIx) {
+        let mut slot = Some(0);
+        while let Some(from) = slot {
+            let Ok((Answer::Sessions { sessions, next }, peers)) = admin
+                .desk
+                .ask(shard, Ask::Sessions { tenant, from, max: u32::MAX, filter: filter.clone() })
+                .await
+            else {
+                return Err(Problem::slow());
+            };
+            sessions.into_iter().zip(&peers).for_each(|(info, peer)| visit(info, peer));
+            slot = next;
+        }
+    }
+    Ok(())
+}
+
+async fn recount(admin: Arc<Admin>, tenant: TenantId, count: watch::Sender<Count>) {
+    let (admin, count, started, mut behind) = (&admin, &count, Instant::now(), BTreeSet::new());
+    let lags = |info: SessionInfo, _: &str| {
+        behind.extend((info.lag > Some(0) && info.subscriptions > 0).then_some(info.client))
+    };
+    each_session(admin, tenant, &SessionFilter::default(), lags).await.unwrap_or_default();
+    count.send_modify(|count| count.logged.retain(|client, _| behind.contains(client)));
+    let one = |client: Box<str>| async move {
+        if let Ok((Answer::Session(info), _)) =
+            admin.ask_of(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.clone() }).await
+        {
+            count.send_modify(|count| {
+                match info.lag {
+                    Some(lag @ 1..) => count.logged.insert(client, lag),
+                    _ => count.logged.remove(&client),
+                };
+            });
+        }
+    };
+    futures_util::stream::iter(behind).for_each_concurrent(PARALLEL, one).await;
+    count.send_modify(|count| {
+        (count.running, count.valid_until) =
+            (false, Some(Instant::now() + REUSE * started.elapsed().saturating_sub(QUICK)))
+    });
+}
+
+/// The known backlogs by client, and whether they are still being counted.
+pub(super) async fn of(admin: &Arc<Admin>, name: &str, tenant: TenantId) -> (HashMap<Box<str>, u64>, bool) {
+    let count = lock(&admin.backlogs.0).entry(name.to_owned()).or_default().clone();
+    if count.send_if_modified(|count| {
+        count.valid_until <= Some(Instant::now()) && !std::mem::replace(&mut count.running, true)
+    }) {
+        tokio::spawn(recount(Arc::clone(admin), tenant, count.clone()));
+        drop(timeout(WAIT, count.subscribe().wait_for(|count| !count.running)).await);
+    }
+    let count = count.borrow();
+    (count.logged.clone(), count.running)
+}

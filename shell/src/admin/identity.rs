@@ -1,0 +1,189 @@
+//! Who calls the admin API: tokens, passwords and browser logins.
+
+use super::state::State;
+use crate::admin::Admin;
+use crate::admin::tokens::digest_of;
+use crate::auth::KeyedRate;
+use crate::auth::hash::StoredHash;
+use crate::config::console::parse_mapping;
+use crate::model::operators::{LoginObject, LoginSource, OperatorObject, Role};
+use crate::model::problem::Problem;
+use crate::model::records::{Object, TokenObject};
+use crate::nats::shared::lock;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Distinguishes a login's digest from a token's ID.
+const LOGIN: &str = "login:";
+/// Logins per token or account. A further one ends the oldest.
+const MAX_LOGINS: usize = 20;
+/// After five wrong passwords, an address may try an account once in this many seconds.
+const GUESS_SECS: u32 = 12;
+
+/// A caller and its current permissions.
+pub(super) struct Principal {
+    /// Its name in the audit log.
+    pub who: String,
+    pub tenant: Option<String>,
+    pub role: Role,
+    /// Identifies it to other edges.
+    pub credential: String,
+}
+
+/// The credential of a login cookie.
+pub(super) fn credential_of(cookie: &str) -> String {
+    format!("{LOGIN}{}", digest_of(cookie))
+}
+
+impl Principal {
+    fn of(admin: &Admin, state: &State, source: &LoginSource, credential: &str) -> Option<Principal> {
+        let (who, tenant, role) = match source {
+            LoginSource::Token { id } => {
+                let token = &state
+                    .get::<TokenObject>(&[id])
+                    .filter(|kept| kept.value.expires.is_none_or(|at| admin.now() < at))?
+                    .value;
+                (id.clone(), token.tenant.as_deref(), token.role())
+            }
+            LoginSource::Password { id, hash_digest } => {
+                let account = &state
+                    .get::<OperatorObject>(&[id])
+                    .filter(|kept| digest_of(&kept.value.hash) == *hash_digest)?
+                    .value;
+                (format!("operator:{id}"), account.tenant(), account.role)
+            }
+            LoginSource::Oidc { name, mapping } => {
+                let oidc = &admin.control.config().oidc;
+                let (_, tenant, role) = parse_mapping(mapping)
+                    .filter(|_| oidc.issuer.is_some() && oidc.roles.contains(mapping))?;
+                (format!("oidc:{name}"), tenant, role)
+            }
+        };
+        Some(Principal { who, tenant: tenant.map(str::to_owned), role, credential: credential.to_owned() })
+    }
+
+    /// `None` if the credential has expired or was revoked.
+    pub fn find(admin: &Admin, credential: &str) -> Option<Principal> {
+        let state = admin.state();
+        let source = match credential.strip_prefix(LOGIN) {
+            Some(digest) => {
+                &state
+                    .get::<LoginObject>(&[digest])
+                    .filter(|kept| admin.now() < kept.value.expires)?
+                    .value
+                    .source
+            }
+            None => &LoginSource::Token { id: credential.to_owned() },
+        };
+        Principal::of(admin, &state, source, credential)
+    }
+}
+
+pub(super) fn wrong_credentials() -> Problem {
+    Problem::new(
+        401,
+        "bad_credentials",
+        "wrong name, password or token",
+        "a tenant's account is named TENANT:NAME",
+    )
+}
+
+/// Limits password guesses, and the work of checking them.
+pub(super) struct Throttle {
+    /// By address, by account, and by both.
+    rates: Mutex<[KeyedRate<String>; 3]>,
+    hashing: Arc<Semaphore>,
+}
+
+impl Throttle {
+    pub fn new() -> Throttle {
+        Throttle {
+            rates: Mutex::new([30, 30, 5].map(|burst| KeyedRate::new(1, burst, 100_000))),
+            hashing: Arc::new(Semaphore::new(1)),
+        }
+    }
+}
+
+/// Checks an account's password. An unknown account takes the same time.
+pub(super) async fn verify(
+    admin: &Admin,
+    id: &str,
+    password: String,
+    source: Option<IpAddr>,
+) -> Result<LoginSource, Problem> {
+    let (throttle, now) = (&admin.login_throttle, Duration::from_micros(admin.clock.mono().0));
+    let keys = [format!("{source:?}"), digest_of(id), digest_of(&format!("{source:?} {id}"))];
+    // In this order, guesses at one account do not use up the budget of a proxy's address or of the account.
+    if ![(2, now / GUESS_SECS), (0, now), (1, now)]
+        .into_iter()
+        .all(|(at, now)| lock(&throttle.rates)[at].take(keys[at].clone(), now))
+    {
+        return Err(Problem::new(
+            429,
+            "throttled",
+            "too many failed logins",
+            format!("wait {GUESS_SECS} seconds and try again"),
+        ));
+    }
+    let permit = Arc::clone(&throttle.hashing).acquire_owned().await;
+    let hash =
+        admin.state().get::<OperatorObject>(&[id]).map(|kept| kept.value.hash.clone()).unwrap_or_default();
+    let (hash_digest, password) = (digest_of(&hash), zeroize::Zeroizing::new(password.into_bytes()));
+    let check = move || match StoredHash::parse(&hash) {
+        Ok(hash) => hash.verify(&password),
+        Err(_) => StoredHash::create(&password).is_ok_and(|_| false),
+    };
+    // The permit goes with the work, which continues if the request is cancelled.
+    if !tokio::task::spawn_blocking(move || (check(), permit).0).await.unwrap_or(false) {
+        tracing::warn!(account = ?super::audit::short_name(id.to_owned()), ?source, "console login refused");
+        return Err(wrong_credentials());
+    }
+    lock(&throttle.rates).iter_mut().zip(&keys).for_each(|(rate, key)| rate.give_back(key));
+    Ok(LoginSource::Password { id: id.to_owned(), hash_digest })
+}
+
+/// Stores a login and returns its cookie.
+pub(super) async fn log_in(admin: &Arc<Admin>, source: LoginSource) -> Result<String, Problem> {
+    let (cookie, digest) = super::tokens::make().map_err(|_| Problem::no_random())?;
+    let store = |admin: Arc<Admin>| async move {
+        let Principal { who, tenant, .. } =
+            Principal::of(&admin, &admin.state(), &source, "").ok_or_else(wrong_credentials)?;
+        if tenant.as_ref().is_some_and(|name| admin.control.tenant(name).is_none()) {
+            return Err(Problem::missing("tenant"));
+        }
+        let (mut batch, now) = (admin.batch(&who), admin.now());
+        let mut old: Vec<LoginObject> = admin
+            .state()
+            .logins
+            .values()
+            .map(|kept| &kept.value)
+            .filter(|login| login.expires <= now || login.source == source)
+            .cloned()
+            .collect();
+        old.sort_by_key(|login| std::cmp::Reverse(login.expires));
+        let kept = old.partition_point(|login| now < login.expires).min(MAX_LOGINS - 1);
+        old[kept..]
+            .iter()
+            .take(MAX_LOGINS)
+            .for_each(|login| batch.delete_unseen::<LoginObject>(login.name()));
+        // Logins are not audited, so that a viewer cannot push changes out of the audit log.
+        tracing::info!(?who, "console login");
+        let expires = now + admin.control.config().admin.login_lifetime.as_millis() as u64;
+        batch.put_unseen(LoginObject { digest, source, tenant, expires })?;
+        admin.commit(batch).await
+    };
+    admin.change(store).await.map(|_| cookie)
+}
+
+/// Ends a login. A token is not affected.
+pub(super) async fn log_out(admin: &Arc<Admin>, credential: &str) -> Result<(), Problem> {
+    let Some(digest) = credential.strip_prefix(LOGIN).map(str::to_owned) else { return Ok(()) };
+    let delete = |admin: Arc<Admin>| async move {
+        let mut batch = admin.batch(super::SELF);
+        batch.delete_unseen::<LoginObject>(vec![digest]);
+        admin.commit(batch).await
+    };
+    admin.change(delete).await.map(drop)
+}

@@ -1,0 +1,80 @@
+//! What the admin API needs from the process around the engine: health, certificates and reloads.
+
+use crate::admin::Admin;
+use crate::listen::tls::TlsListener;
+use crate::obs::health::Health;
+use crate::obs::metrics::Metrics;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+
+/// The admin endpoint among the TLS listeners. No configured listener can have this name.
+pub(crate) const ADMIN_LISTENER: &str = "(admin)";
+
+/// The warnings of a reload, or its error message.
+type Outcome = Result<Vec<String>, String>;
+pub(crate) type Reloads = mpsc::Receiver<oneshot::Sender<Outcome>>;
+
+pub(crate) struct Process {
+    health: Health,
+    tls: BTreeMap<String, Arc<TlsListener>>,
+    reloads: mpsc::Sender<oneshot::Sender<Outcome>>,
+}
+
+impl Process {
+    pub fn new(health: Health, tls: BTreeMap<String, Arc<TlsListener>>) -> (Process, Reloads) {
+        let (reloads, requests) = mpsc::channel(1);
+        (Process { health, tls, reloads }, requests)
+    }
+
+    /// Also starts the history and registers its metrics.
+    pub fn attach(self, admin: &Arc<Admin>, metrics: &Metrics) {
+        admin.process.get_or_init(|| self);
+        let admin = Arc::downgrade(admin);
+        tokio::spawn(super::history::record(admin.clone()));
+        metrics.register(move |out| {
+            let Some(admin) = admin.upgrade() else { return };
+            let registry = admin.control.registry();
+            let first_other = registry.ids().nth(admin.control.config().limits.max_tenant_labels);
+            let label_of = |name: &str| {
+                registry.id(name).map(|id| {
+                    if first_other.is_none_or(|first| id < first) { name } else { crate::obs::broker::OTHER }
+                        .to_owned()
+                })
+            };
+            admin.history.write_metrics(label_of, out);
+            for (listener, expires) in admin.certificates() {
+                out.gauge(
+                    "mast_certificate_expiry_timestamp_seconds",
+                    "When a listener's certificate expires.",
+                    &[("listener", &listener)],
+                    expires,
+                );
+            }
+        });
+    }
+}
+
+impl Admin {
+    /// Each TLS listener with the expiry of its certificate, in seconds since 1970.
+    pub(super) fn certificates(&self) -> Vec<(String, u64)> {
+        let all = self
+            .process
+            .get()
+            .into_iter()
+            .flat_map(|process| process.tls.clone())
+            .chain(self.doors.secured());
+        all.filter_map(|(name, tls)| Some((name, tls.expires(self.clock.now().wall)?))).collect()
+    }
+
+    pub(super) fn health_problems(&self) -> Vec<String> {
+        self.process.get().map(|process| process.health.problems()).unwrap_or_default()
+    }
+
+    /// `None` while the process starts or stops.
+    pub(super) async fn reload(&self) -> Option<Outcome> {
+        let (reply, outcome) = oneshot::channel();
+        self.process.get()?.reloads.send(reply).await.ok()?;
+        outcome.await.ok()
+    }
+}

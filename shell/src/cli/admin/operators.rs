@@ -1,0 +1,122 @@
+//! `mast operator` and `mast branding`: the console's accounts and appearance.
+
+use super::{Access, escape, named_tenant, read_password};
+use crate::cli::Failure;
+use crate::model::operators::Role;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use clap::{Args, Subcommand};
+use serde_json::json;
+use std::path::PathBuf;
+
+#[derive(Debug, Args)]
+pub struct OperatorArgs {
+    #[command(flatten)]
+    access: Access,
+    #[command(subcommand)]
+    command: OperatorCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum OperatorCommand {
+    /// List the accounts.
+    List,
+    /// Create an account. The password is read from standard input.
+    Create {
+        /// The login name. A tenant's account logs in as TENANT:NAME.
+        name: String,
+        /// What the account may do.
+        #[arg(long)]
+        role: Role,
+        /// Limit it to this tenant.
+        #[arg(short, long)]
+        tenant: Option<String>,
+    },
+    /// Change an account's role or password.
+    Set {
+        /// NAME, or TENANT:NAME.
+        id: String,
+        /// The new role.
+        #[arg(long, required_unless_present = "password")]
+        role: Option<Role>,
+        /// Read a new password from standard input.
+        #[arg(long)]
+        password: bool,
+    },
+    /// Delete an account and end its logins.
+    Delete {
+        /// NAME, or TENANT:NAME.
+        id: String,
+    },
+}
+
+pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
+    let (job, all) = (args.access.job()?, "/api/v1/operators");
+    match args.command {
+        OperatorCommand::List => job.list(all, &["id", "tenant", "role", "created"], u64::MAX),
+        OperatorCommand::Create { name, role, tenant } => {
+            let (tenant, password) = (named_tenant(tenant), read_password()?);
+            job.send(
+                "POST",
+                all,
+                Some(&json!({ "name": name, "role": role, "tenant": tenant, "password": password })),
+            )
+        }
+        OperatorCommand::Set { id, role, password } => job.send(
+            "PATCH",
+            &format!("{all}/{}", escape(&id)),
+            Some(&json!({ "role": role, "password": password.then(read_password).transpose()? })),
+        ),
+        OperatorCommand::Delete { id } => job.send("DELETE", &format!("{all}/{}", escape(&id)), None),
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct BrandingArgs {
+    #[command(flatten)]
+    access: Access,
+    /// The name in the console's header.
+    #[arg(long)]
+    name: Option<String>,
+    /// A PNG, JPEG, WebP or SVG file of up to 128 KiB.
+    #[arg(long, value_name = "FILE")]
+    logo: Option<PathBuf>,
+    /// The accent colour.
+    #[arg(long, value_name = "#RRGGBB")]
+    color: Option<String>,
+    /// Restore the defaults first.
+    #[arg(long)]
+    reset: bool,
+}
+
+fn data_url(path: PathBuf) -> Result<String, Failure> {
+    let image = std::fs::read(&path).map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
+    let format = path
+        .extension()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .to_lowercase()
+        .replace("jpg", "jpeg")
+        .replace("svg", "svg+xml");
+    Ok(format!("data:image/{format};base64,{}", STANDARD.encode(image)))
+}
+
+pub fn branding(args: BrandingArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let current = job.client.send("GET", "/api/v1/console", None)?["branding"].take();
+    let mut new = if args.reset { json!({}) } else { current.clone() };
+    for (field, value) in
+        [("name", args.name), ("logo", args.logo.map(data_url).transpose()?), ("color", args.color)]
+    {
+        if let Some(value) = value {
+            new[field] = json!(value);
+        }
+    }
+    if new != current {
+        job.client.send("PUT", "/api/v1/branding", Some(&new))?;
+    }
+    if !job.json && new["logo"].is_string() {
+        new["logo"] = json!("set");
+    }
+    job.show(&new)
+}
