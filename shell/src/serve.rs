@@ -182,7 +182,7 @@ pub fn run<E: Engine + Send + 'static>(
         listening.ready();
         notify::tell(notify::Phase::Ready);
         tokio::spawn(notify::watchdog(engine.pulse()));
-        let mut reloader = Reloader { sources, config, log, auth, tls };
+        let mut reloader = Reloader { sources, started: Arc::clone(&config), config, log, auth, tls };
         if reload {
             reload_all(&mut engine, &mut reloader).unwrap_or_default();
         }
@@ -317,6 +317,8 @@ fn prepare_data_dir(path: &Path) -> Result<(), ServeError> {
 struct Reloader<'a> {
     sources: &'a Sources,
     config: Arc<Config>,
+    /// The configuration at startup, to which settings that need a restart are compared.
+    started: Arc<Config>,
     log: LogHandle,
     auth: Arc<AuthState>,
     tls: TlsByName,
@@ -336,7 +338,13 @@ impl Reloader<'_> {
         if let (Some(files), Some(tls)) = (config.admin.tls(), self.tls.get(ADMIN_LISTENER)) {
             prepared.push((tls, tls.prepare(&files)?));
         }
-        let remarks = [checked.remarks(), needs_restart(&self.config, &config)].concat();
+        let mut remarks = [checked.remarks(), needs_restart(&self.started, &config)].concat();
+        // Tenants can be added by a reload, so their removal shows only against the previous one.
+        for remark in needs_restart(&self.config, &config) {
+            if remark.contains("tenant") && !remarks.contains(&remark) {
+                remarks.push(remark);
+            }
+        }
         self.auth.replace(checked)?;
         for (tls, prepared) in prepared {
             tls.apply(prepared);

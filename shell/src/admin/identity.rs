@@ -137,7 +137,11 @@ pub(super) async fn verify(
     };
     // The permit goes with the work, which continues if the request is cancelled.
     if !tokio::task::spawn_blocking(move || (check(), permit).0).await.unwrap_or(false) {
-        tracing::warn!(account = ?super::audit::short_name(id.to_owned()), ?source, "console login refused");
+        tracing::warn!(
+            account = super::audit::short_name(id.to_owned()),
+            source = source.map(tracing::field::display),
+            "console login refused"
+        );
         return Err(wrong_credentials());
     }
     lock(&throttle.rates).iter_mut().zip(&keys).for_each(|(rate, key)| rate.give_back(key));
@@ -169,7 +173,7 @@ pub(super) async fn log_in(admin: &Arc<Admin>, source: LoginSource) -> Result<St
             .take(MAX_LOGINS)
             .for_each(|login| batch.delete_unseen::<LoginObject>(login.name()));
         // Logins are not audited, so that a viewer cannot push changes out of the audit log.
-        tracing::info!(?who, "console login");
+        tracing::info!(who, "console login");
         let expires = now + admin.control.config().admin.login_lifetime.as_millis() as u64;
         batch.put_unseen(LoginObject { digest, source, tenant, expires })?;
         admin.commit(batch).await

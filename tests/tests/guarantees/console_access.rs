@@ -99,7 +99,7 @@ fn reload_reports_each_edge() {
     let broker = Broker::of_cluster("");
     broker.configure("[store]\nmin_age = '7s'");
     assert_contains(
-        &sh(&broker, "mast reload"),
+        &sh(&broker, "mast reload > first; mast reload"),
         &["one: reloaded", "two: warning: changes to store require a restart"],
     );
     broker.configure("[oidc]\nroles = ['staff=root']");

@@ -134,10 +134,18 @@ fn a_trace_follows_its_client_and_shows_no_password() {
 fn a_csv_is_imported_whole_or_not_at_all() {
     let broker =
         Broker::with("[[rule]]\nname = 'guests'\neffect = 'allow'\naction = 'all'\ngroups = ['guests']");
-    broker.write("bad.csv", "name,password,client_type\nann,pw,\n\nbob,,device\nann,pw\ncy,pw,phone\n");
+    broker.write(
+        "bad.csv",
+        "name,password,client_type\nann,pw,\n\nbob,,device\nann,pw\ncy,pw,phone\n8.61235E+14,pw\n",
+    );
     assert_contains(
         &sh(&broker, "! mast user import bad.csv"),
-        &["row 4: a user requires", "row 5: the name is also in row 2", "row 6: client_type"],
+        &[
+            "row 4: a user requires",
+            "row 5: the name is also in row 2",
+            "row 6: client_type",
+            "row 7: a spreadsheet",
+        ],
     );
     broker.write("wide.csv", &",".repeat(500_000));
     assert_contains(&sh(&broker, "! mast user import wide.csv"), &["more than 256 columns"]);

@@ -56,6 +56,25 @@ fn case(kind: &str) -> Case {
             let created: serde_json::Value = serde_json::from_slice(&file).expect("JSON");
             Api::at(node, created["token"].as_str().expect("a token")).get("/api/v1/scope").status == 200
         }),
+        "operator" => {
+            owned("echo password | mast operator create ann --role viewer -t acme", |node, first| {
+                api(node, first).get("/api/v1/operators").items("id") == ["acme:ann"]
+            })
+        }
+        "login" => owned(
+            r#"curl -fsi --noproxy '*' $MAST_ADMIN/api/v1/login -H 'Content-Type: application/json' \
+                -d '{"name": "acme:ann", "password": "password"}' | grep -o 'mast_login=[^;]*' > cookie"#,
+            |node, first| {
+                let cookie = std::fs::read_to_string(first.dir().join("cookie")).expect("the file");
+                Api::at(node, "")
+                    .send("GET", "/api/v1/scope", &format!("Cookie: {}\r\n", cookie.trim()), b"")
+                    .status
+                    == 200
+            },
+        ),
+        "branding" => global("mast branding --name Acme", |node, _| {
+            Api::at(node, "").get("/api/v1/console").text.contains("Acme")
+        }),
         "mark" => global("true", |node, first| {
             let descriptions = api(node, first).get("/api/v1/tokens").items("description");
             descriptions.iter().filter(|text| *text == "bootstrap").count() == 1

@@ -196,6 +196,8 @@ fn retain_stores_replaces_and_removes() {
         let mut publisher = broker.client_of(version, "publisher");
         let late = |expected: Option<(&str, u8)>| {
             let mut late = broker.client_of(version, "late");
+            // An acknowledged commit follows the earlier ones to every shard.
+            late.retain("barrier", "x", 1);
             late.subscribe("t", 2);
             match expected {
                 Some((payload, q)) => {

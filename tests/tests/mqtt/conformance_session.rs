@@ -162,6 +162,8 @@ fn a_will_is_published_after_an_unclean_end_with_its_qos_and_retain_flag() {
                 let will = watcher.message();
                 assert_eq!((will.topic.as_str(), will.text(), will.qos), (topic.as_str(), "gone", qos));
                 assert!(!will.retain, "forwarded to an existing subscription");
+                // The will may not have reached every shard yet.
+                broker.client("dies").retain("barrier", "x", 1);
                 let mut late = broker.client("late");
                 late.subscribe(&topic, 2);
                 if retain {

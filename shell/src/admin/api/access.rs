@@ -60,7 +60,12 @@ pub(super) fn check(request: &Parts, role: Role) -> Result<Role, Problem> {
     if !request.method.is_safe()
         && !passes_csrf(&request.headers, request.headers.get("x-csrf-token").map(HeaderValue::as_bytes))
     {
-        return Err(Problem::new(403, "csrf", "the CSRF token is missing or wrong", "reload the console"));
+        return Err(Problem::new(
+            403,
+            "csrf",
+            "the CSRF token is missing or wrong",
+            "reload the console, or send csrf_token from /api/v1/scope as X-CSRF-Token",
+        ));
     }
     let required =
         required_role(request.method.as_str(), request.extensions.get().map_or("", MatchedPath::as_str));

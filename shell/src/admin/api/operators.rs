@@ -135,7 +135,7 @@ async fn create_operator(caller: Caller, Body(new): Body<NewOperator>) -> Result
     {
         return Err(Problem::invalid(
             "a name has up to 128 letters, digits and . _ - @ +, and starts with a letter or digit",
-            "choose another",
+            "leave out TENANT:, and select the tenant separately",
         )
         .at("name"));
     }

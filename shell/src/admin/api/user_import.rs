@@ -53,6 +53,9 @@ fn user_of(header: &[String], row: &csv::StringRecord) -> Result<NewUser, Proble
                     "the password has surrounding spaces, a control character or an unclosed quote",
                 ));
             }
+            ("name", _) if text.contains("E+") && text.replace(',', ".").parse::<f64>().is_ok() => {
+                return Err(rejected("a spreadsheet has rounded this name; format the column as text"));
+            }
             ("superuser" | "enabled", "true" | "yes" | "1") => user[column] = json!(true),
             ("superuser" | "enabled", "false" | "no" | "0") => user[column] = json!(false),
             ("superuser" | "enabled", _) => return Err(rejected(format!("{column} must be true or false"))),
@@ -101,20 +104,24 @@ fn parse(text: &str) -> Result<Vec<Row>, Problem> {
     }
     let mut header = Vec::new();
     for name in rows[0].iter().map(str::trim) {
-        let known = COLUMNS
-            .into_iter()
-            .find(|column| column.eq_ignore_ascii_case(name))
-            .or(name.starts_with("attribute.").then_some(name));
-        match known.map(str::to_owned).filter(|column| !header.contains(column)) {
-            None if !name.is_empty() => {
-                return Err(rejected(format!(
-                    "header: column {} is unknown or repeated; expected {} or attribute.NAME",
-                    header.len() + 1,
-                    COLUMNS.join(", ")
-                )));
-            }
-            column => header.push(column.unwrap_or_default()),
+        let column = match name.split_once('.') {
+            Some((kind, attribute)) => format!("{}.{attribute}", kind.to_lowercase()),
+            None => name.to_lowercase().replace(' ', "_"),
+        };
+        let number = header.len() + 1;
+        if !name.is_empty() && header.contains(&column) {
+            return Err(rejected(format!("header: column {number} repeats {column}")));
         }
+        if !name.is_empty() && !COLUMNS.contains(&&*column) && !column.starts_with("attribute.") {
+            return Err(rejected(format!(
+                "column {number} of the first row must be one of the headers {} or attribute.NAME",
+                COLUMNS.join(", ")
+            )));
+        }
+        header.push(column);
+    }
+    if !header.iter().any(|column| column == "name") {
+        return Err(rejected("header: the column name is missing"));
     }
     // A row's position is that of the blank lines before it.
     let line = |at: &csv::Position| {

@@ -65,7 +65,8 @@ pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
             job.send("DELETE", &format!("/api/v1/cluster/nodes/{}", escape(core)), None)
         }
         ClusterCommand::Partitions { count } => {
-            job.send("PUT", "/api/v1/cluster/partitions", Some(&json!({ "count": count })))
+            job.send("PUT", "/api/v1/cluster/partitions", Some(&json!({ "count": count })))?;
+            if job.json { Ok(()) } else { print(format!("the log has {count} partitions\n").as_bytes()) }
         }
         ClusterCommand::Rebalance => rebalance(&job),
         ClusterCommand::Status => {
@@ -96,10 +97,16 @@ fn text(status: &Value) -> String {
     if !stream.is_null() {
         out += &format!(
             "\nlog partitions: {}; {} of {} bytes used\n",
-            status["partitions"], stream["bytes"], stream["max_bytes"]
+            status["partitions"].as_u64().unwrap_or(1),
+            stream["bytes"],
+            stream["max_bytes"]
         );
     }
     let mut streams = list(&status["streams"]);
+    // An edge of format 1 reports only its one stream.
+    if streams.is_empty() && !stream.is_null() {
+        streams.push(stream.clone());
+    }
     for stream in &mut streams {
         let describe = |replica: &Value| {
             let state = if replica["offline"] == true {

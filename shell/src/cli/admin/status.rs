@@ -28,6 +28,9 @@ pub fn status(args: StatusArgs) -> Result<(), Failure> {
     let mut status = overview["now"].take();
     (status["version"], status["missing"]) = (overview["version"].take(), overview["missing"].take());
     status["alarms"] = if job.json { alarms.clone() } else { json!(items(&alarms).len()) };
+    if !job.json {
+        status["queued_in_memory"] = status["queued"].take();
+    }
     job.show(&status)?;
     if !job.json && !items(&alarms).is_empty() {
         print(
