@@ -1,0 +1,20 @@
+{{- if eq .Values.mode "cluster" }}
+{{- $context := dict "root" . "role" "edge" }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "mast.metadata" (set $context "name" (include "mast.workload" $context)) | nindent 2 }}
+spec:
+  {{- if not (kindIs "invalid" .Values.edge.replicas) }}
+  replicas: {{ int .Values.edge.replicas }}
+  {{- end }}
+  minReadySeconds: {{ int .Values.edge.minReadySeconds }}
+  # A new edge is ready before an old one drains, so that its clients have somewhere to go.
+  strategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  selector:
+    matchLabels:
+      {{- include "mast.selector" $context | nindent 6 }}
+  template:
+    {{- include "mast.pod" $context | nindent 4 }}
+{{- end }}

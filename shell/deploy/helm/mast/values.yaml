@@ -1,0 +1,127 @@
+# "standalone": one broker with a volume. "cluster": core nodes with volumes, and edges that serve clients.
+mode: standalone
+
+image:
+  # Required. No image is published: build one and push it to your own registry.
+  repository: ""
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with registry credentials.
+  pullSecrets: []
+
+# Prefix of all object names. Empty: derived from the release name.
+fullnameOverride: ""
+clusterDomain: cluster.local
+# Also listen on IPv6, for IPv6 and dual-stack clusters.
+ipv6: false
+
+# Each listener also takes `servicePort`, if the Service should use a different port. mqtts and wss need tls.secretName.
+listeners:
+  mqtt: {enabled: true, port: 1883}
+  mqtts: {enabled: false, port: 8883}
+  ws: {enabled: false, port: 8083}
+  wss: {enabled: false, port: 8084}
+
+tls:
+  # Secret with tls.crt and tls.key.
+  secretName: ""
+  # Secret with ca.crt. If set, TLS clients need a certificate signed by that CA.
+  clientCASecretName: ""
+
+auth:
+  # Accept clients without a user name from anywhere that can reach the Service.
+  allowAnonymous: false
+  # Secret with the key `passwd`, written by `mast passwd`.
+  passwordSecretName: ""
+
+# The MQTT Service. It never exposes the admin port.
+service:
+  type: ClusterIP
+  annotations: {}
+  # For NodePort and LoadBalancer. "Local" preserves the client addresses that bans and login limits use.
+  externalTrafficPolicy: Local
+  loadBalancerSourceRanges: []
+
+# Console, admin API, probes and metrics.
+admin:
+  port: 18083
+  # Secret with tls.crt and tls.key. If set, the port serves only HTTPS. Admin commands inside a pod also need
+  # ca.crt in the Secret, and the name localhost in the certificate.
+  tlsSecretName: ""
+
+metrics:
+  # Secret with the key `token`. If set, /metrics requires that bearer token.
+  tokenSecretName: ""
+  serviceMonitor:
+    # Needs the Prometheus Operator.
+    enabled: false
+    labels: {}
+    interval: 30s
+    # Required with admin.tlsSecretName, for example {serverName: ..., ca: {secret: {name: ..., key: ca.crt}}}.
+    tlsConfig: {}
+
+shutdown:
+  # Time that a terminating broker keeps accepting clients, so that load balancers can remove it first.
+  delaySeconds: 5
+  # Time from SIGTERM to exit (node.drain_timeout).
+  drainSeconds: 30
+
+# Sections of mast.toml, as YAML. Core nodes receive only the keys that apply to them.
+config:
+  node:
+    # mast's default is one shard per CPU core of the machine, regardless of the pod's CPU request.
+    shards: 2
+
+# For pods that serve clients: Secrets to mount at /etc/mast-secrets/<name>, and additional environment variables.
+extraSecrets: []
+extraEnv: []
+
+# On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+# standalone, core and edge also take podAnnotations, podLabels, nodeSelector, tolerations, affinity,
+# topologySpreadConstraints and priorityClassName. mast sheds load as it approaches the memory limit.
+standalone:
+  # An empty storageClass selects the default class.
+  storage: {size: 10Gi, storageClass: ""}
+  resources:
+    requests: {cpu: 250m, memory: 1Gi}
+    limits: {memory: 1Gi}
+
+cluster:
+  # Secret with the key `secret`, at least 16 characters. Empty: generated at installation and kept on upgrades.
+  secretName: ""
+  # Secret with tls.crt, tls.key and ca.crt, for mutual TLS between nodes.
+  tlsSecretName: ""
+  routePort: 6222
+  leafPort: 7422
+
+core:
+  replicas: 3
+  # Allow twice config.cluster.max_bytes (8 GiB by default) plus 1 GiB.
+  storage: {size: 20Gi, storageClass: ""}
+  # "required", "preferred" or "none": whether replicas run on different machines. `affinity` replaces it.
+  antiAffinity: required
+  # Pause between restarts in a rolling update. A core node is ready before its replicas have caught up.
+  minReadySeconds: 60
+  disruptionBudget: true
+  resources:
+    requests: {cpu: "1", memory: 2Gi}
+    limits: {memory: 2Gi}
+
+edge:
+  # null leaves the count to an autoscaler.
+  replicas: 2
+  antiAffinity: preferred
+  minReadySeconds: 10
+  disruptionBudget: true
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+    limits: {memory: 1Gi}

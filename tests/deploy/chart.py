@@ -1,0 +1,98 @@
+"""Renders the chart, and checks what needs no server."""
+
+import json
+import tomllib
+from pathlib import Path
+from typing import Any
+
+from processes import attempt, expect, expect_failure, run
+
+Manifest = dict[str, Any]
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+CHART = ROOT / "shell/deploy/helm/mast"
+IMAGE = "--set=image.repository=registry.example/mast"
+ALL_FEATURES = f"--values={HERE / 'all-features.yaml'}"
+CLUSTER = "--set=mode=cluster"
+
+# An argument of --set, and what the error must mention.
+BAD_VALUES = {
+    "image.repository=": "image.repository is required",
+    "mode=ha": "'standalone', 'cluster'",
+    "egde.replicas=2": "'egde' not allowed",
+    "core.replicas=2": "/core/replicas",
+    "core.storage.size=big": "/core/storage/size",
+    "listeners.mqtt.port=443": "/listeners/mqtt/port",
+    "listeners.mqtt.port=18083": "listeners.mqtt.port and admin.port are both 18083",
+    "listeners.mqtt.enabled=false": "all listeners are disabled",
+    "listeners.wss.enabled=true": "set tls.secretName",
+    "tls.secretName=tls": "no listener uses it",
+    "tls.clientCASecretName=ca": "needs tls.secretName",
+    "admin.tlsSecretName=tls,metrics.serviceMonitor.enabled=true": "tlsConfig",
+    "config.auth.allow_anonymous=true": "config.auth.allow_anonymous is set by the chart",
+    "config.cluster.secret=0123456789abcdef": "use cluster.secretName",
+    f"fullnameOverride={'m' * 48}": "at most 47",
+}
+
+
+def render(*arguments: str) -> list[Manifest]:
+    text = run("helm", "template", "mast", CHART, "--namespace=iot", IMAGE, *arguments)
+    lines = run("yq", "--output-format=json", "--indent=0", stdin=text).splitlines()
+    return [manifest for manifest in map(json.loads, lines) if manifest]
+
+
+def of_kind(manifests: list[Manifest], *kinds: str) -> dict[str, Manifest]:
+    return {manifest["metadata"]["name"]: manifest for manifest in manifests if manifest["kind"] in kinds}
+
+
+def check_lint() -> None:
+    for arguments in ([], [CLUSTER], [ALL_FEATURES], [ALL_FEATURES, CLUSTER]):
+        run("helm", "lint", "--strict", CHART, IMAGE, *arguments)
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    app_version = run("yq", ".appVersion", CHART / "Chart.yaml").strip()
+    expect(app_version == version, f"appVersion in Chart.yaml is {app_version}, but mast is {version}")
+
+
+def check_bad_values() -> None:
+    for value, message in BAD_VALUES.items():
+        expect_failure(attempt("helm", "template", "mast", CHART, IMAGE, "--set", value), message)
+
+
+def check_restarts() -> None:
+    """A configuration change replaces the pods that it applies to, and no others."""
+
+    def templates(*arguments: str) -> dict[str, Manifest]:
+        workloads = of_kind(render(CLUSTER, *arguments), "StatefulSet", "Deployment")
+        return {name: workload["spec"]["template"] for name, workload in workloads.items()}
+
+    before = templates()
+    for value, expected in {
+        "config.mqtt.max_qos=1": {"mast-edge"},
+        "config.cluster.max_bytes=4GiB": {"mast-core", "mast-edge"},
+        "edge.replicas=5": set(),
+    }.items():
+        replaced = {name for name, template in templates("--set", value).items() if template != before[name]}
+        expect(replaced == expected, f"{value} replaces the pods of {replaced}, expected {expected}")
+
+
+def check_selectors(manifests: list[Manifest]) -> None:
+    """Services and budgets select the intended pods, and the ServiceMonitor finds each pod once."""
+    pods = {name: w["spec"]["template"] for name, w in of_kind(manifests, "StatefulSet", "Deployment").items()}
+    services = of_kind(manifests, "Service")
+
+    def select(selector: dict[str, str], objects: dict[str, Manifest]) -> set[str]:
+        return {name for name, item in objects.items() if selector.items() <= item["metadata"]["labels"].items()}
+
+    brokers = set(pods) - {"mast-core"}
+    intended = {"mast": brokers, "mast-admin": brokers, "mast-metrics": set(pods), "mast-core": {"mast-core"}}
+    for name, service in services.items():
+        expect(select(service["spec"]["selector"], pods) == intended[name], f"Service {name} selects the wrong pods")
+        for pod in intended[name]:
+            offered = {port["name"] for port in pods[pod]["spec"]["containers"][0]["ports"]}
+            wanted = {port["targetPort"] for port in service["spec"]["ports"]}
+            expect(wanted <= offered, f"Service {name} targets ports that {pod} lacks: {wanted - offered}")
+    for name, budget in of_kind(manifests, "PodDisruptionBudget").items():
+        expect(select(budget["spec"]["selector"]["matchLabels"], pods) == {name}, f"budget {name} selects other pods")
+    selector = of_kind(manifests, "ServiceMonitor")["mast"]["spec"]["selector"]["matchLabels"]
+    expect(select(selector, services) == {"mast-metrics"}, "the ServiceMonitor selects the wrong Services")

@@ -1,0 +1,106 @@
+"""Runs the deployment checks in order. Start it through check.sh, which provides the tools."""
+
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import chart
+import local_pods
+import monitoring
+from chart import ALL_FEATURES, CLUSTER, Manifest
+from control_plane import control_plane
+from processes import CheckError
+
+STARTED = time.monotonic()
+# The default values, except for ports that another broker may hold.
+OTHER_PORTS = "--set=listeners.mqtt.port=21883,admin.port=28080,cluster.routePort=26222,cluster.leafPort=27422"
+RELEASES = {
+    "standalone": [ALL_FEATURES],
+    "cluster": [ALL_FEATURES, CLUSTER],
+    "default-standalone": [OTHER_PORTS],
+    "default-cluster": [OTHER_PORTS, CLUSTER],
+}
+
+
+def step(title: str) -> None:
+    print(f"[{time.monotonic() - STARTED:3.0f} s] {title}", flush=True)
+
+
+def check_all_features(directory: Path, releases: dict[str, list[Manifest]], quick: bool) -> None:
+    credentials = directory / "credentials"
+    with ExitStack() as stack:
+        step("both modes as local processes, with TLS and passwords")
+        (single,) = local_pods.start_pods(stack, releases["standalone"], directory / "standalone", credentials)
+        local_pods.check_delivery(single, single)
+        cluster = local_pods.start_pods(stack, releases["cluster"], directory / "cluster", credentials)
+        first, second = (pod for pod in cluster if pod.role == "edge")
+        local_pods.check_delivery(first, second)
+
+        step("every metric in the dashboard and the rules exists")
+        monitoring.provoke_drop(single)
+        monitoring.check_metrics([single, *cluster])
+        if not quick:
+            step("dashboard queries and rules in Prometheus")
+            monitoring.provoke_drop(first)
+            monitoring.check_prometheus(directory, [single, *cluster], credentials / "ca.crt")
+
+        step("drain on SIGTERM")
+        local_pods.check_drain(directory, first, second, local_pods.create_token(second))
+        for pod in [single, second, *(pod for pod in cluster if pod.role == "core")]:
+            pod.terminate()
+
+
+def check_defaults(directory: Path, releases: dict[str, list[Manifest]]) -> None:
+    for name in ("default-standalone", "default-cluster"):
+        step(f"{name}: create a token and a user, then deliver a message")
+        with ExitStack() as stack:
+            pods = local_pods.start_pods(stack, releases[name], directory / name, directory / "credentials")
+            brokers = [pod for pod in pods if pod.role != "core"]
+            local_pods.check_first_user(brokers[0], brokers[-1])
+
+
+def check(directory: Path, quick: bool) -> None:
+    step("chart: lint, invalid values, selectors and restarts")
+    chart.check_lint()
+    chart.check_bad_values()
+    chart.check_restarts()
+    rendered = {name: chart.render(*RELEASES[name]) for name in ("standalone", "cluster")}
+    for manifests in rendered.values():
+        chart.check_selectors(manifests)
+
+    step("promtool: rules, their tests and the dashboard's queries")
+    monitoring.check_rules(directory)
+
+    secrets = local_pods.create_secrets(directory / "credentials")
+    if quick:
+        releases = {name: found + secrets + local_pods.expand_workloads(found) for name, found in rendered.items()}
+    else:
+        step("kube-apiserver: install under the restricted level, upgrade and uninstall")
+        with control_plane(directory / "kubernetes") as plane:
+            releases = {name: plane.install(name, secrets, *arguments) for name, arguments in RELEASES.items()}
+            plane.check_upgrades("default-cluster")
+        check_defaults(directory, releases)
+    check_all_features(directory, releases, quick)
+
+
+def main() -> int:
+    # Unwind on SIGTERM too, so that the servers are stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    directory = Path(tempfile.mkdtemp(prefix="mast-deploy-"))
+    try:
+        check(directory, quick="--quick" in sys.argv)
+    except (CheckError, subprocess.TimeoutExpired) as error:
+        print(f"deploy check failed: {error}\nLogs are in {directory}", file=sys.stderr)
+        return 1
+    shutil.rmtree(directory)
+    step("passed")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
