@@ -33,6 +33,10 @@ test("sets up a tenant, finds its client and explains refusals", async ({ page, 
   await page.getByLabel("User", { exact: true }).fill("pump");
   await ui.press("Test");
   await expect(page.getByRole("alert")).toContainText(/Allowed.*site-only/);
+  await page.getByLabel("User", { exact: true }).fill("acme:pump");
+  await expect(page.getByRole("alert")).toBeHidden();
+  await ui.press("Test");
+  await expect(page.getByRole("alert")).toContainText(/Allowed.*site-only/);
   await ui.expectAccessible();
 
   await ui.open("Clients");
@@ -47,6 +51,20 @@ test("sets up a tenant, finds its client and explains refusals", async ({ page, 
   await expect(page.getByText("This client has no session.")).toBeVisible();
   expect(client.connected).toBe(false);
   await expect(broker.connect(login)).rejects.toThrow("Banned");
+});
+
+test("keeps a rule's action when editing it, and deletes all rules", async ({ page, ui, broker }) => {
+  const rule = { name: "exact", effect: "allow", action: "subscribe-literal", topics: ["site/#"] };
+  await broker.api("PUT", "/tenants/default/rules", { rules: [rule] });
+  await broker.api("POST", "/tenants", { name: "acme" });
+  await ui.logIn(`${broker.consoleUrl}#/rules`, broker.token());
+  await expect(page.getByRole("note")).toContainText("one tenant at a time, now default");
+  await ui.press("Edit");
+  await ui.save({ Name: "renamed" });
+  await expect(ui.row("renamed")).toContainText("subscribe-literal");
+  await ui.press("Delete all rules");
+  await ui.save();
+  await expect(page.getByText("No stored rules.")).toBeVisible();
 });
 
 test("reads and deletes a retained message in the topic tree", async ({ page, ui, broker }) => {
@@ -133,11 +151,20 @@ test("axe finds nothing serious on any page", async ({ page, ui, broker }) => {
   const client = await broker.connect({ clientId: "meter" });
   await client.subscribeAsync("site/#");
   await client.publishAsync("site/state", "on", { qos: 1, retain: true });
+  const [closedPort] = await freePorts(1);
+  const settings = { url: [`http://127.0.0.1:${closedPort}/`], topics: ["site/#"], enabled: false };
+  await broker.api("PUT", "/tenants/default/connectors/hook", { settings });
   await broker.api("PUT", "/tenants/default/limits/connections", { value: 1 });
   await ui.logIn(broker.consoleUrl, broker.token());
   await expect(page.getByRole("alert")).toContainText([/Critical.*connections limit/]);
   await expect(page.locator("canvas")).toHaveCount(5);
-  await ui.onEveryPage(() => ui.expectAccessible());
+  await ui.onEveryPage(async (name) => {
+    await ui.expectAccessible();
+    await page.setViewportSize({ width: 390, height: 844 });
+    const overflows = (elements: Element[]) => elements.filter((box) => box.scrollWidth > box.clientWidth).length;
+    await expect.poll(() => page.locator("html, .table").evaluateAll(overflows), `${name} at 390 px`).toBe(0);
+    await page.setViewportSize({ width: 1280, height: 720 });
+  });
   await ui.press("Use the dark theme");
   await ui.open("Overview");
   await ui.expectAccessible();

@@ -33,12 +33,20 @@ test("creates the first account by keyboard and changes its password", async ({ 
 
 test("stays logged in after replacing the bootstrap token", async ({ page, ui, broker }) => {
   await ui.logIn(`${broker.consoleUrl}#/tokens`, broker.token());
+  await expect(page.getByLabel("Current tenant")).toHaveValue("");
   await ui.press("New token");
-  await ui.dialog.getByLabel("Tenant").selectOption("All tenants");
   await ui.submit({ Description: "operations" });
   await ui.dismiss("replaces the bootstrap token");
   await page.reload();
-  await expect(ui.row("operations")).toContainText("admin");
+  await expect(ui.row("operations")).toContainText(/All tenants.*admin/);
+  await page.getByLabel("Current tenant").selectOption("default");
+  await ui.press("New token");
+  await expect(ui.dialog.getByLabel("Tenant")).toHaveValue("default");
+});
+
+test("says where the first token is after a wrong one", async ({ page, ui, broker }) => {
+  await ui.logIn(broker.consoleUrl, "mistyped");
+  await expect(page.getByRole("alert")).toContainText("bootstrap-token");
 });
 
 test("holds a token in memory if the login cannot be stored", async ({ page, ui, broker }) => {

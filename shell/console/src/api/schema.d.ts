@@ -512,6 +512,54 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/tenants/{tenant}/connectors": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_connectors"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/connectors/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_connector"];
+        put: operations["put_connector"];
+        post?: never;
+        delete: operations["delete_connector"];
+        options?: never;
+        head?: never;
+        patch: operations["patch_connector"];
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/connectors/{name}/test": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["test_connector"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/tenants/{tenant}/denied": {
         parameters: {
             query?: never;
@@ -964,6 +1012,10 @@ export interface paths {
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
+        AddressTest: {
+            address: string;
+            error?: string | null;
+        };
         Alarm: {
             critical: boolean;
             kind: string;
@@ -1024,6 +1076,36 @@ export interface components {
             out_bytes: number;
             since: number;
             version: string;
+        };
+        ConnectorSettings: {
+            settings: {
+                [key: string]: unknown;
+            };
+        };
+        ConnectorState: "standby" | "connecting" | "connected" | "retrying" | "disabled";
+        ConnectorTest: {
+            addresses: components["schemas"]["AddressTest"][];
+            ok: boolean;
+        };
+        ConnectorView: {
+            backlog?: number | null;
+            client_id: string;
+            dead_lettered: number;
+            delivered: number;
+            dropped: number;
+            last_error?: string | null;
+            last_error_at?: number | null;
+            name: string;
+            node?: string | null;
+            oldest?: number | null;
+            owner: string;
+            received: number;
+            revision: number;
+            settings: {
+                [key: string]: unknown;
+            };
+            state: components["schemas"]["ConnectorState"];
+            type: string;
         };
         ConsoleSettings: {
             accounts: boolean;
@@ -1293,6 +1375,30 @@ export interface components {
                 tenant?: string | null;
                 until?: number | null;
                 user?: string | null;
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_ConnectorView: {
+            items: {
+                backlog?: number | null;
+                client_id: string;
+                dead_lettered: number;
+                delivered: number;
+                dropped: number;
+                last_error?: string | null;
+                last_error_at?: number | null;
+                name: string;
+                node?: string | null;
+                oldest?: number | null;
+                owner: string;
+                received: number;
+                revision: number;
+                settings: {
+                    [key: string]: unknown;
+                };
+                state: components["schemas"]["ConnectorState"];
+                type: string;
             }[];
             next?: string | null;
             total?: number | null;
@@ -1615,7 +1721,7 @@ export interface components {
             topic: string;
         };
         Role: "viewer" | "operator" | "admin";
-        RuleAction: "publish" | "subscribe" | "receive" | "all";
+        RuleAction: "publish" | "subscribe" | "receive" | "all" | "subscribe-pattern" | "subscribe-literal";
         RuleEffect: "allow" | "deny";
         RuleSpec: {
             action: components["schemas"]["RuleAction"];
@@ -3162,6 +3268,194 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Ranked_ClientView"];
+                };
+            };
+        };
+    };
+    list_connectors: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_ConnectorView"];
+                };
+            };
+        };
+    };
+    read_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConnectorView"];
+                };
+            };
+        };
+    };
+    put_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ConnectorSettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConnectorView"];
+                };
+            };
+        };
+    };
+    delete_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patch_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ConnectorSettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConnectorView"];
+                };
+            };
+        };
+    };
+    test_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConnectorTest"];
                 };
             };
         };

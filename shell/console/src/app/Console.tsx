@@ -5,7 +5,7 @@ import { Profile } from "../pages/accounts/Profile";
 import { DialogHost } from "../ui/dialog";
 import { Loading, Page } from "../ui/Page";
 import { Frame } from "./Frame";
-import { PAGES } from "./pages";
+import { needsTenant, PAGES } from "./pages";
 import { useRoute } from "./route";
 import { ScopeContext } from "./scope";
 
@@ -20,10 +20,11 @@ export function Console({ caller }: { caller: Schemas["Scope"] }) {
   const isGlobal = !caller.tenant;
   const chosen = caller.tenant ?? route.params.get("tenant");
   const tenant = chosen || (names.includes("default") ? "default" : (names[0] ?? "default"));
+  const selectedTenant = chosen || needsTenant(route.page) ? tenant : "";
   const pages = PAGES.filter((page) => isGlobal || !page.globalOnly);
   const View = route.page === "profile" ? Profile : (pages.find((page) => page.path === route.page)?.View ?? NotFound);
   return (
-    <ScopeContext value={{ tenant, tenantChosen: Boolean(chosen), isGlobal, caller }}>
+    <ScopeContext value={{ tenant, tenantChosen: Boolean(chosen), selectedTenant, isGlobal, caller }}>
       <Frame pages={pages} tenants={names}>
         <DialogHost key={`${route.page}?${route.params}`}>
           {caller.bootstrap && ["overview", "accounts", "profile"].includes(route.page) && <FirstAccount />}

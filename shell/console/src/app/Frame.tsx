@@ -1,5 +1,6 @@
 import {
   ActionIcon,
+  Alert,
   Box,
   Burger,
   Button,
@@ -17,7 +18,7 @@ import { describeCaller } from "../pages/accounts/Profile";
 import { ErrorAlert } from "../ui/alerts";
 import { Status } from "../ui/values";
 import { Logo } from "./Logo";
-import { SECTIONS, type PageEntry } from "./pages";
+import { needsTenant, SECTIONS, type PageEntry } from "./pages";
 import { href, navigate, useRoute } from "./route";
 import { useScope } from "./scope";
 
@@ -36,9 +37,9 @@ function ThemeSwitch() {
 export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenants: string[]; children: ReactNode }) {
   const { page, params } = useRoute();
   const client = params.get("client");
-  const { tenant, tenantChosen, isGlobal, caller } = useScope();
+  const { tenant, tenantChosen, selectedTenant, isGlobal, caller } = useScope();
   const linkTo = (path: string) => href(path, tenantChosen ? { tenant } : {});
-  const offersAll = page === "overview";
+  const offersAll = !needsTenant(page);
   const { name } = describeCaller(caller.who);
   const logout = useMutation({ mutationFn: logOut });
   const [menuOpen, setMenuOpen] = useState(false);
@@ -66,7 +67,7 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
             className="tenant-select"
             leftSection={<Building2 size={16} />}
             data={[...(offersAll ? [{ value: "", label: "All tenants" }] : []), ...new Set([...tenants, tenant])]}
-            value={offersAll && !tenantChosen ? "" : tenant}
+            value={selectedTenant}
             onChange={(event) => navigate(page, { tenant: event.target.value })}
           />
         ) : (
@@ -120,6 +121,11 @@ export function Frame({ pages, tenants, children }: { pages: PageEntry[]; tenant
             You are still logged in.
             <ErrorAlert error={logout.error} />
           </Box>
+        )}
+        {!offersAll && !tenantChosen && tenants.length > 1 && (
+          <Alert role="note" mb="lg" py="xs">
+            This page shows one tenant at a time, now <b>{tenant}</b>. Select another in the top bar.
+          </Alert>
         )}
         {children}
       </main>

@@ -2,6 +2,7 @@ import { Button, Center, Code, Divider, Paper, Stack, Title } from "@mantine/cor
 import { useDocumentTitle } from "@mantine/hooks";
 import { useMutation } from "@tanstack/react-query";
 import { useEffect, useState } from "react";
+import { ApiError, hasStatus } from "../api/client";
 import { logIn, useConsoleSettings } from "../api/login";
 import { ErrorAlert, Warning } from "../ui/alerts";
 import type { FormValues } from "../ui/form";
@@ -27,22 +28,38 @@ function useSsoError() {
   return code && (SSO_ERRORS.get(code) ?? "Single sign-on failed.");
 }
 
+const FIRST_TOKEN_HINT =
+  "The first token is in the file bootstrap-token in the broker's data directory, and in the log of its first start. " +
+  'It stops working once you replace it. If you have no working token, run "mast token reset".';
+
+/** Replaces the broker's hint on a wrong token, which is written for API clients. */
+async function logInByToken(token: string) {
+  try {
+    await logIn({ token });
+  } catch (error) {
+    if (!(error instanceof ApiError) || !hasStatus(error, 401)) throw error;
+    throw new ApiError(error.code, error.message, FIRST_TOKEN_HINT, "token", error.status);
+  }
+}
+
 function CredentialsForm({ byToken }: { byToken: boolean }) {
   const login = useMutation({
     mutationFn: (form: FormValues) =>
-      logIn(
-        byToken ? { token: form.text("token").trim() } : { name: form.text("name"), password: form.text("password") },
-      ),
+      byToken
+        ? logInByToken(form.text("token").trim())
+        : logIn({ name: form.text("name"), password: form.text("password") }),
   });
   return (
     <Form submit={login.mutate} error={login.error}>
       {byToken ? (
         <>
           <TextInput name="token" label="API token" type="password" required autoFocus />
-          <Note>
-            On its first start, the broker writes a token to its log and to <Code>bootstrap-token</Code> in the data
-            directory. If you lost yours, run <Code>mast token reset</Code>.
-          </Note>
+          {!hasStatus(login.error, 401) && (
+            <Note>
+              On its first start, the broker writes a token to its log and to <Code>bootstrap-token</Code> in the data
+              directory. If you lost yours, run <Code>mast token reset</Code>.
+            </Note>
+          )}
         </>
       ) : (
         <>

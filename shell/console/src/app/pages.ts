@@ -17,6 +17,7 @@ import {
   ShieldCheck,
   UserRoundCog,
   UsersRound,
+  Waypoints,
   type LucideIcon,
 } from "lucide-react";
 import type { ComponentType } from "react";
@@ -26,6 +27,7 @@ import { Authenticators } from "../pages/authenticators/Authenticators";
 import { Bans } from "../pages/bans/Bans";
 import { Clients } from "../pages/clients/Clients";
 import { Cluster } from "../pages/Cluster";
+import { Connectors } from "../pages/connectors/Connectors";
 import { Listeners } from "../pages/listeners/Listeners";
 import { MqttClient } from "../pages/mqtt/MqttClient";
 import { Overview } from "../pages/overview/Overview";
@@ -50,6 +52,10 @@ export interface PageEntry {
   globalOnly?: boolean;
 }
 
+/** Whether the page can show only one tenant, so that the top bar cannot offer "All tenants". */
+export const needsTenant = (path: string) =>
+  path !== "overview" && PAGES.some((page) => page.path === path && page.section !== "Administration");
+
 export const PAGES: PageEntry[] = [
   { path: "overview", label: "Overview", section: "Monitor", Icon: Activity, View: Overview },
   { path: "clients", label: "Clients", section: "Monitor", Icon: Plug, View: Clients },
@@ -59,6 +65,7 @@ export const PAGES: PageEntry[] = [
   { path: "mqtt", label: "MQTT client", section: "Monitor", Icon: Send, View: MqttClient },
   { path: "users", label: "Users", section: "Tenant settings", Icon: UsersRound, View: Users },
   { path: "rules", label: "Rules", section: "Tenant settings", Icon: ShieldCheck, View: Rules },
+  { path: "connectors", label: "Connectors", section: "Tenant settings", Icon: Waypoints, View: Connectors },
   { path: "limits", label: "Limits", section: "Tenant settings", Icon: Gauge, View: Limits },
   { path: "tenants", label: "Tenants", section: "Administration", Icon: Building2, View: Tenants, globalOnly: true },
   {

@@ -11,6 +11,8 @@ interface Scope {
   tenant: string;
   /** Whether `tenant` comes from the route or the login instead of being the default. */
   tenantChosen: boolean;
+  /** The tenant in the top bar. Empty for "All tenants". */
+  selectedTenant: string;
   /** Whether the login covers all tenants and the broker itself. */
   isGlobal: boolean;
   caller: Schemas["Scope"];

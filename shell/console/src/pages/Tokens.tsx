@@ -50,12 +50,12 @@ async function create(form: FormValues) {
 }
 
 function TokenForm() {
-  const { tenant } = useScope();
+  const { selectedTenant } = useScope();
   return (
     <FormDialog title="New token" verb="Create" submit={create}>
       <TextInput name="description" label="Description" data-autofocus />
       <div className="columns">
-        <TenantField initial={tenant} />
+        <TenantField initial={selectedTenant} />
         <ExpiryField />
       </div>
       <RoleField initial="admin" />
@@ -82,7 +82,7 @@ export function Tokens() {
         columns={{
           ID: (token) => <Literal>{token.id}</Literal>,
           Description: (token) => token.description || "–",
-          Scope: (token) => token.tenant ?? <Status color="blue">Global</Status>,
+          Scope: (token) => token.tenant ?? <Status color="blue">All tenants</Status>,
           Role: (token) => token.role,
           Created: (token) => <Time ms={token.created} />,
           Expires: (token) => <Time ms={token.expires} absent="Never" />,

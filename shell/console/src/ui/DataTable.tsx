@@ -51,10 +51,12 @@ export function DataTable<Item>({
           {items.map((item, index) => (
             <Table.Tr key={rowKey?.(item) ?? index}>
               {Object.entries(columns).map(([heading, cell]) => (
-                <Table.Td key={heading}>{cell(item, index)}</Table.Td>
+                <Table.Td key={heading} data-label={heading}>
+                  {cell(item, index)}
+                </Table.Td>
               ))}
               {actions && (
-                <Table.Td>
+                <Table.Td className="actions">
                   <Group gap={4} justify="end" wrap="nowrap" miw="max-content">
                     {actions(item, index)}
                   </Group>

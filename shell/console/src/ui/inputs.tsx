@@ -27,7 +27,10 @@ export function Form({ submit, error, onChange, children }: Props) {
   const [form, setForm] = useState<HTMLFormElement | null>(null);
   const field = error instanceof ApiError ? error.field : undefined;
   const input = field ? form?.querySelector<HTMLElement>(`[name="${CSS.escape(field)}"]:not([type=checkbox])`) : null;
-  useEffect(() => input?.focus(), [input, error]);
+  useEffect(() => {
+    input?.closest("details")?.setAttribute("open", "");
+    input?.focus();
+  }, [input, error]);
   return (
     <form ref={setForm} autoComplete="off" onSubmit={submitHandler(submit)} onChange={onChange}>
       <Failure value={{ error, field: input ? field : undefined }}>

@@ -47,7 +47,7 @@ function Actions({ account }: { account: Schemas["OperatorView"] }) {
 }
 
 export function Accounts() {
-  const { tenant } = useScope();
+  const { selectedTenant } = useScope();
   return (
     <Page
       title="Accounts"
@@ -56,7 +56,7 @@ export function Accounts() {
         <DialogButton label="New account">
           <FormDialog title="New account" verb="Create" submit={create}>
             <TextInput name="name" label="Name" required data-autofocus />
-            <TenantField initial={tenant} />
+            <TenantField initial={selectedTenant} />
             <RoleField initial="viewer" />
             <PasswordFields />
           </FormDialog>
@@ -70,7 +70,7 @@ export function Accounts() {
         rowKey={(account) => account.id}
         columns={{
           "Login name": (account) => <Literal>{account.id}</Literal>,
-          Scope: (account) => account.tenant ?? <Status color="blue">Global</Status>,
+          Scope: (account) => account.tenant ?? <Status color="blue">All tenants</Status>,
           Role: (account) => account.role,
           Created: (account) => <Time ms={account.created} />,
         }}

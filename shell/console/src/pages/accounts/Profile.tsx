@@ -46,7 +46,7 @@ export function Profile() {
         )
       }
     >
-      <Facts facts={{ Name: name, Method: method, Role: role, Scope: tenant ?? "All tenants and the broker" }} />
+      <Facts facts={{ Name: name, Method: method, Role: role, Scope: tenant ?? "All tenants" }} />
     </Page>
   );
 }

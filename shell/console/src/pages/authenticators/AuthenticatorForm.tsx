@@ -5,8 +5,16 @@ import { Dialog, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { Textarea } from "../../ui/inputs";
 
-const JWT = { section: "[jwt]", template: { algorithms: ["RS256"], jwks_url: "", issuer: "", tenant_claim: "tenant" } };
-const HTTP = { section: "[http_auth]", template: { url: "", headers: [], timeout: "5s" } };
+const JWT = {
+  section: "[jwt]",
+  help: "",
+  template: { algorithms: ["RS256"], jwks_url: "", issuer: "", tenant_claim: "tenant" },
+};
+const HTTP = {
+  section: "[http_auth]",
+  help: 'wire: mast, emqx or status. method: post or get. body: fields such as "user=${username}". body_format: json or form.',
+  template: { url: "", wire: "mast", method: "post", body: [], body_format: "json", headers: [], timeout: "5s" },
+};
 
 function parseSettings(text: string) {
   let settings: Schemas["NewAuthenticator"]["settings"];
@@ -24,7 +32,7 @@ function parseSettings(text: string) {
 
 export function AuthenticatorForm({ authenticator }: { authenticator: Schemas["AuthenticatorView"] }) {
   const { name } = authenticator;
-  const { section, template } = name === "jwt" ? JWT : HTTP;
+  const { section, help, template } = name === "jwt" ? JWT : HTTP;
   const stored = authenticator.owner === "store";
   const initial = JSON.stringify(stored ? authenticator.settings : template, null, 2);
   async function save(form: FormValues) {
@@ -51,7 +59,7 @@ export function AuthenticatorForm({ authenticator }: { authenticator: Schemas["A
       <Textarea
         name="settings"
         label="Settings"
-        description={`A JSON object with the keys of ${section} in the configuration file.`}
+        description={`A JSON object with the keys of ${section} in the configuration file. ${help}`}
         rows={10}
         spellCheck={false}
         classNames={{ input: "literal" }}

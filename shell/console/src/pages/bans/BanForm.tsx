@@ -24,7 +24,7 @@ const create = (form: FormValues) =>
   });
 
 export function BanForm({ client }: { client?: string }) {
-  const { tenant } = useScope();
+  const { selectedTenant } = useScope();
   const [kind, setKind] = useState("client_id");
   return (
     <FormDialog danger title="New ban" verb="Ban" submit={create}>
@@ -32,7 +32,7 @@ export function BanForm({ client }: { client?: string }) {
       <div className="columns">
         <NativeSelect name="kind" label="Match by" data={KINDS} onChange={(event) => setKind(event.target.value)} />
         <TextInput name={kind} label="Value" defaultValue={client} required data-autofocus />
-        <TenantField initial={tenant} />
+        <TenantField initial={selectedTenant} />
         <ExpiryField />
       </div>
       <TextInput name="reason" label="Reason" />

@@ -26,7 +26,7 @@ export function Bans() {
         columns={{
           Value: (ban) => <Literal>{subjectOf(ban)}</Literal>,
           "Match by": (ban) => (ban.client_id ? "Client ID" : ban.user ? "User" : "Address"),
-          Tenant: (ban) => ban.tenant ?? "All",
+          Tenant: (ban) => ban.tenant ?? "All tenants",
           Reason: (ban) => (
             <>
               {ban.reason || "–"} {ban.source === "flapping" && <Status color="yellow">Automatic</Status>}

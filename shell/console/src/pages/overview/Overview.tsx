@@ -17,9 +17,9 @@ const CHARTS: Record<string, Series[]> = {
     { label: "Connections", color: "#5c7cfa", read: (sample) => sample.connections },
     { label: "Sessions", color: "#12b886", read: (sample) => sample.sessions },
   ],
-  Backlog: [
+  "Messages held": [
     { label: "In memory", color: "#f08c00", read: (sample) => sample.queued },
-    { label: "Stored", color: "#5c7cfa", read: (sample) => sample.log_messages },
+    { label: "In the log", color: "#5c7cfa", read: (sample) => sample.log_messages },
   ],
   Storage: [{ label: "Size", color: "#9775fa", bytes: true, read: (sample) => sample.log_bytes }],
   "Drops per second": [{ label: "Dropped", color: "#fa5252", read: rateOf("dropped") }],

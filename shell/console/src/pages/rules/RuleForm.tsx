@@ -6,6 +6,15 @@ import { formatPairs } from "../../ui/format";
 import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
 import { replaceRules, type Rule, type RuleList } from "./ruleList";
 
+const ACTIONS: Record<Rule["action"], string> = {
+  all: "all",
+  publish: "publish",
+  subscribe: "subscribe (and receive)",
+  receive: "receive",
+  "subscribe-pattern": "subscribe-pattern (within a filter)",
+  "subscribe-literal": "subscribe-literal (exactly a filter)",
+};
+
 const RETAIN_CHOICES = [
   { value: "", label: "Either" },
   { value: "true", label: "Set" },
@@ -55,7 +64,7 @@ export function RuleForm({ list, index = list.rules.length }: { list: RuleList; 
         <NativeSelect
           name="action"
           label="Action"
-          data={["all", "publish", "subscribe", "receive"]}
+          data={Object.entries(ACTIONS).map(([value, label]) => ({ value, label }))}
           defaultValue={rule?.action}
         />
       </div>

@@ -29,8 +29,13 @@ function RuleTable({ tenant }: { tenant: string | null }) {
           <RuleForm list={list} />
         </DialogButton>
         {list.revision > 0 && (
-          <ConfirmButton verb="Remove list" subject={`of ${tenant ?? "node"} rules`} submit={() => removeRules(list)}>
-            If no other rules or ACL file apply, clients can then use every topic of their tenant.
+          <ConfirmButton
+            verb={list.rules.length > 0 ? "Delete all rules" : "Delete the empty rule list"}
+            subject={tenant === null ? "of the node" : `of tenant ${tenant}`}
+            submit={() => removeRules(list)}
+          >
+            This also ends the default of denying what no rule allows. If no other rules or ACL file apply, clients can
+            then use every topic of their tenant.
           </ConfirmButton>
         )}
       </Group>

@@ -6,10 +6,13 @@ import type { FormValues } from "../../ui/form";
 import { Form, FormError, NativeSelect, Textarea, TextInput } from "../../ui/inputs";
 
 function explain(tenant: string, form: FormValues) {
+  // Clients log in as TENANT:NAME, but rules see only the name.
+  const user = form.optional("user");
+  const prefix = `${tenant}:`;
   const body = {
     action: form.text("action") as Schemas["Question"]["action"],
     topic: form.text("topic"),
-    user: form.optional("user"),
+    user: user?.startsWith(prefix) ? user.slice(prefix.length) : user,
     client_id: form.optional("client_id"),
     source: form.optional("source"),
     qos: form.number("qos"),

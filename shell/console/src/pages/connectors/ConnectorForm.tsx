@@ -1,0 +1,90 @@
+import { Divider, Stack } from "@mantine/core";
+import { Fragment, useState } from "react";
+import { api, ApiError, fieldError, ifMatch } from "../../api/client";
+import { useScope } from "../../app/scope";
+import { FormDialog } from "../../ui/dialog";
+import type { FormValues } from "../../ui/form";
+import { NativeSelect, TextInput } from "../../ui/inputs";
+import { KeyField, readChange } from "./KeyField";
+import { keysOf, typeOf, TYPES, type Connector, type ConnectorType, type Key } from "./keys";
+
+const ROUTE = "/tenants/{tenant}/connectors/{name}";
+const TYPE_CHOICES = Object.entries(TYPES).map(([value, { label }]) => ({ value, label }));
+
+/** The broker derives the type from the scheme, so another scheme would not fit the form's keys. */
+function checkSchemes(type: ConnectorType, urls: string[]) {
+  const prefixes = TYPES[type].schemes.map((scheme) => `${scheme}://`);
+  const fits = (url: string) => !url || prefixes.some((prefix) => url.startsWith(prefix));
+  if (!urls.every((url) => fits(url.trim().toLowerCase()))) {
+    throw fieldError("url", `Each URL must start with ${prefixes.join(" or ")}`);
+  }
+}
+
+async function create(tenant: string, name: string, settings: Connector["settings"]) {
+  const params = { path: { tenant, name } };
+  try {
+    // Revision 0 keeps the request from replacing a connector.
+    await api.PUT(ROUTE, { params, headers: ifMatch({ revision: 0 }), body: { settings } });
+  } catch (error) {
+    // A name that is taken can fail in several ways, as the broker first checks the request as a replacement.
+    const refused = error instanceof ApiError && error.status !== undefined && error.status < 500;
+    const taken = refused && (await api.GET(ROUTE, { params }).catch(() => undefined));
+    throw taken ? fieldError("name", "A connector with this name already exists.") : error;
+  }
+}
+
+/** Edits `connector`, or creates one. Only changed keys are sent, so the others keep following the defaults. */
+export function ConnectorForm({ connector }: { connector?: Connector }) {
+  const { tenant } = useScope();
+  const [type, setType] = useState<ConnectorType>(connector ? typeOf(connector) : "mqtt");
+  const { common, advanced } = keysOf(type);
+  const current = connector?.settings ?? {};
+
+  async function save(form: FormValues) {
+    checkSchemes(type, form.lines("url"));
+    const keys = [...common, ...advanced.flatMap((group) => group.keys)];
+    const settings = Object.fromEntries(keys.map((key) => [key.name, readChange(key, current, form)]));
+    if (!connector) return create(tenant, form.text("name"), settings);
+    const params = { path: { tenant, name: connector.name } };
+    await api.PATCH(ROUTE, { params, headers: ifMatch(connector), body: { settings } });
+  }
+
+  const fields = (keys: Key[]) => (
+    <div className="columns">
+      {keys.map((key) => (
+        <KeyField key={key.name} of={key} settings={current} />
+      ))}
+    </div>
+  );
+  return (
+    <FormDialog
+      title={connector ? `Edit ${connector.name}` : "New connector"}
+      verb={connector ? "Save" : "Create"}
+      submit={save}
+    >
+      {!connector && (
+        <div className="columns">
+          <TextInput name="name" label="Name" required data-autofocus />
+          <NativeSelect
+            label="Type"
+            data={TYPE_CHOICES}
+            value={type}
+            onChange={(event) => setType(event.target.value as ConnectorType)}
+          />
+        </div>
+      )}
+      {fields(common)}
+      <details className="advanced">
+        <summary>Advanced</summary>
+        <Stack mt="sm">
+          {advanced.map(({ heading, keys }) => (
+            <Fragment key={heading}>
+              <Divider label={heading} />
+              {fields(keys)}
+            </Fragment>
+          ))}
+        </Stack>
+      </details>
+    </FormDialog>
+  );
+}

@@ -1,0 +1,124 @@
+import { expect } from "@playwright/test";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
+import { freePorts } from "../scripts/broker.js";
+import { test } from "./fixtures";
+
+const HOOK = "/tenants/default/connectors/hook";
+
+/** A webhook target that records each request as its Authorization header and body. */
+async function startTarget() {
+  const requests: string[] = [];
+  const server = createServer(async (request, response) => {
+    requests.push(`${request.headers.authorization} ${await text(request)}`);
+    response.end();
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const stop = () => server.close().closeAllConnections();
+  return { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}/events`, requests, stop };
+}
+
+test("creates, tests, pauses and deletes a webhook", async ({ page, ui, broker, defer }) => {
+  const target = await startTarget();
+  defer(target.stop);
+  const cell = (heading: string) => ui.row("hook").locator(`[data-label="${heading}"]`);
+  await ui.logIn(`${broker.consoleUrl}#/connectors`, broker.token());
+  await ui.activateByKeyboard(page.getByRole("button", { name: "New connector" }));
+  await ui.dialog.getByRole("textbox", { name: "Name", exact: true }).fill("hook");
+  await ui.submit({ URLs: target.url, Routes: "site/#/x" });
+  await ui.expectFieldError("URLs", /mqtt:\/\//);
+  await ui.dialog.getByLabel("Type").selectOption("Webhook");
+  await ui.submit({ "Bearer token": "s3cret" });
+  await ui.expectFieldError("Routes", /site\/#\/x/);
+
+  // An error in the collapsed section opens it.
+  const advanced = ui.dialog.getByText("Advanced");
+  await ui.activateByKeyboard(advanced);
+  await ui.dialog.getByLabel("Timeout").fill("soon");
+  await advanced.click();
+  await ui.submit({ Routes: "site/#" });
+  await ui.expectFieldError("Timeout", /soon/);
+  await ui.expectAccessible();
+  await ui.save({ Timeout: "5s" });
+  expect((await broker.api("GET", HOOK)).settings).toEqual({
+    url: [target.url],
+    topics: ["site/#"],
+    token: "********",
+    timeout: "5s",
+  });
+
+  await ui.press("Test");
+  await ui.dismiss("Connected to 127.0.0.1");
+  const client = await broker.connect({ clientId: "meter" });
+  await client.publishAsync("site/first", "on", { qos: 1 });
+  await expect(cell("Delivered")).toHaveText("1");
+  expect(target.requests).toEqual([expect.stringMatching(/^Bearer s3cret .*site\/first/)]);
+
+  await ui.press("Disable");
+  await ui.save();
+  await expect(cell("State")).toHaveText(/Disabled.*single/);
+  await client.publishAsync("site/second", "on", { qos: 1 });
+  await expect(cell("Backlog")).toHaveText(/^1oldest/);
+  await ui.press("Edit");
+  await expect(ui.dialog.getByLabel("Bearer token")).toHaveValue("********");
+  await ui.submit({ URLs: `${target.url}/moved` });
+  await ui.expectFieldError("Bearer token", /not reused/);
+  await ui.save({ URLs: target.url, Routes: "site/#\nplant/#" });
+  await ui.press("Enable");
+  await ui.save();
+  await expect.poll(() => target.requests[1]).toMatch(/^Bearer s3cret .*site\/second/);
+
+  await ui.press("Delete");
+  await expect(ui.dialog).toContainText("backlog is deleted");
+  await ui.save();
+  await expect(page.getByText("This tenant has no connectors.")).toBeVisible();
+});
+
+test("does not overwrite a connector that someone else created or changed", async ({ ui, broker }) => {
+  const [port] = await freePorts(1);
+  const settings = { url: [`mqtt://127.0.0.1:${port}`], topics: ["a/#"], username: "u", password: "p", enabled: false };
+  await broker.api("PUT", HOOK, { settings });
+  await ui.logIn(`${broker.consoleUrl}#/connectors`, broker.token());
+  await ui.press("New connector");
+  await ui.dialog.getByRole("textbox", { name: "Name", exact: true }).fill("hook");
+  await ui.submit({ URLs: `mqtt://127.0.0.1:${port}`, Routes: "b/#" });
+  await ui.expectFieldError("Name", /already exists/);
+  await ui.press("Cancel");
+
+  await ui.press("Edit");
+  await ui.save({ "User name": "", Password: "" });
+  expect((await broker.api("GET", HOOK)).settings).not.toHaveProperty("password");
+  await ui.press("Edit");
+  await broker.api("PATCH", HOOK, { settings: { topics: ["theirs/#"] } });
+  await ui.submit({ Routes: "mine/#" });
+  await expect(ui.dialog.getByRole("alert")).toContainText("Someone else changed this");
+  await expect(ui.dialog.getByLabel("Routes")).toHaveValue("mine/#");
+});
+
+test("offers only the connector actions that the role and the file permit", async ({ page, ui, start }) => {
+  const [port] = await freePorts(1);
+  const url = [`nats://127.0.0.1:${port}`];
+  const broker = await start("single", `[tenant.default.connector.fixed]\nurl = ["${url}"]\ntopics = ["a/#"]`);
+  await broker.api("PUT", HOOK, { settings: { url, topics: ["b/#"] } });
+  await broker.api("POST", "/operators", { name: "vic", role: "viewer", password: "only looking" });
+  await page.goto(`${broker.consoleUrl}#/connectors`);
+  await ui.logInAs("vic", "only looking");
+  await expect(ui.row("fixed")).toContainText(/Retrying.*refused.*Configuration file/);
+  await ui.press("fixed");
+  await ui.dismiss('topics = ["a/#"]');
+
+  const buttons = page.getByRole("main").getByRole("button");
+  await expect(buttons).toHaveText(["fixed", "hook"]);
+  await broker.api("PATCH", "/operators/vic", { role: "operator" });
+  await page.reload();
+  await expect(buttons).toHaveText(["fixed", "Test", "hook", "Test"]);
+  await ui.press("Test", ui.row("fixed"));
+  await ui.dismiss("Cannot connect");
+  await broker.api("PATCH", "/operators/vic", { role: "admin" });
+  await page.reload();
+  await expect(buttons).toHaveText(["New connector", "fixed", "Test", "hook", "Test", "Edit", "Disable", "Delete"]);
+  await ui.press("Use the dark theme");
+  await ui.expectAccessible();
+});
