@@ -114,12 +114,13 @@ impl SegmentHeader {
 /// # Errors
 /// What the file system says; the inner error tells what is wrong with the header.
 pub fn read_segment_header(file: &dyn File) -> io::Result<Result<SegmentHeader, HeaderError>> {
-    let mut raw = vec![0u8; HEADER_USED];
-    match file.read_at(&mut raw, 0) {
-        Ok(()) => Ok(SegmentHeader::decode(&raw)),
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(Err(HeaderError::Damaged)),
-        Err(error) => Err(error),
+    // The whole header must be there, including the link to the next segment.
+    if file.len()? < HEADER {
+        return Ok(Err(HeaderError::Damaged));
     }
+    let mut raw = vec![0u8; HEADER_USED];
+    file.read_at(&mut raw, 0)?;
+    Ok(SegmentHeader::decode(&raw))
 }
 
 /// Notes in a segment that `next` goes on where it ends. It is not synced: it tells of a file that is missing, and a power
