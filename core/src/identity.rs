@@ -7,6 +7,13 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use core::net::IpAddr;
 
+/// The client IDs of connectors start with this. Listeners refuse such IDs.
+pub const CONNECTOR_PREFIX: &str = "$connector/";
+
+/// Attributes that the broker sets. Their names contain NUL, so no rule can refer to them.
+const LISTENER: &str = "\0listener";
+const UNOWNED: &str = "\0unowned";
+
 /// Attributes of a client by name, for rules.
 pub type Attributes = BTreeMap<Box<str>, Box<str>>;
 
@@ -85,6 +92,32 @@ impl Claims {
                 .insert(ClientType::ATTRIBUTE.into(), client_type.name().into());
         }
         self
+    }
+
+    /// Names the listener whose own access control list applies, in place of any that the credential named.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_listener(mut self, listener: Option<&str>) -> Claims {
+        if let Some(listener) = listener {
+            Arc::make_mut(self.attributes.get_or_insert_default()).insert(LISTENER.into(), listener.into());
+        } else if let Some(attributes) = self.attributes.as_mut().filter(|all| all.contains_key(LISTENER)) {
+            Arc::make_mut(attributes).remove(LISTENER);
+        }
+        self
+    }
+
+    pub(crate) fn listener(&self) -> Option<&str> {
+        self.attribute(LISTENER)
+    }
+
+    /// Marks an imported session whose user is unknown. Its next connection replaces these claims.
+    pub(crate) fn unowned(mut self) -> Claims {
+        Arc::make_mut(self.attributes.get_or_insert_default()).insert(UNOWNED.into(), "".into());
+        self
+    }
+
+    pub(crate) fn is_unowned(&self) -> bool {
+        self.attribute(UNOWNED).is_some()
     }
 
     /// The value of an attribute.

@@ -17,6 +17,8 @@ pub mod authz;
 pub mod cluster;
 pub mod codec;
 pub mod conn;
+#[doc(hidden)]
+pub mod connector;
 pub mod identity;
 pub mod ids;
 pub mod message;
@@ -40,3 +42,6 @@ mod raw;
 mod recent_events;
 mod session;
 mod subscribe;
+
+#[doc(hidden)]
+pub use session::import;

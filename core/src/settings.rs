@@ -1,10 +1,12 @@
 //! What an operator can set about a shard's behaviour. The shell's configuration fills it; every bound
 //! of the core is here, with its unit and its default.
 
+use crate::ids::TenantId;
 use crate::message::QoS;
 use crate::store::port::Durability;
 use crate::topic::Limits as TopicLimits;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// How a shared subscription picks the next member among those with a free window.
@@ -118,6 +120,9 @@ pub struct Settings {
     pub application_max_bytes: u64,
     /// Client ID patterns, with `*`, of applications whose credential names no type.
     pub application_clients: Vec<Box<str>>,
+    /// The client events that each tenant's connectors want, as bits.
+    #[doc(hidden)]
+    pub client_events: BTreeMap<TenantId, u8>,
     /// Largest will: topic, properties and payload, bytes.
     pub max_will_size: u32,
     /// Longest Will Delay Interval granted, seconds.
@@ -184,6 +189,7 @@ impl Default for Settings {
             keep_qos0: false,
             application_max_bytes: 1 << 30,
             application_clients: Vec::new(),
+            client_events: BTreeMap::new(),
             max_will_size: 128 * 1024,
             will_delay_max: u32::MAX,
             packet_timeout_ms: 30_000,

@@ -24,7 +24,7 @@ pub fn starts(config: &Config) {
 
 /// Logs the advice once it is known whether the store has users or authenticators.
 pub(crate) fn log_advice(config: &Config, auth: &crate::auth::AuthState) {
-    let authenticates = auth.passwords().is_some() || auth.tokens().is_some() || auth.http().is_some();
+    let authenticates = auth.has_passwords() || auth.tokens().is_some() || auth.http().is_some();
     for advice in advice_for(config, authenticates) {
         tracing::warn!("{advice}");
     }

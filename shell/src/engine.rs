@@ -4,6 +4,7 @@ use crate::accept::authenticate::Authenticator;
 use crate::accept::{Acceptor, InForce};
 use crate::admin::Admin;
 use crate::admin::api::wire::Door;
+use crate::admin::connectors;
 use crate::admin::control::Control;
 use crate::admin::desk::{Desk, Questions};
 use crate::admin::drops;
@@ -436,6 +437,8 @@ impl Engine for AllInOne {
             let Shared { admin, door, health, .. } = &self.context;
             edge::join(admin, door, health, store).await?;
         }
+        self.context.admin.connectors.start(&self.context.admin).await;
+        self.loops.push(tokio::spawn(connectors::supervise(Arc::clone(&self.context.admin))));
         for listener in self.closed_doors.drain(..) {
             self.loops.extend(self.acceptor.listen(listener).map_err(|e| e.to_string())?);
         }

@@ -10,10 +10,13 @@ pub mod cli;
 pub mod client;
 pub mod cluster;
 pub mod config;
+pub(crate) mod connector;
 pub mod doctor;
 pub mod driver;
 pub mod engine;
 pub(crate) mod entropy;
+#[doc(hidden)]
+pub mod import;
 pub mod listen;
 pub(crate) mod model;
 pub mod nats;

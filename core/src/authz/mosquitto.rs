@@ -115,13 +115,14 @@ impl Acl {
     /// Puts the rules of one client behind those that are there; returns what holds where none matches.
     pub(super) fn resolve_into(&self, who: &Who<'_>, out: &mut Vec<ResolvedRule>) -> Verdict {
         let (user, client_id) = (who.user, who.client_id);
+        let layer = if who.claims.listener().is_some() { Layer::Listener } else { Layer::List };
         let own = match user {
             None => Some(&self.anonymous),
             Some(user) => self.users.get(user),
         };
         for index in own.into_iter().flatten() {
             if let Some(rule) = self.rules.get(*index as usize) {
-                out.push(resolved(rule, rule.filter.as_str().into(), *index));
+                out.push(resolved(rule, rule.filter.as_str().into(), layer, *index));
             }
         }
         // As in Mosquitto, a wildcard in either name disables all patterns, even those without a placeholder.
@@ -136,10 +137,10 @@ impl Acl {
         for index in patterns {
             let Some(rule) = self.rules.get(*index as usize) else { continue };
             if let Some(filter) = substitute(&rule.filter, user, client_id) {
-                out.push(resolved(rule, filter.into(), *index));
+                out.push(resolved(rule, filter.into(), layer, *index));
             }
         }
-        let layer = if unsafe_pattern.is_some() { Layer::List } else { Layer::NoRule };
+        let layer = if unsafe_pattern.is_some() { layer } else { Layer::NoRule };
         Verdict { allowed: false, layer, rule: unsafe_pattern }
     }
 
@@ -159,7 +160,7 @@ impl Acl {
     }
 }
 
-fn resolved(rule: &Rule, filter: Box<str>, index: u32) -> ResolvedRule {
+fn resolved(rule: &Rule, filter: Box<str>, layer: Layer, index: u32) -> ResolvedRule {
     ResolvedRule {
         filter: Some(filter),
         exact: false,
@@ -167,7 +168,7 @@ fn resolved(rule: &Rule, filter: Box<str>, index: u32) -> ResolvedRule {
         action: rule.grant.action(),
         qos: QosSet::ANY,
         retain: None,
-        layer: Layer::List,
+        layer,
         index,
     }
 }

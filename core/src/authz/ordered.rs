@@ -30,6 +30,10 @@ pub enum Action {
     Receive,
     /// All of them.
     All,
+    /// Subscribing to a filter that lies within the rule's. It does not cover receiving.
+    SubscribePattern,
+    /// Subscribing to exactly the rule's filter. It does not cover receiving.
+    SubscribeLiteral,
 }
 
 impl Action {
@@ -41,13 +45,15 @@ impl Action {
             Action::Subscribe => matches!(access, Access::Subscribe | Access::Receive),
             Action::Receive => matches!(access, Access::Receive),
             Action::All => true,
+            Action::SubscribePattern | Action::SubscribeLiteral => matches!(access, Access::Subscribe),
         }
     }
 
     /// Whether everything that `other` is about is of this kind.
     fn contains(self, other: Action) -> bool {
         let all = [Access::Publish, Access::Receive, Access::Subscribe];
-        all.into_iter().all(|access| self.includes(access) || !other.includes(access))
+        self != Action::SubscribeLiteral
+            && all.into_iter().all(|access| self.includes(access) || !other.includes(access))
     }
 
     /// Its word in rules.
@@ -58,6 +64,8 @@ impl Action {
             Action::Subscribe => "subscribe",
             Action::Receive => "receive",
             Action::All => "all",
+            Action::SubscribePattern => "subscribe-pattern",
+            Action::SubscribeLiteral => "subscribe-literal",
         }
     }
 }
@@ -193,7 +201,7 @@ impl RuleList {
             }
             let resolved = |filter| ResolvedRule {
                 filter,
-                exact: false,
+                exact: rule.action == Action::SubscribeLiteral,
                 allow: !denies,
                 action: rule.action,
                 qos: rule.qos,

@@ -92,6 +92,7 @@ impl Policy<'_> {
                 }
             }
             Layer::Credential => out.push_str("the ACL of the credential"),
+            Layer::Listener => out.push_str("the listener's access control list"),
             Layer::Superuser => out.push_str("superuser"),
             Layer::NoRule => out.push_str("no rule matches"),
         }

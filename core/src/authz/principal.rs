@@ -82,6 +82,8 @@ pub enum Layer {
     NoRule,
     /// The rules that came with the client's credential.
     Credential,
+    /// The listener's own list in Mosquitto's format.
+    Listener,
 }
 
 /// An answer and its reason.
@@ -152,6 +154,9 @@ impl ResolvedRule {
         match (request.access, self.allow) {
             (Access::Publish | Access::Receive, _) => matches(filter, request.topic),
             (Access::Subscribe, false) => covers(filter, request.topic),
+            (Access::Subscribe, true) if self.action == Action::SubscribePattern => {
+                covers(filter, request.topic)
+            }
             (Access::Subscribe, true) => overlap(filter, request.topic),
         }
     }

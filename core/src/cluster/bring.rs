@@ -114,10 +114,9 @@ impl Shard {
         let here = self.cx.session_of(&client).and_then(|id| self.cx.plane.session(id));
         let is_kept = here.is_some_and(|s| s.persistent || s.busy || s.stored.revision.is_some());
         let caps = self.quotas.caps(&self.cx, tenant);
-        let default = self.cx.plane.settings.v3_session_expiry;
         let needs = |connect: &Connect<'_>| {
             connect.will.is_some()
-                || caps.expiry(connect, default) > 0
+                || caps.expiry(connect, admission, &self.cx.plane.settings) > 0
                 || self.cx.is_partitioned() && !connect.clean_start
         };
         if is_elsewhere || is_kept || admission.packet().is_ok_and(|connect| needs(&connect)) {

@@ -4,9 +4,11 @@ use crate::authz::{Access, Request};
 use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version};
 use crate::conn::alias::{AliasesIn, AliasesOut};
 use crate::conn::close::each_qos_0;
+use crate::conn::events::{self, ClientEvent};
 use crate::conn::handshake::{Admission, put_refusal};
 use crate::conn::timing;
 use crate::conn::{Conn, Phase};
+use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::quota::connect::Room;
 use crate::session::Session;
@@ -25,6 +27,9 @@ use alloc::vec::Vec;
 
 /// Answers that may wait for a client beside the messages that do, bytes: 250,000 of four bytes.
 const ANSWERS_MAX: usize = 1 << 20;
+
+/// A connector's publishes that may await their acknowledgement.
+const CONNECTOR_WINDOW: u16 = 1000;
 
 /// Clients reject a larger Maximum Packet Size.
 const ANNOUNCED_PACKET_MAX: u32 = 268_435_455;
@@ -69,11 +74,11 @@ impl Shard {
         let settings = &self.cx.plane.settings;
         let tenant = admission.identity.tenant;
         let caps = self.quotas.caps(&self.cx, tenant);
-        conn.bridge = connect.bridge;
+        conn.bridge = connect.bridge || admission.client_id.starts_with(CONNECTOR_PREFIX);
         conn.out_max = settings.out_high_water.saturating_add(ANSWERS_MAX);
         conn.max_packet_out = connect.props.maximum_packet_size().unwrap_or(u32::MAX);
         conn.problem_info = connect.props.request_problem_info().unwrap_or(true);
-        conn.acks_max = caps.receive_maximum;
+        conn.acks_max = if conn.is_connector() { CONNECTOR_WINDOW } else { caps.receive_maximum };
         conn.max_packet_in = caps.max_packet;
         conn.quota.limited = self.quotas.limits_packets(tenant);
         conn.quota.out_limited = self.cx.plane.rates.get(tenant.0 as usize).is_some_and(Option::is_some);
@@ -84,7 +89,8 @@ impl Shard {
         conn.expires = admission.identity.expires;
         conn.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));
         conn.auth_method.clone_from(&admission.auth_method);
-        let keep_alive = caps.keep_alive(connect.version, connect.keep_alive);
+        let keep_alive =
+            if conn.is_connector() { 0 } else { caps.keep_alive(connect.version, connect.keep_alive) };
         conn.keep_alive_micros = u64::from(keep_alive) * 1_500_000;
         conn.traffic.received(Packet::Connect(*connect).encoded_len(connect.version));
         conn.hold.clone_from(&admission.leftover);
@@ -123,7 +129,9 @@ impl Shard {
         let mut chosen = None;
         if let Some(old) = found {
             let Some(session) = self.cx.plane.session(old) else { return };
-            if session.principal != admission.identity.principal {
+            if session.claims.is_unowned() {
+                session.principal.clone_from(&admission.identity.principal);
+            } else if session.principal != admission.identity.principal {
                 // Only the principal that owns a session may take it over (MQTT 5, 5.4.2).
                 self.refuse_admission(id, Reason::NOT_AUTHORIZED);
                 return;
@@ -195,8 +203,13 @@ impl Shard {
             self.add_session(session)
         });
         let caps = self.quotas.caps(&self.cx, mount.tenant());
-        let expiry = caps.expiry(connect, self.cx.plane.settings.v3_session_expiry);
-        let settings_quota = self.cx.plane.settings.max_inflight_out;
+        // A connector's durability and throughput do not depend on the limits for clients.
+        let (expiry, settings_quota) = if client_id.starts_with(CONNECTOR_PREFIX) {
+            (connect.props.session_expiry().unwrap_or(0), u16::MAX)
+        } else {
+            let settings = &self.cx.plane.settings;
+            (caps.expiry(connect, admission, settings), settings.max_inflight_out)
+        };
         let quota = connect.props.receive_maximum().unwrap_or(u16::MAX).min(settings_quota).max(1);
         let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.plane.settings)));
         let Some(session) = self.cx.plane.session(session_id) else { return };
@@ -379,6 +392,11 @@ impl Shard {
             conn.applicant = None;
         }
         timing::arm_idle(&mut self.cx, id);
+        let details = [
+            ("protocol", connect.version.name()),
+            ("session_present", if present { "true" } else { "false" }),
+        ];
+        events::emit(&mut self.cx, session, ClientEvent::Connect, &details);
         self.claim_client(session);
         self.attach(id, session);
         self.cx.unhold(id);

@@ -5,6 +5,7 @@ use crate::codec::{
 };
 use crate::conn::Phase;
 use crate::conn::acks::AckState;
+use crate::conn::events::{self, ClientEvent};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::session::Subscription;
@@ -99,9 +100,15 @@ impl Shard {
         let hold = core::mem::take(&mut conn.hold);
         self.count_unprocessed(id, session, &hold);
         let will = publish_will && !self.said_goodbye(id, session, &hold);
-        if let Some(session) = self.cx.plane.session(session).filter(|_| was_online) {
-            session.last_disconnect =
-                Some(if will == publish_will { how } else { Disconnected::ByClient(Reason::SUCCESS) });
+        if let Some(state) = self.cx.plane.session(session).filter(|_| was_online) {
+            let how = if will == publish_will { how } else { Disconnected::ByClient(Reason::SUCCESS) };
+            state.last_disconnect = Some(how);
+            let details = match how {
+                Disconnected::Lost => [("by", "network"), ("reason", "connection lost")],
+                Disconnected::ByClient(reason) => [("by", "client"), ("reason", reason.name())],
+                Disconnected::ByBroker(reason) => [("by", "broker"), ("reason", reason.name())],
+            };
+            events::emit(&mut self.cx, session, ClientEvent::Disconnect, &details);
         }
         self.detach(id, session, will, was_online);
     }

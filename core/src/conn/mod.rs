@@ -1,6 +1,8 @@
 //! A client connection inside its shard: what lives as long as the socket.
 
+pub(crate) mod events;
 pub mod handshake;
+pub(crate) mod message_id;
 pub mod outbuf;
 
 pub(crate) mod acks;
@@ -124,6 +126,12 @@ impl Conn {
     /// It goes on sending what has to be answered, and reads no answers: it is read no further until it does.
     pub fn is_deaf(&self) -> bool {
         self.out.own_len() >= self.out_max
+    }
+
+    /// Whether this is a connector's own connection. MQTT 5 has no bridge flag that a client could set.
+    #[inline]
+    pub fn is_connector(&self) -> bool {
+        self.bridge && self.version == Version::V5
     }
 
     pub fn new(id: ConnId, version: Version, mount: Mount, session: SessionId, now: Now) -> Conn {

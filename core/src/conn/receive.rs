@@ -291,8 +291,9 @@ impl Shard {
     fn claim_anew(&mut self, id: ConnId, claims: Claims) {
         let Some(session_id) = self.cx.plane.conn(id).map(|c| c.session) else { return };
         let Some(session) = self.cx.plane.session(session_id) else { return };
-        // The address is the connection's, whatever its proof.
-        let claims = Claims { source: session.claims.source, ..claims };
+        // The address and the listener are the connection's, whatever its proof.
+        let claims =
+            Claims { source: session.claims.source, ..claims }.with_listener(session.claims.listener());
         if session.claims == claims {
             return;
         }

@@ -7,6 +7,7 @@ use crate::conn::Conn;
 use crate::conn::Phase;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
+use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::planted::{Planted, is_planted};
@@ -16,6 +17,7 @@ use crate::session::persistence;
 use crate::session::record::inbound_tail;
 use crate::session::rights;
 use crate::session::will::cap_expiry;
+use crate::settings::Settings;
 use crate::shard::complete::reason_of;
 use crate::shard::ops::{HeldRoom, InboundId, Op};
 use crate::shard::{EMBEDDED, Shard};
@@ -40,6 +42,55 @@ fn max_unreleased(conn: &Conn) -> usize {
     const V3_BURST: usize = 1024;
     let windows = 2 * usize::from(conn.acks_max);
     conn.pipeline.releases() + if conn.version.is_v5() { windows } else { windows.max(V3_BURST) }
+}
+
+/// What can be refused from packet and settings alone.
+pub(crate) fn check_publish(
+    settings: &Settings,
+    publish: &Publish<'_>,
+    topic: &str,
+    known: bool,
+) -> Result<(), Violation> {
+    if !known && let Err(error) = topic::check_name(topic, &settings.topic_limits) {
+        let reason = if topic.is_empty() { Reason::PROTOCOL_ERROR } else { Reason::TOPIC_NAME_INVALID };
+        return Err(violation(reason, error.why(), "MQTT-3.3.2-2"));
+    }
+    if publish.qos > settings.max_qos {
+        return Err(violation(Reason::QOS_NOT_SUPPORTED, "QoS above Maximum QoS", "MQTT-3.2.2-11"));
+    }
+    if publish.retain && !settings.retain_available {
+        return Err(violation(Reason::RETAIN_NOT_SUPPORTED, "RETAIN, but retain is off", "MQTT-3.2.2-14"));
+    }
+    if publish.props.is_empty() {
+        return Ok(());
+    }
+    if publish.props.subscription_id().is_some() {
+        return Err(violation(
+            Reason::PROTOCOL_ERROR,
+            "PUBLISH from a client with a subscription identifier",
+            "MQTT-3.3.4-6",
+        ));
+    }
+    if let Some(response) = publish.props.response_topic()
+        && let Err(error) = topic::check_name(response, &settings.topic_limits)
+    {
+        return Err(violation(Reason::TOPIC_NAME_INVALID, error.why(), "MQTT-3.3.2-14"));
+    }
+    let (mut count, mut bytes) = (0u32, 0u32);
+    for (name, value) in publish.props.user_properties() {
+        count += 1;
+        bytes += (name.len() + value.len()) as u32;
+    }
+    if count > settings.max_user_properties || bytes > settings.max_user_property_bytes {
+        return Err(violation(Reason::QUOTA_EXCEEDED, "too many user properties", ""));
+    }
+    if settings.payload_format_check
+        && publish.props.payload_format() == Some(1)
+        && core::str::from_utf8(publish.payload).is_err()
+    {
+        return Err(violation(Reason::PAYLOAD_FORMAT_INVALID, "payload is not UTF-8 as it says", ""));
+    }
+    Ok(())
 }
 
 impl Shard {
@@ -102,7 +153,7 @@ impl Shard {
     ) -> Result<(), Violation> {
         let rules = self.cx.rules_version;
         let known_topic = self.route_now.as_ref().is_some_and(|c| c.knows(topic, rules));
-        self.check_publish(publish, topic, known_topic)?;
+        check_publish(&self.cx.plane.settings, publish, topic, known_topic)?;
         if let Some(conn) = self.cx.plane.conn(id)
             && conn.quota.limited
         {
@@ -121,7 +172,11 @@ impl Shard {
             && !session.inbound_unsure.contains(&publish.packet_id);
         if !known_topic || self.route_now.as_ref().is_some_and(|c| c.by_quality) {
             let request = Request::publish(topic, publish.qos, publish.retain);
-            let (denied, by_quality) = match (Verdict::before_rules(&request), &session.rights) {
+            let reserved = Verdict::before_rules(&request).filter(|_| {
+                !(topic.starts_with("$SYS/broker/connection/")
+                    && session.client_id.starts_with(CONNECTOR_PREFIX))
+            });
+            let (denied, by_quality) = match (reserved, &session.rights) {
                 (None, Some(rights)) => {
                     let verdict = rights.check(&request);
                     (Some(verdict).filter(|v| !v.allowed), rights.asks_quality())
@@ -191,55 +246,6 @@ impl Shard {
             payload: publish.payload,
         };
         self.accept(id, session_id, publish.packet_id, parts);
-        Ok(())
-    }
-
-    /// What can be refused from packet and settings alone.
-    fn check_publish(&self, publish: &Publish<'_>, topic: &str, known: bool) -> Result<(), Violation> {
-        let settings = &self.cx.plane.settings;
-        if !known && let Err(error) = topic::check_name(topic, &settings.topic_limits) {
-            let reason = if topic.is_empty() { Reason::PROTOCOL_ERROR } else { Reason::TOPIC_NAME_INVALID };
-            return Err(violation(reason, error.why(), "MQTT-3.3.2-2"));
-        }
-        if publish.qos > settings.max_qos {
-            return Err(violation(Reason::QOS_NOT_SUPPORTED, "QoS above Maximum QoS", "MQTT-3.2.2-11"));
-        }
-        if publish.retain && !settings.retain_available {
-            return Err(violation(
-                Reason::RETAIN_NOT_SUPPORTED,
-                "RETAIN, but retain is off",
-                "MQTT-3.2.2-14",
-            ));
-        }
-        if publish.props.is_empty() {
-            return Ok(());
-        }
-        if publish.props.subscription_id().is_some() {
-            return Err(violation(
-                Reason::PROTOCOL_ERROR,
-                "PUBLISH from a client with a subscription identifier",
-                "MQTT-3.3.4-6",
-            ));
-        }
-        if let Some(response) = publish.props.response_topic()
-            && let Err(error) = topic::check_name(response, &settings.topic_limits)
-        {
-            return Err(violation(Reason::TOPIC_NAME_INVALID, error.why(), "MQTT-3.3.2-14"));
-        }
-        let (mut count, mut bytes) = (0u32, 0u32);
-        for (name, value) in publish.props.user_properties() {
-            count += 1;
-            bytes += (name.len() + value.len()) as u32;
-        }
-        if count > settings.max_user_properties || bytes > settings.max_user_property_bytes {
-            return Err(violation(Reason::QUOTA_EXCEEDED, "too many user properties", ""));
-        }
-        if settings.payload_format_check
-            && publish.props.payload_format() == Some(1)
-            && core::str::from_utf8(publish.payload).is_err()
-        {
-            return Err(violation(Reason::PAYLOAD_FORMAT_INVALID, "payload is not UTF-8 as it says", ""));
-        }
         Ok(())
     }
 

@@ -2,9 +2,12 @@
 //! told then holds for as long as it is connected, where the table says so.
 
 use crate::codec::{Connect, Version};
+use crate::conn::handshake::Admission;
+use crate::identity::ClientType;
 use crate::ids::TenantId;
 use crate::message::QoS;
 use crate::quota::Quotas;
+use crate::session::client_type;
 use crate::settings::Settings;
 use crate::shard::context::Context;
 use crate::tenant::limits::{Limit, Row};
@@ -69,8 +72,14 @@ impl Caps {
     }
 
     /// Session expiry of a CONNECT, seconds.
-    pub fn expiry(&self, connect: &Connect<'_>, v3_expiry: u32) -> u32 {
-        asked_expiry(connect, v3_expiry).min(self.session_expiry)
+    pub fn expiry(&self, connect: &Connect<'_>, admission: &Admission, settings: &Settings) -> u32 {
+        // Mosquitto 2.0's MQTT 5 bridge resumes its session but never sends an interval.
+        let implied = !connect.clean_start
+            && connect.props.session_expiry().is_none()
+            && client_type(&admission.identity.claims, &admission.client_id, &settings.application_clients)
+                == ClientType::Application;
+        let default = settings.v3_session_expiry;
+        if implied { default } else { asked_expiry(connect, default) }.min(self.session_expiry)
     }
 }
 

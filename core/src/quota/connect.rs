@@ -35,7 +35,7 @@ impl Quotas {
         persistent: bool,
     ) -> Room {
         let tenant = admission.identity.tenant;
-        let makes = self.caps(cx, tenant).expiry(connect, cx.plane.settings.v3_session_expiry) > 0;
+        let makes = self.caps(cx, tenant).expiry(connect, admission, &cx.plane.settings) > 0;
         let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
         let first = !core::mem::replace(&mut conn.quota.checked, true);
         if first && let Err(reason) = self.check_will(tenant, connect) {

@@ -131,7 +131,7 @@ variants! {
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
     AckState { 0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict) }
     Access { 0 Publish, 1 Receive, 2 Subscribe }
-    Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential }
+    Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential, 8 Listener }
     Role { 0 Receiver, 1 Publisher, 2 Group }
     Refused { 0 MatchBudget, 1 OfflineFull, 2 RetainedLimit }
     Drop {
@@ -182,7 +182,8 @@ variants! {
         30 Verify { client },
         31 Retained { tenant, filter, token },
         32 LowWater { request },
-        33 Inspect { token, then }
+        33 Inspect { token, then },
+        34 Event { message }
     }
     Timer {
         0 Idle(conn), 3 Sweep, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -83,7 +83,7 @@ named_fields! {
         gate_deadline_ms, cursor_flush_ms, durability, offline, keep_qos0, application_max_bytes,
         application_clients, max_will_size, will_delay_max,
         packet_timeout_ms, payload_format_check, share_strategy, share_absence_ms, max_group_members,
-        step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict,
+        step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict, client_events,
     }
     TopicLimits { max_bytes, max_levels, max_plus }
     TenantCounters {
@@ -169,7 +169,7 @@ variants! {
         19 Inspect(inspection)
     }
     RuleEffect { 0 Allow, 1 Deny }
-    Action { 0 Publish, 1 Subscribe, 2 Receive, 3 All }
+    Action { 0 Publish, 1 Subscribe, 2 Receive, 3 All, 4 SubscribePattern, 5 SubscribeLiteral }
     Grant { 0 Read, 1 Write, 2 ReadWrite, 3 Deny }
     Subject { 0 Anonymous, 1 User(user), 2 Pattern }
 }

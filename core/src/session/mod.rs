@@ -7,6 +7,7 @@ pub(crate) mod end;
 pub(crate) mod expiry;
 pub(crate) mod feed;
 pub(crate) mod flow;
+pub mod import;
 pub(crate) mod offline;
 pub(crate) mod outflow;
 pub(crate) mod outgoing;

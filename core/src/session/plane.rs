@@ -6,7 +6,7 @@ use crate::authz::Request;
 use crate::codec::{self, PublishHead, Version};
 use crate::conn::alias::AliasOut;
 use crate::conn::outbuf::SHARE_FROM;
-use crate::conn::{Conn, Phase};
+use crate::conn::{Conn, Phase, message_id};
 use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::planted::{Planted, is_planted};
@@ -18,7 +18,7 @@ use crate::session::outgoing::{Grant, Outgoing};
 use crate::settings::Settings;
 use crate::shard::peer::GroupRef;
 use crate::shard::slab::Slab;
-use crate::store::position::Position;
+use crate::store::position::{Partition, Position, Seq};
 use crate::sys::drops::{DropLedger, Lost, Party, Role};
 use crate::sys::{Counters, Drop};
 use crate::time::{Now, Wall};
@@ -217,7 +217,14 @@ impl Plane {
                     || deliver::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups))
             {
                 let (packet_id, serial) = session.out.next_id();
-                let head = Head { dup: false, qos, retain: grant.retain, packet_id, sub_ids: &grant.sub_ids };
+                let head = Head {
+                    dup: false,
+                    qos,
+                    retain: grant.retain,
+                    packet_id,
+                    sub_ids: &grant.sub_ids,
+                    pos: item.pos,
+                };
                 if put_publish(conn, &item.parts, item.shared.as_ref(), &head, self.now) {
                     Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
                     session.out.inflight.push_back(Inflight {
@@ -308,6 +315,7 @@ impl Plane {
             retain: grant.retain,
             packet_id: 0,
             sub_ids: &grant.sub_ids,
+            pos: item.pos,
         };
         if item.parts.payload.len() >= SHARE_FROM {
             item.message();
@@ -367,6 +375,7 @@ impl Plane {
                     retain: next.retain,
                     packet_id: 0,
                     sub_ids: &next.sub_ids,
+                    pos: next.pos,
                 };
                 let sent = put_publish(conn, &parts, Some(&shared), &head, self.now);
                 if sent {
@@ -384,6 +393,7 @@ impl Plane {
                     retain: next.retain,
                     packet_id,
                     sub_ids: &next.sub_ids,
+                    pos: next.pos,
                 };
                 if !put_publish(conn, &parts, Some(&shared), &head, self.now) {
                     self.finish_front(id, Some(Drop::TooLargeForClient));
@@ -469,6 +479,7 @@ impl Plane {
             retain: entry.retain,
             packet_id: entry.packet_id,
             sub_ids: &entry.sub_ids,
+            pos: entry.pos,
         };
         if dup && conn.quota.out_limited {
             // Sent before it is counted: what is owed from an earlier connection does not wait.
@@ -512,6 +523,7 @@ struct Head<'a> {
     retain: bool,
     packet_id: u16,
     sub_ids: &'a [u32],
+    pos: Option<(Partition, Seq)>,
 }
 
 /// [MQTT-3.3.2-6] Seconds that are left of a message's time, rounded up: 0 would mean "expired".
@@ -540,6 +552,8 @@ fn put_publish(
         AliasOut::New(alias) => (parts.topic, Some(alias)),
         AliasOut::Known(alias) => ("", Some(alias)),
     };
+    let id =
+        head.pos.filter(|_| conn.is_connector()).map(|(_, seq)| message_id::encode(parts.publisher, seq));
     let mut out = PublishHead {
         dup: head.dup,
         qos: head.qos,
@@ -548,7 +562,7 @@ fn put_publish(
         packet_id: head.packet_id,
         alias: alias_number,
         expiry: parts.expires.map(|at| expiry_left(at, now.wall)),
-        sub_ids: head.sub_ids,
+        sub_ids: id.as_ref().map_or(head.sub_ids, |id| id),
         props: parts.props,
         payload_len: parts.payload.len(),
     };

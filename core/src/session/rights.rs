@@ -26,7 +26,7 @@ pub(crate) fn rights_of(
     client_id: &str,
     claims: &Claims,
 ) -> Option<Box<Principal>> {
-    let policy = cx.tenancy.rules.policy(tenant);
+    let policy = cx.tenancy.rules.of_client(tenant, claims);
     let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
     let principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
     (!principal.is_open()).then(|| Box::new(principal))

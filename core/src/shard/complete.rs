@@ -108,6 +108,12 @@ impl Shard {
                     self.cx.plane.dropped(Drop::StoreRefused, &who, &Lost::message(&will, will.qos));
                 }
             }
+            Op::Event { message } => {
+                if !matches!(result, CommitResult::Done { .. }) {
+                    let who = Party { tenant: message.tenant, role: Role::Publisher, name: "" };
+                    self.cx.plane.dropped(Drop::StoreRefused, &who, &Lost::message(&message, message.qos));
+                }
+            }
             Op::Watermark | Op::Lease => {}
             Op::Bring { client } => self.claimed(client, &result),
             Op::Lead { name } => self.groups.election_stored(&mut self.cx, &mut self.quotas, name, &result),
@@ -210,6 +216,7 @@ impl Shard {
             | Op::Will { .. }
             | Op::Away { .. }
             | Op::End { .. }
+            | Op::Event { .. }
             | Op::Watermark
             | Op::Lease
             | Op::Lead { .. }
@@ -383,6 +390,7 @@ fn name(op: &Op) -> &'static str {
         Op::Revive { .. } => "messages in flight",
         Op::Away { .. } => "session going away",
         Op::End { .. } => "session end",
+        Op::Event { .. } => "client event",
         Op::Amend { .. } => "filters in doubt",
         Op::Will { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",

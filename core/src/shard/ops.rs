@@ -123,6 +123,8 @@ pub(crate) enum Op {
     LowWater { request: u64 },
     /// A read for an admin request.
     Inspect { token: u64, then: crate::ask::queue::Then },
+    /// The append of a client event.
+    Event { message: Arc<Message> },
 }
 
 /// The outstanding operations.

@@ -65,7 +65,8 @@ pub struct Append {
     pub log: bool,
     /// Make it the topic's retained message; an empty payload removes it [MQTT-3.3.1-6].
     pub retain: bool,
-    /// Appended only for these sessions (a slow consumer's overflow): nobody else ever reads it.
+    /// Appended only for these sessions (a slow consumer's overflow): nobody else ever reads it. The embedded store
+    /// keeps it across a restart only if `log` is off, which is how imported queues are written.
     pub spill: Option<Arc<[SessionUid]>>,
 }
 

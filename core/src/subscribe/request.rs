@@ -2,6 +2,7 @@
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
+use crate::conn::events::{self, ClientEvent};
 use crate::conn::receive::protocol_error;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
@@ -82,6 +83,14 @@ impl Shard {
             } else {
                 self.subscribe_one(id, session, filter, options, sub_id, &mut pass)
             };
+            if let Some(qos) = ["0", "1", "2"].get(usize::from(code.0)) {
+                events::emit(
+                    &mut self.cx,
+                    session,
+                    ClientEvent::Subscribe,
+                    &[("filter", filter), ("qos", qos)],
+                );
+            }
             pass.gate.codes.push(code.0);
         }
         if limited {

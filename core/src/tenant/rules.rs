@@ -2,7 +2,10 @@
 //! ordered rules of its own, and a list in mosquitto's form, its own or the one that all others share.
 
 use crate::authz::{Acl, Policy, RuleList};
+use crate::field::{Field, Sink, Source};
+use crate::identity::Claims;
 use crate::ids::TenantId;
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
@@ -14,9 +17,31 @@ pub struct Rules {
     own: BTreeMap<TenantId, Arc<Acl>>,
     ordered: BTreeMap<TenantId, Arc<RuleList>>,
     allow_otherwise: bool,
+    listeners: BTreeMap<Box<str>, Arc<Acl>>,
 }
 
-crate::field::fields! { Rules { node, shared, own, ordered, allow_otherwise } }
+/// Recordings of 0.1.0 end with `allow_otherwise` as 0 or 1, so the next bit marks that `listeners` follows.
+impl Field for Rules {
+    fn put(&self, out: &mut Sink) {
+        let Rules { node, shared, own, ordered, allow_otherwise, listeners } = self;
+        node.put(out);
+        shared.put(out);
+        own.put(out);
+        ordered.put(out);
+        out.u8(u8::from(*allow_otherwise) | u8::from(!listeners.is_empty()) << 1);
+        if !listeners.is_empty() {
+            listeners.put(out);
+        }
+    }
+
+    fn take(from: &mut Source<'_>) -> Option<Rules> {
+        let (node, shared) = Field::take(from)?;
+        let (own, ordered) = Field::take(from)?;
+        let flags = from.u8()?;
+        let listeners = if flags & 2 == 0 { BTreeMap::new() } else { Field::take(from)? };
+        Some(Rules { node, shared, own, ordered, allow_otherwise: flags & 1 != 0, listeners })
+    }
+}
 
 impl Rules {
     /// A list for every tenant that has none of its own; `None` = everything is allowed there.
@@ -28,6 +53,19 @@ impl Rules {
     /// Gives `tenant` its own list, which stands instead of the shared one, not beside it.
     pub fn give(&mut self, tenant: TenantId, acl: Arc<Acl>) {
         self.own.insert(tenant, acl);
+    }
+
+    /// Gives a listener its own list. For that listener's clients it replaces the tenant's list.
+    pub fn give_listener(&mut self, listener: &str, acl: Arc<Acl>) {
+        self.listeners.insert(listener.into(), acl);
+    }
+
+    /// The policy for a client with these claims.
+    #[must_use]
+    pub fn of_client(&self, tenant: TenantId, claims: &Claims) -> Policy<'_> {
+        let policy = self.policy(tenant);
+        let own = claims.listener().and_then(|listener| self.listeners.get(listener));
+        Policy { list: own.map(|acl| &**acl).or(policy.list), ..policy }
     }
 
     /// Gives `tenant` ordered rules; they are asked before its list.
@@ -66,7 +104,7 @@ impl Rules {
     #[must_use]
     pub fn changed_since(&self, former: &Rules) -> Changed {
         let common = |rules: &Rules| (rules.node.clone(), rules.shared.clone(), rules.allow_otherwise);
-        if common(self) != common(former) {
+        if common(self) != common(former) || self.listeners != former.listeners {
             return Changed::All;
         }
         let mut changed = BTreeSet::new();

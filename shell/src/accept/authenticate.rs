@@ -1,8 +1,10 @@
 //! From a question of the handshake to its answer: who it is by the login gate; which tenant by what the client proved
 //! itself with, the listener or the configuration, never by what the client says.
 
+use super::scram::{Renewals, ScramStep};
 use crate::auth::certificate::{self, CertificateNames};
 use crate::auth::refused::Said;
+use crate::auth::scram::{self, Exchange};
 use crate::auth::{
     Attempt, AuthState, Ban, Banned, Circumstances, Credentials, Denial, Identity as Name, LoginGate, Owner,
     Suspect, Trail, User,
@@ -12,6 +14,7 @@ use crate::obs::log::{ClientText, RateLimited};
 use arc_swap::ArcSwap;
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Claims, Identity};
+use mast_core::identity::CONNECTOR_PREFIX;
 use mast_core::ids::TenantId;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::{Now, Wall};
@@ -38,6 +41,7 @@ pub struct Authenticator {
     registry: ArcSwap<Registry>,
     default_tenant: Option<String>,
     pub(super) gate: LoginGate,
+    pub(super) renewals: Renewals,
 }
 
 impl Authenticator {
@@ -51,7 +55,13 @@ impl Authenticator {
     ) -> Authenticator {
         let default_tenant = config.default_tenant.clone();
         let registry = ArcSwap::from_pointee(registry);
-        Authenticator { state, registry, default_tenant, gate: LoginGate::new(&config.limits, log_limit) }
+        Authenticator {
+            state,
+            registry,
+            default_tenant,
+            gate: LoginGate::new(&config.limits, log_limit),
+            renewals: Renewals::default(),
+        }
     }
 
     /// Whether a tenant's clients are spread over all shards.
@@ -74,8 +84,35 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthAnswer {
+        self.answer_step((question, &mut None), config, listener, certificate, ip, now).await
+    }
+
+    /// Like [`Authenticator::answer`]. `exchange` holds the connection's state between the steps of SCRAM.
+    pub(crate) async fn answer_step(
+        &self,
+        (question, exchange): (AuthQuestion, &mut Option<Box<Exchange>>),
+        config: &Config,
+        listener: &Listener,
+        certificate: Option<&ClientCertificate>,
+        ip: Option<IpAddr>,
+        now: Now,
+    ) -> AuthAnswer {
         let (mut trail, chain) = (Trail::default(), self.state.chain(listener));
-        let (client_id, user, answer) = match question {
+        let (client_id, user, mut answer) = match question {
+            AuthQuestion::Password { client_id, .. } | AuthQuestion::Step { client_id, .. }
+                if client_id.starts_with(CONNECTOR_PREFIX) =>
+            {
+                trail.say("client_id", "it is reserved for connectors");
+                (client_id, None, refuse(Reason::CLIENT_IDENTIFIER_NOT_VALID))
+            }
+            AuthQuestion::Step { client_id, method, data } if &*method == scram::METHOD => {
+                let login = exchange.as_ref().map(|exchange| exchange.login.as_str().into());
+                let logins = self.state.logins_at(&listener.name).filter(|_| chain.contains(&Link::Password));
+                let step =
+                    ScramStep { logins, tenant: listener.tenant.as_deref(), client_id: &client_id, data, ip };
+                let answer = self.scram_step(step, exchange, now, &mut trail);
+                (client_id, login, answer)
+            }
             AuthQuestion::Password { client_id, username, password, version, clean_start } => {
                 let given = Credentials {
                     user: username.as_deref(),
@@ -104,6 +141,10 @@ impl Authenticator {
                 (client_id, None, answer)
             }
         };
+        if let AuthAnswer::Accept { identity, .. } = &mut answer {
+            let own_list = listener.acl_file.is_some().then_some(&*listener.name);
+            identity.claims = std::mem::take(&mut identity.claims).with_listener(own_list);
+        }
         let answer = self.not_flapping(config, &client_id, answer, now, &mut trail);
         if matches!(answer, AuthAnswer::Refuse { .. }) {
             self.remember(
@@ -195,7 +236,7 @@ impl Authenticator {
     /// The methods of enhanced authentication. Whether a listener takes tokens may change while it is open, so that is
     /// looked at for each client.
     pub fn methods() -> Arc<[Box<str>]> {
-        Arc::from([Box::from(JWT)])
+        Arc::from([Box::from(JWT), Box::from(scram::METHOD)])
     }
 
     /// The method `JWT` in CONNECT: its data is the token.
@@ -241,6 +282,9 @@ impl Authenticator {
         let AuthQuestion::Step { client_id, method, data } = question else {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         };
+        if &*method == scram::METHOD {
+            return self.renew_scram(tenant, client_id, data, now);
+        }
         if &*method != JWT {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
@@ -322,7 +366,7 @@ impl Authenticator {
     }
 
     /// `fixed`: the tenant of the listener, if it has one of its own.
-    fn identify(
+    pub(super) fn identify(
         &self,
         fixed: Option<&str>,
         user: Option<User>,
@@ -380,7 +424,7 @@ fn certified(
 }
 
 /// The reason code of a denial.
-const fn reason(denial: Denial) -> Reason {
+pub(super) const fn reason(denial: Denial) -> Reason {
     match denial {
         Denial::BadUserNameOrPassword => Reason::BAD_USER_NAME_OR_PASSWORD,
         Denial::NotAuthorized => Reason::NOT_AUTHORIZED,

@@ -307,7 +307,7 @@ impl Greeter {
         let mut rng = Rng::new(random()?);
         let mut mqtt = std::mem::take(&mut greeting.mqtt);
         let left = || deadline.saturating_duration_since(Instant::now());
-        let mut raw = early;
+        let (mut raw, mut exchange) = (early, None);
         loop {
             let mut layer_out = Vec::new();
             let flow = greeting.transport.receive(&raw, &mut mqtt, &mut layer_out);
@@ -333,8 +333,8 @@ impl Greeter {
                             let now = acceptor.clock.now();
                             let certificate = greeting.certificate.as_deref();
                             // Boxed, so that sockets that never send a CONNECT do not pay for this future.
-                            let asked = Box::pin(acceptor.authenticator.answer(
-                                question,
+                            let asked = Box::pin(acceptor.authenticator.answer_step(
+                                (question, &mut exchange),
                                 &greeting.in_force.config,
                                 &greeting.listener,
                                 certificate,

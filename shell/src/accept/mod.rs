@@ -6,6 +6,7 @@ pub mod failures;
 pub mod greet;
 pub(crate) mod local;
 mod prefixed;
+mod scram;
 
 use crate::accept::authenticate::Authenticator;
 use crate::accept::failures::Failures;

@@ -53,6 +53,8 @@ pub struct Control {
     rules: ArcSwap<BTreeMap<String, Kept<Arc<RuleList>>>>,
     /// Limits that are kept in the store, by tenant.
     limits: ArcSwap<BTreeMap<String, TenantLimits>>,
+    /// The client events that connectors want, by tenant.
+    client_events: ArcSwap<BTreeMap<String, u8>>,
     store: StoreHandle,
     /// All tenants that there is something of, for mail between nodes.
     served: Arc<ArcSwap<Registry>>,
@@ -87,6 +89,7 @@ impl Control {
             auth,
             rules: ArcSwap::default(),
             limits: ArcSwap::default(),
+            client_events: ArcSwap::default(),
             store,
             served,
             acceptor,
@@ -136,11 +139,22 @@ impl Control {
         if let Some(log) = self.shared_store().and_then(NatsClient::log) {
             log.configure(crate::nats::LogSettings::of(&config, self.mailboxes.len()));
         }
-        let settings = crate::config::core_settings::settings_of(&config);
+        let mut settings = crate::config::core_settings::settings_of(&config);
+        let events = self.client_events.load();
+        settings.client_events =
+            events.iter().filter_map(|(tenant, kinds)| Some((registry.id(tenant)?, *kinds))).collect();
         for mailbox in &self.mailboxes {
             let tenancy =
                 Tenancy { registry: registry.clone(), rules: rules.clone(), limits: limits.clone() };
             mailbox.push(Mail::Reconfigure(Box::new(settings.clone()), tenancy));
+        }
+    }
+
+    /// Tells the shards which client events to append, if that has changed.
+    pub(crate) fn set_client_events(&self, events: BTreeMap<String, u8>) {
+        if **self.client_events.load() != events {
+            self.client_events.store(Arc::new(events));
+            self.tell_shards();
         }
     }
 

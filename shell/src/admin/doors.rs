@@ -261,6 +261,8 @@ impl DoorObject {
             tenant: self.tenant.clone(),
             authenticators: chain_of(&self.authenticators)?,
             automatic: self.authenticators.is_empty(),
+            password_file: None,
+            acl_file: None,
         })
     }
 }

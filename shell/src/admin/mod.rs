@@ -10,6 +10,7 @@ pub mod audit;
 pub mod authenticators;
 mod backlogs;
 pub mod bans;
+pub(crate) mod connectors;
 pub mod control;
 pub mod desk;
 pub mod doors;
@@ -79,6 +80,7 @@ pub struct Admin {
     pub edge: OnceLock<Arc<Edge>>,
     endings: Endings,
     backlogs: backlogs::Backlogs,
+    pub(crate) connectors: connectors::Connectors,
     history: history::History,
     login_throttle: identity::Throttle,
     traces: traces::Traces,
@@ -243,6 +245,7 @@ impl Admin {
             edge: OnceLock::new(),
             endings: Endings::default(),
             backlogs: backlogs::Backlogs::default(),
+            connectors: connectors::Connectors::default(),
             history: history::History::default(),
             login_throttle: identity::Throttle::new(),
             traces: traces::Traces::default(),

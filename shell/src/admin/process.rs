@@ -43,6 +43,7 @@ impl Process {
                 })
             };
             admin.history.write_metrics(label_of, out);
+            admin.write_connector_metrics(out);
             for (listener, expires) in admin.certificates() {
                 out.gauge(
                     "mast_certificate_expiry_timestamp_seconds",

@@ -34,6 +34,12 @@ pub enum RuleAction {
     Subscribe,
     Receive,
     All,
+    /// Only subscribing, to a filter within one of the rule's.
+    #[serde(rename = "subscribe-pattern")]
+    SubscribePattern,
+    /// Only subscribing, to exactly one of the rule's filters.
+    #[serde(rename = "subscribe-literal")]
+    SubscribeLiteral,
 }
 
 /// A rule. The first one of a list that matches decides. A condition that is empty holds for everybody; of several
@@ -153,6 +159,8 @@ fn build_one(spec: &RuleSpec, number: usize, of: &str) -> Result<OrderedRule, Pr
             RuleAction::Subscribe => Action::Subscribe,
             RuleAction::Receive => Action::Receive,
             RuleAction::All => Action::All,
+            RuleAction::SubscribePattern => Action::SubscribePattern,
+            RuleAction::SubscribeLiteral => Action::SubscribeLiteral,
         },
         topics,
         conditions: Conditions {

@@ -2,6 +2,7 @@
 
 use super::authenticators::{AuthenticatorObject, ChainObject};
 use super::bans::BanObject;
+use super::connectors::ConnectorObject;
 use super::doors::DoorObject;
 use super::drops::DropsObject;
 use super::problem::Problem;
@@ -112,6 +113,7 @@ kinds! {
     AuthenticatorObject => authenticators,
     DoorObject => listeners,
     ChainObject => chains,
+    ConnectorObject => connectors,
     TokenObject => tokens,
     OperatorObject => operators,
     LoginObject => logins,

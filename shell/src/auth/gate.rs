@@ -15,7 +15,7 @@ use super::{
     jwt::Token,
     login_rate::{LoginRates, Permit},
     refused::{Owner, Trail},
-    state::Profile,
+    scram::{self, Exchange},
 };
 use crate::{
     config::{Authenticator, Limits},
@@ -141,7 +141,7 @@ impl LoginGate {
         now: Now,
         trail: &mut Trail,
     ) -> Result<Identity, Denial> {
-        let logins = auth.passwords().map(|verifier| verifier.logins());
+        let logins = auth.logins_at(given.circumstances.listener);
         let resolve =
             |name| logins.as_ref().map_or((given.tenant, name), |logins| logins.resolve(given.tenant, name));
         let user = given.user.map(resolve);
@@ -197,10 +197,11 @@ impl LoginGate {
                     self.http(auth, given, now, permit, trail).await
                 }
                 Authenticator::Password => {
-                    let verifier =
-                        auth.passwords().filter(|verifier| verifier.logins().applies_to(given.tenant));
-                    tried |= given.user.is_some() && verifier.is_some();
-                    match (self.password(auth, verifier, given, permit, trail).await, &trail.owner) {
+                    let logins = auth
+                        .logins_at(given.circumstances.listener)
+                        .filter(|logins| logins.applies_to(given.tenant));
+                    tried |= given.user.is_some() && logins.is_some();
+                    match (self.password(auth, logins, given, permit, trail).await, &trail.owner) {
                         // A later authenticator may know a user of the same name in another tenant.
                         (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)))
                             if given.tenant.is_none() =>
@@ -317,7 +318,7 @@ impl LoginGate {
                 }
             },
         };
-        if user.tenant.is_none() && given.tenant.is_none() {
+        if user.tenant.is_none() && given.tenant.is_none() && server.can_name_tenant() {
             if let Some(held_back) = self.may_log("no tenant by the authentication server", now) {
                 tracing::warn!(
                     listener,
@@ -334,30 +335,24 @@ impl LoginGate {
     async fn password(
         &self,
         auth: &AuthState,
-        verifier: Option<Arc<super::PasswordVerifier>>,
+        logins: Option<Arc<super::Logins>>,
         given: Credentials<'_>,
         permit: &mut Permit<'_>,
         trail: &mut Trail,
     ) -> Option<Result<User, Denial>> {
-        let (Some(verifier), Some(user)) = (verifier, given.user) else {
+        let (Some(logins), Some(user)) = (logins, given.user) else {
             trail.say(PASSWORD, if given.user.is_none() { "no user name" } else { "there are no users" });
             return None;
         };
-        let (tenant, user) = verifier.logins().resolve(given.tenant, user);
+        let (tenant, user) = logins.resolve(given.tenant, user);
         let Some(password) = given.password else {
             trail.say(PASSWORD, "no password was sent");
-            let credential = verifier.logins().find(tenant, user);
+            let credential = logins.find(tenant, user);
             trail.owner = credential.owner.map(|tenant| Owner::Tenant(tenant.to_string()));
             return credential.known.then_some(Err(Denial::BadUserNameOrPassword));
         };
-        match verifier.verify(tenant, user, password, || permit.take()).await {
-            Login::Accepted(tenant) => {
-                let tenant = tenant.map(|t| t.to_string());
-                let profile = tenant.as_deref().and_then(|tenant| auth.profile(tenant, user));
-                let Profile { client_id, claims } = profile.unwrap_or_default();
-                let name = user.to_owned();
-                Some(Ok(User { name, tenant, client_id, claims, ..User::default() }))
-            }
+        match auth.verifier().verify_among(&logins, tenant, user, password, || permit.take()).await {
+            Login::Accepted(tenant) => Some(Ok(auth.user(tenant.as_deref(), user))),
             Login::Refused(owner) => {
                 trail.say(PASSWORD, "wrong password");
                 trail.owner = Some(owner.map_or(Owner::Default, |tenant| Owner::Tenant(tenant.to_string())));
@@ -376,6 +371,36 @@ impl LoginGate {
                 Some(Err(Denial::TooManyAttempts))
             }
         }
+    }
+
+    /// Checks the proof of a SCRAM exchange, and returns the user and the server's own proof.
+    pub(crate) fn scram(
+        &self,
+        auth: &AuthState,
+        logins: &super::Logins,
+        (mut exchange, proof): (Exchange, &[u8]),
+        source: Option<(Option<&str>, IpAddr)>,
+        now: Now,
+        trail: &mut Trail,
+    ) -> Result<(User, Vec<u8>), Denial> {
+        let (tenant, name) = (exchange.tenant.clone(), exchange.user.clone());
+        trail.owner = tenant.as_ref().map(|tenant| Owner::Tenant(tenant.to_string()));
+        // The budget is checked first, or a guesser could go on until it hit the password.
+        let mut permit = self.rates.scoped_permit(source, Some((tenant.as_deref(), &name)), now);
+        if !permit.take() {
+            trail.say(scram::METHOD, TOO_MANY);
+            return Err(Denial::TooManyAttempts);
+        }
+        let Some(response) = exchange.finish(logins, proof) else {
+            permit.fail();
+            trail.say(
+                scram::METHOD,
+                if exchange.has_verifier() { "wrong password" } else { "no such user with a SCRAM verifier" },
+            );
+            return Err(Denial::BadUserNameOrPassword);
+        };
+        permit.give_back();
+        Ok((auth.user(tenant.as_deref(), &name), response))
     }
 
     pub(crate) fn may_log(&self, cause: &'static str, now: Now) -> Option<u64> {

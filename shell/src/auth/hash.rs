@@ -10,6 +10,8 @@ use base64::{
 };
 use subtle::ConstantTimeEq;
 
+use super::scram::ScramKeys;
+
 /// Argon2id cost of new hashes: mosquitto 2.1's default, about 48 ms of CPU and 46 MiB each.
 const NEW_MEMORY_KIB: u32 = 47_104;
 const NEW_PASSES: u32 = 1;
@@ -38,6 +40,8 @@ pub enum StoredHash {
     Argon2id { params: Params, version: Version, salt: Vec<u8>, hash: Vec<u8> },
     /// `$2a$`, `$2b$`, `$2x$` or `$2y$`.
     Bcrypt { text: String, cost: u32 },
+    /// `SCRAM-SHA-256$…`: works with SCRAM and with plain passwords.
+    Scram(ScramKeys),
 }
 
 /// Why a text is no usable hash. It never holds the text itself.
@@ -64,6 +68,8 @@ impl StoredHash {
             parse_argon2id(rest)
         } else if ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|p| text.starts_with(p)) {
             parse_bcrypt(text)
+        } else if let Some(rest) = text.strip_prefix("SCRAM-SHA-256$") {
+            ScramKeys::parse(rest).map(Self::Scram)
         } else {
             Err(HashProblem::UnknownScheme)
         }
@@ -80,6 +86,11 @@ impl StoredHash {
             .hash_password_into(password, &salt, &mut hash)
             .map_err(|_| HashProblem::Failed)?;
         Ok(Self::Argon2id { params, version: Version::V0x13, salt, hash })
+    }
+
+    /// A new SCRAM-SHA-256 verifier with a random salt.
+    pub fn create_scram(password: &[u8]) -> Result<Self, HashProblem> {
+        ScramKeys::create(password).map(Self::Scram)
     }
 
     /// Whether `password` is the right one. Takes the scheme's full time in either case; not for I/O threads.
@@ -104,6 +115,7 @@ impl StoredHash {
                 let argon = Argon2::new(Algorithm::Argon2id, *version, params.clone());
                 argon.hash_password_into(password, salt, &mut computed).is_ok() && computed.ct_eq(hash).into()
             }
+            Self::Scram(keys) => keys.verify(password),
             Self::Bcrypt { text, .. } => {
                 // A longer password would be accepted by its first 72 bytes alone.
                 // It also repeats the password with NUL in between, so `a\0a` would match `a`.
@@ -121,6 +133,7 @@ impl StoredHash {
             Self::Pbkdf2 { iterations, .. } => u64::from(iterations.get()) * 45 / 100,
             Self::Argon2id { params, .. } => u64::from(params.m_cost()) * u64::from(params.t_cost()),
             Self::Bcrypt { cost, .. } => 57 << cost,
+            Self::Scram(keys) => u64::from(keys.iterations()) * 30 / 100,
         }
     }
 
@@ -156,6 +169,7 @@ impl std::fmt::Display for StoredHash {
                 STANDARD_NO_PAD.encode(hash)
             ),
             Self::Bcrypt { text, .. } => f.write_str(text),
+            Self::Scram(keys) => keys.fmt(f),
         }
     }
 }

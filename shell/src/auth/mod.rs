@@ -19,6 +19,7 @@ pub mod password_file;
 pub mod rate;
 pub mod refused;
 pub mod rights;
+pub(crate) mod scram;
 pub mod state;
 pub mod successes;
 pub mod verifier;

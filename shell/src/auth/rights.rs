@@ -38,6 +38,7 @@ pub struct Rights {
     shared: Option<ListFile>,
     /// By tenant, in the order of their names.
     lists: Vec<(String, ListFile)>,
+    listeners: Vec<(String, ListFile)>,
     allow_otherwise: bool,
 }
 
@@ -51,10 +52,17 @@ impl Rights {
                 lists.push((name.clone(), read(path)?));
             }
         }
+        let mut listeners = Vec::new();
+        for listener in &config.listeners {
+            if let Some(path) = &listener.acl_file {
+                listeners.push((listener.name.clone(), read(path)?));
+            }
+        }
         Ok(Self {
             ordered: config.rules.clone(),
             shared: config.auth.acl_file.as_ref().map(read).transpose()?,
             lists,
+            listeners,
             allow_otherwise: config.auth.default_access == DefaultAccess::Allow,
         })
     }
@@ -88,6 +96,9 @@ impl Rights {
                 rules.give(id, Arc::clone(&file.acl));
             }
         }
+        for (listener, file) in &self.listeners {
+            rules.give_listener(listener, Arc::clone(&file.acl));
+        }
         for (tenant, list) in &self.ordered.tenants {
             if let Some(id) = registry.id(tenant) {
                 rules.give_ordered(id, Arc::clone(list));
@@ -105,7 +116,7 @@ impl Rights {
         reader: Reader,
     ) -> Option<(Verdict, String)> {
         let rules = self.rules(registry);
-        let policy = rules.of(registry.id(who.tenant)?).unwrap_or_default();
+        let policy = rules.of_client(registry.id(who.tenant)?, who.claims);
         let verdict = Verdict::before_rules(request).unwrap_or_else(|| policy.resolve(who).check(request));
         Some((verdict, self.explain(who.tenant, verdict, reader)))
     }
@@ -129,6 +140,7 @@ impl Rights {
             Layer::Node => format!("{} of the node", rule(self.ordered.node.as_ref())),
             Layer::Tenant => rule(self.ordered.tenants.get(tenant)),
             Layer::Credential => "the ACL of its credential".into(),
+            Layer::Listener => "the listener's access control list".into(),
             Layer::Superuser => "a superuser, and no rule of the node matches".into(),
             Layer::List => {
                 let file = self.list_of(tenant);
@@ -178,6 +190,9 @@ impl Rights {
         }
         if let Some(file) = &self.shared {
             remark_list(&of(None), &file.acl, remarks);
+        }
+        for (listener, file) in &self.listeners {
+            remark_list(&format!(" of listener {listener}"), &file.acl, remarks);
         }
         for (tenant, file) in &self.lists {
             remark_list(&of(Some(tenant)), &file.acl, remarks);

@@ -15,6 +15,7 @@ use super::{
     acl_file::AclFileError,
     bans::{Ban, BanSource, Bans},
     flapping::FlapDetector,
+    gate::User,
     hash::StoredHash,
     http::{HttpAuthError, HttpAuthenticator, HttpCounts},
     jwt::JwtVerifier,
@@ -79,9 +80,12 @@ struct Sources {
 /// What is in use now. Listeners and shards share it.
 pub struct AuthState {
     passwords: ArcSwapOption<PasswordVerifier>,
+    /// Checks all passwords, so that its bounds hold for the process. `passwords` is empty or this.
+    verifier: Arc<PasswordVerifier>,
+    /// The users of the listeners that have their own password file.
+    listener_logins: ArcSwap<BTreeMap<String, Arc<Logins>>>,
     sources: Mutex<Sources>,
     profiles: ArcSwap<HashMap<(String, String), Profile>>,
-    limits: VerifierLimits,
     tokens: ArcSwapOption<JwtVerifier>,
     http: ArcSwapOption<HttpAuthenticator>,
     http_counts: Arc<HttpCounts>,
@@ -108,6 +112,7 @@ struct Made {
 /// Files that were read and checked, not yet in use.
 pub struct Checked {
     passwords: Option<Logins>,
+    listener_logins: BTreeMap<String, Arc<Logins>>,
     tokens: Option<JwtVerifier>,
     http: Option<HttpAuthenticator>,
     rights: Rights,
@@ -128,12 +133,20 @@ impl Checked {
                 files.insert(Arc::from(name.as_str()), PasswordFile::read(path)?);
             }
         }
+        let mut listener_logins = BTreeMap::new();
+        for listener in &config.listeners {
+            if let Some(path) = &listener.password_file {
+                listener_logins
+                    .insert(listener.name.clone(), Arc::new(Logins::shared(PasswordFile::read(path)?)));
+            }
+        }
         let rights = Rights::read(config)?;
         let passwords = (shared.is_some() || !files.is_empty()).then(|| Logins::new(shared, files));
         let tokens = if config.jwt.is_configured() { Some(JwtVerifier::new(&config.jwt)?) } else { None };
         let asks = |l: &&Listener| l.tenant.is_none() && l.authenticators.contains(&Authenticator::Password);
         Ok(Self {
             passwords,
+            listener_logins,
             tokens,
             http: HttpAuthenticator::new(&config.http_auth)?,
             rights,
@@ -158,6 +171,11 @@ impl Checked {
                      log in as tenant:user at {doors}"
                 ));
             }
+        }
+        for (listener, logins) in &self.listener_logins {
+            logins.files().for_each(|(_, file)| {
+                remark_passwords(&format!(" of listener {listener}"), file, &mut remarks)
+            });
         }
         self.rights.remarks(&mut remarks);
         remarks.extend(self.tokens.iter().flat_map(JwtVerifier::remarks));
@@ -191,9 +209,10 @@ impl AuthState {
         bans.replace(BanSource::Configuration, checked.bans);
         let state = Self {
             passwords: ArcSwapOption::new(None),
+            verifier: Arc::new(PasswordVerifier::new(Logins::default(), checked.limits)?),
+            listener_logins: ArcSwap::from_pointee(checked.listener_logins),
             sources: Mutex::new(Sources { files: checked.passwords, ..Sources::default() }),
             profiles: ArcSwap::default(),
-            limits: checked.limits,
             tokens: ArcSwapOption::from_pointee(checked.tokens),
             http: ArcSwapOption::from_pointee(checked.http),
             http_counts,
@@ -203,7 +222,7 @@ impl AuthState {
             refused: RefusedLogins::default(),
             flapping: FlapDetector::default(),
         };
-        state.renew(&state.sources())?;
+        state.renew(&state.sources());
         Ok(state)
     }
 
@@ -212,18 +231,14 @@ impl AuthState {
     }
 
     /// Puts the users of both sources in use.
-    fn renew(&self, sources: &Sources) -> Result<(), AuthError> {
+    fn renew(&self, sources: &Sources) {
         if sources.files.is_none() && sources.stored.is_empty() {
-            self.passwords.store(None);
-            return Ok(());
+            return self.passwords.store(None);
         }
         let none = Logins::default();
         let logins = sources.files.as_ref().unwrap_or(&none).with_holders(&sources.stored, &sources.holders);
-        match self.passwords.load_full() {
-            Some(verifier) => verifier.replace(logins),
-            None => self.passwords.store(Some(Arc::new(PasswordVerifier::new(logins, self.limits)?))),
-        }
-        Ok(())
+        self.verifier.replace(logins);
+        self.passwords.store(Some(Arc::clone(&self.verifier)));
     }
 
     /// Puts the users that are kept in the store in place of the former ones. If tenants share a name, the
@@ -263,7 +278,8 @@ impl AuthState {
         sources.stored = stored.collect();
         sources.holders = holders;
         self.profiles.store(Arc::new(profiles));
-        self.renew(&sources)
+        self.renew(&sources);
+        Ok(())
     }
 
     /// What a user of a tenant is bound to, if it is kept in the store and bound to anything.
@@ -279,7 +295,8 @@ impl AuthState {
     pub fn replace(&self, mut checked: Checked) -> Result<(), AuthError> {
         let mut sources = self.sources();
         sources.files = checked.passwords;
-        self.renew(&sources)?;
+        self.renew(&sources);
+        self.listener_logins.store(Arc::new(checked.listener_logins));
         drop(sources);
         if let (Some(new), Some(old)) = (&checked.tokens, self.tokens.load_full()) {
             new.adopt(&old);
@@ -297,6 +314,33 @@ impl AuthState {
     /// The verifier of passwords; `None`: no password file is configured.
     pub fn passwords(&self) -> Option<Arc<PasswordVerifier>> {
         self.passwords.load_full()
+    }
+
+    /// The users that can log in at a listener with a password.
+    pub(crate) fn logins_at(&self, listener: &str) -> Option<Arc<Logins>> {
+        self.listener_logins.load().get(listener).cloned().or_else(|| Some(self.passwords()?.logins()))
+    }
+
+    pub(crate) const fn verifier(&self) -> &Arc<PasswordVerifier> {
+        &self.verifier
+    }
+
+    /// Whether any password file or stored user exists.
+    pub(crate) fn has_passwords(&self) -> bool {
+        self.passwords().is_some() || !self.listener_logins.load().is_empty()
+    }
+
+    /// The user that a password has proven.
+    pub(crate) fn user(&self, tenant: Option<&str>, name: &str) -> User {
+        let Profile { client_id, claims } =
+            tenant.and_then(|tenant| self.profile(tenant, name)).unwrap_or_default();
+        User {
+            name: name.to_owned(),
+            tenant: tenant.map(str::to_owned),
+            client_id,
+            claims,
+            ..User::default()
+        }
     }
 
     /// The verifier of tokens; `None`: no keys are configured.

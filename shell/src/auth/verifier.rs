@@ -175,7 +175,19 @@ impl PasswordVerifier {
         password: &[u8],
         permitted: impl FnOnce() -> bool,
     ) -> Login {
-        let credential = self.logins.load().find(tenant, user);
+        self.verify_among(&self.logins(), tenant, user, password, permitted).await
+    }
+
+    /// Like [`PasswordVerifier::verify`], with other users than its own.
+    pub(crate) async fn verify_among(
+        self: &Arc<Self>,
+        logins: &Logins,
+        tenant: Option<&str>,
+        user: &str,
+        password: &[u8],
+        permitted: impl FnOnce() -> bool,
+    ) -> Login {
+        let credential = logins.find(tenant, user);
         let (right, shared) = loop {
             match self.begin(tenant, &credential, user, password) {
                 Way::Known => break (true, true),

@@ -5,6 +5,7 @@ mod authz;
 mod client;
 mod config;
 mod doctor;
+mod import;
 mod limits;
 mod passwd;
 mod replay;
@@ -78,6 +79,11 @@ enum Command {
     Doctor(ConfigArgs),
     /// Copy the intact data from a damaged store to a new data directory.
     Salvage(salvage::SalvageArgs),
+    /// Convert another broker's configuration and stored data.
+    Import {
+        #[command(subcommand)]
+        command: import::ImportCommand,
+    },
     /// Replay a recording from `mast --record DIR`: verify that the core's output is identical, and show what it did.
     Replay(replay::ReplayArgs),
     /// List, create and delete tenants of a running broker.
@@ -90,6 +96,8 @@ enum Command {
     Rule(admin::RuleArgs),
     /// List, open and close listeners.
     Listener(Box<admin::ListenerArgs>),
+    /// List, create, test and delete bridges and integrations.
+    Connector(admin::ConnectorArgs),
     /// List sessions, disconnect clients, delete sessions.
     Session(admin::SessionArgs),
     /// List, read and delete retained messages.
@@ -233,6 +241,8 @@ pub fn main(serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> ExitCode {
     // clap ends the process itself: 2 for wrong usage, 0 for --help and --version.
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let cli = parse(&arguments).unwrap_or_else(|e| e.exit());
+    // The Kafka client links a second TLS provider, so libraries cannot choose one by themselves. It fails only if one is set.
+    drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
     let done = run(cli, serve);
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -283,12 +293,14 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Bench(args) => client::bench(*args),
         Command::Doctor(args) => doctor::run(args.behind(before)),
         Command::Salvage(args) => salvage::run(args),
+        Command::Import { command } => import::run(command),
         Command::Replay(args) => replay::run(&args),
         Command::Tenant(args) => admin::tenant(args),
         Command::User(args) => admin::user(*args),
         Command::Token(args) => admin::token(args),
         Command::Rule(args) => admin::rule(args),
         Command::Listener(args) => admin::listener(*args),
+        Command::Connector(args) => admin::connector(args),
         Command::Session(args) => admin::session(args),
         Command::Retained(args) => admin::retained(args),
         Command::Drops(args) => admin::drops(args),

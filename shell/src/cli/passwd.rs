@@ -25,6 +25,9 @@ pub struct PasswdArgs {
     /// Delete the user.
     #[arg(short = 'D')]
     delete: bool,
+    /// Store a SCRAM-SHA-256 verifier, so that the user can also log in with that method.
+    #[arg(long, conflicts_with = "delete")]
+    scram: bool,
     /// The password file.
     file: PathBuf,
     /// The user.
@@ -51,7 +54,8 @@ pub fn run(args: PasswdArgs) -> Result<(), Failure> {
         if password.is_empty() {
             return Err(Failure::new("the password is empty"));
         }
-        let hash = StoredHash::create(&password).map_err(|e| Failure::new(e.to_string()))?;
+        let create = if args.scram { StoredHash::create_scram } else { StoredHash::create };
+        let hash = create(&password).map_err(|e| Failure::new(e.to_string()))?;
         edit(&text, &Edit::Set { user: &args.user, hash: &hash }, &args.file)?
     };
     if edited == Edited::NotFound {

@@ -3,18 +3,8 @@
 use crate::user_file::pki::Pem;
 use std::{path::Path, sync::Arc};
 
-use base64::{Engine, engine::general_purpose::STANDARD};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error as RustlsError, RootCertStore,
-    SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
-    crypto::aws_lc_rs,
-    pki_types::{CertificateDer, ServerName, UnixTime},
-};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
 use super::{
@@ -22,13 +12,11 @@ use super::{
     args::{ClientArgs, Target},
 };
 use crate::listen::{
-    ws::accept_value,
+    outbound::{self, HostCheck},
     ws_codec::{WsCodec, WsState, wrap_masked},
 };
 
-/// Any byte stream.
-pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
+pub use crate::listen::outbound::Io;
 
 /// Where the operating systems keep the authorities they trust.
 const OS_AUTHORITIES: [&str; 3] =
@@ -67,7 +55,14 @@ impl Transport {
             io = Box::new(tls.map_err(|e| ClientError::new(format!("{place}: TLS: {e}")))?);
         }
         if args.ws {
-            let rest = upgrade(&mut io, &place, args).await?;
+            let subprotocol =
+                if args.protocol.version() == mast_core::codec::Version::V31 { "mqttv3.1" } else { "mqtt" };
+            let rest =
+                outbound::upgrade(&mut io, &place, &args.ws_path, subprotocol).await.map_err(|error| {
+                    let body =
+                        if let outbound::UpgradeError::Refused { body, .. } = &error { body } else { "" };
+                    ClientError::new(format!("{place}: WebSocket: {error} {body}").trim_end())
+                })?;
             let mut ws = Ws { codec: WsCodec::client(u64::MAX >> 1), buffer: Vec::new(), closed: false };
             ws.buffer = rest;
             return Ok(Self { io, ws: Some(ws) });
@@ -121,57 +116,8 @@ impl Transport {
     }
 }
 
-/// The WebSocket upgrade; gives what came behind it.
-async fn upgrade(io: &mut Box<dyn Io>, place: &str, args: &ClientArgs) -> Result<Vec<u8>, ClientError> {
-    let failed = |what: String| ClientError::new(format!("{place}: WebSocket: {what}"));
-    let mut nonce = [0; 16];
-    ::aws_lc_rs::rand::fill(&mut nonce).map_err(|_| failed("failed to get random bytes".into()))?;
-    let key = STANDARD.encode(nonce);
-    let subprotocol =
-        if args.protocol.version() == mast_core::codec::Version::V31 { "mqttv3.1" } else { "mqtt" };
-    let request = format!(
-        "GET {} HTTP/1.1\r\nHost: {place}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-         Sec-WebSocket-Key: {key}\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: {subprotocol}\r\n\r\n",
-        args.ws_path
-    );
-    io.write_all(request.as_bytes()).await.map_err(|e| failed(e.to_string()))?;
-    io.flush().await.map_err(|e| failed(e.to_string()))?;
-    let mut received = Vec::new();
-    loop {
-        let mut headers = [httparse::EMPTY_HEADER; 64];
-        let mut response = httparse::Response::new(&mut headers);
-        match response.parse(&received).map_err(|e| failed(e.to_string()))? {
-            httparse::Status::Complete(length) => {
-                if response.code != Some(101) {
-                    let code = response.code.unwrap_or(0);
-                    let reason = String::from_utf8_lossy(&received[length..]).trim().to_owned();
-                    return Err(failed(format!("refused with {code} {reason}")));
-                }
-                let accepted = accept_value(&key);
-                let right = |h: &&mut httparse::Header<'_>| {
-                    h.name.eq_ignore_ascii_case("sec-websocket-accept") && h.value == accepted.as_bytes()
-                };
-                if response.headers.iter_mut().find(right).is_none() {
-                    return Err(failed("the response does not match the request".into()));
-                }
-                return Ok(received.split_off(length));
-            }
-            httparse::Status::Partial if received.len() > 16_384 => {
-                return Err(failed("response too long".into()));
-            }
-            httparse::Status::Partial => {
-                let n = io.read_buf(&mut received).await.map_err(|e| failed(e.to_string()))?;
-                if n == 0 {
-                    return Err(failed("the connection was closed".into()));
-                }
-            }
-        }
-    }
-}
-
 fn tls_config(args: &ClientArgs) -> Result<ClientConfig, ClientError> {
     let failed = |e: &dyn std::fmt::Display| ClientError::new(format!("TLS: {e}"));
-    let provider = Arc::new(aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
     match &args.cafile {
         Some(path) => add_authorities(&mut roots, path)?,
@@ -182,27 +128,17 @@ fn tls_config(args: &ClientArgs) -> Result<ClientConfig, ClientError> {
             add_authorities(&mut roots, path)?;
         }
     }
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-        .build()
-        .map_err(|e| failed(&e))?;
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| failed(&e))?;
-    let builder = if args.insecure {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyName(verifier)))
-    } else {
-        builder.with_webpki_verifier(verifier)
-    };
-    let mut config = match (&args.cert, &args.key) {
+    let identity = match (&args.cert, &args.key) {
         (Some(cert), Some(key)) => {
             let in_file =
                 |path: &Path, e: &dyn std::fmt::Display| ClientError::new(format!("{}: {e}", path.display()));
             let certs = Pem::read(cert).and_then(Pem::certificates).map_err(|e| in_file(cert, &e))?;
-            let key = Pem::read(key).and_then(Pem::private_key).map_err(|e| in_file(key, &e))?;
-            builder.with_client_auth_cert(certs, key).map_err(|e| failed(&e))?
+            Some((certs, Pem::read(key).and_then(Pem::private_key).map_err(|e| in_file(key, &e))?))
         }
-        (_, _) => builder.with_no_client_auth(),
+        (_, _) => None,
     };
+    let check = if args.insecure { HostCheck::Off } else { HostCheck::Dialled };
+    let mut config = outbound::tls_config(roots, check, identity).map_err(|e| failed(&e))?;
     config.alpn_protocols = args.tls_alpn.iter().map(|p| p.clone().into_bytes()).collect();
     Ok(config)
 }
@@ -213,48 +149,4 @@ fn add_authorities(roots: &mut RootCertStore, path: &Path) -> Result<(), ClientE
     // A list of an operating system may hold some that are not understood.
     let (added, _) = roots.add_parsable_certificates(certs);
     if added == 0 { Err(in_file(&"there is no certificate in this file")) } else { Ok(()) }
-}
-
-/// `--insecure`: the chain is verified, the host name is not.
-#[derive(Debug)]
-struct AnyName(Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, RustlsError> {
-        match self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Err(RustlsError::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            other => other,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, RustlsError> {
-        self.0.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, RustlsError> {
-        self.0.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
 }

@@ -104,7 +104,7 @@ async fn meet_others(
                 })
             }
             // Only edges are asked.
-            Question::Api(_) | Question::EndTenant { .. } => {
+            Question::Api(_) | Question::EndTenant { .. } | Question::Connectors(_) => {
                 Box::pin(std::future::ready(Reply { status: 404, body: Value::Null }))
             }
         })

@@ -61,6 +61,8 @@ pub enum Question {
         /// As `mast cluster status` shows it.
         name: String,
     },
+    /// The sender runs these connectors, each a tenant and a name. An edge answers with those that it runs.
+    Connectors(Vec<(String, String)>),
 }
 
 /// The steps of a tenant's end that all edges do together: nobody begins the next before all have done the one before.

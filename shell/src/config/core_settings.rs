@@ -83,6 +83,7 @@ pub fn settings_of(config: &Config) -> Settings {
             .map(|pattern| Box::from(&**pattern))
             .collect(),
         accept_v3: mqtt.accept_v3,
+        client_events: std::collections::BTreeMap::new(),
         accept_v5: mqtt.accept_v5,
         assign_client_id: mqtt.assign_client_id,
         max_will_size: limits.max_will_size,

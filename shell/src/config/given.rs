@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{
-    error::{ConfigErrors, Origin},
+    connector::Connector,
+    error::{ConfigError, ConfigErrors, Origin},
     http_auth::{self, HttpAuth},
     identity::{self, Jwt},
     invalid,
@@ -45,6 +46,27 @@ pub fn http(settings: &Settings) -> Result<HttpAuth, ConfigErrors> {
         }
     }
     finish(layers, "http_auth", http)
+}
+
+/// The section `[tenant.<name>.connector.<name>]`. The API cannot name the broker's files.
+pub(crate) fn connector(tenant: &str, name: &str, settings: &Settings) -> Result<Connector, ConfigErrors> {
+    let mut layers = Layers::default();
+    for (key, value) in settings {
+        let path = ["tenant", tenant, "connector", name, key].map(str::to_owned).to_vec();
+        match key.strip_suffix("_file") {
+            Some(inline) => {
+                let problem = format!("the API cannot name files; send the PEM text as {inline}");
+                layers.errors.push(ConfigError::Invalid {
+                    origin: Origin::Api,
+                    key: path.join("."),
+                    problem,
+                });
+            }
+            None => layers.add(path, &raw(value), Origin::Api),
+        }
+    }
+    let built = super::connector::build(&mut layers, tenant, name);
+    built.filter(|_| layers.errors.is_empty()).ok_or(ConfigErrors(layers.errors))
 }
 
 fn layers(section: &str, settings: &Settings) -> Layers {

@@ -12,17 +12,33 @@ use super::{
 
 choice! {
     /// How requests and answers look.
-    HttpWire { Mast = "mast", Emqx = "emqx" }
+    HttpWire { Mast = "mast", Emqx = "emqx", Status = "status" }
+}
+
+choice! {
+    /// The method of an authentication request.
+    HttpMethod { Post = "post", Get = "get" }
+}
+
+choice! {
+    /// The encoding of an authentication request's fields.
+    BodyFormat { Json = "json", Form = "form" }
 }
 
 section! {
     /// HTTP authenticator (`http` in a chain), which sends each login to a server as a JSON POST request. If the
     /// request fails for any reason, the client is refused.
     HttpAuth {
-        /// Address of the server, `http://` or `https://`. Empty: disabled.
+        /// Address of the server, `http://` or `https://`. Its path and query can contain placeholders. Empty: disabled.
         url: Option<String> = "", Kind::Text;
-        /// Request and response format: mast's own, or that of EMQX 5. See docs/identity.md.
+        /// Request and response format: mast's own, or that of EMQX 5. With `status`, the status code alone decides. See docs/identity.md.
         wire: HttpWire = "mast", Kind::Choice(HttpWire::WORDS);
+        /// The request's method. `get` sends the fields of `body` in the query.
+        method: HttpMethod = "post", Kind::Choice(HttpMethod::WORDS);
+        /// The request's fields, such as "user=${username}", in place of the format's own.
+        body: Vec<String> = "", Kind::List;
+        /// The encoding of `body` in a POST request.
+        body_format: BodyFormat = "json", Kind::Choice(BodyFormat::WORDS);
         /// Headers of every request, such as "authorization: Bearer x".
         headers: Vec<String> = "", Kind::List;
         /// File with additional headers, one per line; use it for secrets.
@@ -43,8 +59,28 @@ section! {
 
 /// Checks the section.
 pub(super) fn check(layers: &mut Layers, http: &HttpAuth) {
-    if let Some(Err(problem)) = http.url.as_deref().map(check_url) {
-        invalid(layers, &["http_auth", "url"], problem);
+    use crate::auth::http::template::sample;
+    const PLACEHOLDERS: &str =
+        "clientid, username, password, peerhost, listener, cert_common_name and proto_ver";
+    if let Some(url) = &http.url {
+        let in_host = url
+            .split_once("://")
+            .is_some_and(|(_, rest)| rest.split(['/', '?']).next().is_some_and(|host| host.contains('$')));
+        let problem = match sample(url) {
+            _ if in_host => Some("placeholders can stand only in the path and the query".to_owned()),
+            Some(url) => check_url(&url).err(),
+            None => Some(format!("unknown placeholder; there are {PLACEHOLDERS}")),
+        };
+        problem.into_iter().for_each(|problem| invalid(layers, &["http_auth", "url"], problem));
+    }
+    if !http.body.iter().all(|field| {
+        field.split_once('=').is_some_and(|(name, value)| !name.is_empty() && sample(value).is_some())
+    }) {
+        invalid(
+            layers,
+            &["http_auth", "body"],
+            format!("each field is \"name=value\", with the placeholders {PLACEHOLDERS}"),
+        );
     }
     for header in &http.headers {
         if crate::auth::http::header(header).is_none() {

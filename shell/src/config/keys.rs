@@ -7,6 +7,7 @@ use super::console::Oidc;
 use super::{
     bans::{BanKeys, Flapping},
     cluster::Cluster,
+    connector::{ConnectorKeys, Connectors},
     http_auth::HttpAuth,
     identity::{CertificateKeys, Jwt, Tenant},
     kind::{Kind, Switch},
@@ -99,6 +100,10 @@ section! {
         /// belong to it; users of other tenants are refused. Empty: the tenant from the credentials, otherwise
         /// `tenants.default`.
         tenant: Option<String> = "", Kind::Text;
+        /// Password file for this listener, in place of all other password files and stored users.
+        password_file: Option<PathBuf> = "", Kind::Text;
+        /// Access control list for this listener's clients, in place of `auth.acl_file` and the tenant's.
+        acl_file: Option<PathBuf> = "", Kind::Text;
         /// Authenticator chain, in evaluation order: `certificate`, `jwt`, `password`, `http`. Each accepts the
         /// client, refuses it, or defers to the next. Empty: all configured authenticators, in the order shown.
         authenticators: Vec<String> = "", Kind::List;
@@ -344,6 +349,12 @@ pub const SECTIONS: &[SectionDef] = &[
     SectionDef { path: &["tenant", "*"], doc: Tenant::DOC, keys: Tenant::KEYS },
     SectionDef { path: &["tenant", "*", "limits"], doc: tenant_limits::DOC_OWN, keys: &tenant_limits::KEYS },
     SectionDef { path: &["tenant", "*", "rule", "*"], doc: RULES_OF_TENANTS, keys: RuleKeys::KEYS },
+    SectionDef {
+        path: &["tenant", "*", "connector", "*"],
+        doc: ConnectorKeys::DOC,
+        keys: ConnectorKeys::KEYS,
+    },
+    SectionDef { path: &["connectors"], doc: Connectors::DOC, keys: Connectors::KEYS },
     SectionDef { path: &["rule", "*"], doc: RuleKeys::DOC, keys: RuleKeys::KEYS },
     SectionDef { path: &["certificate", "*"], doc: CertificateKeys::DOC, keys: CertificateKeys::KEYS },
     SectionDef { path: &["jwt"], doc: Jwt::DOC, keys: Jwt::KEYS },

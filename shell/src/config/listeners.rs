@@ -93,6 +93,10 @@ pub struct Listener {
     pub authenticators: Vec<Authenticator>,
     /// Nobody named them: they are all that there are, also those that come while running.
     pub automatic: bool,
+    /// Replaces all other users on this listener.
+    pub password_file: Option<PathBuf>,
+    /// Replaces the tenant's access control list for this listener's clients.
+    pub acl_file: Option<PathBuf>,
 }
 
 impl Listener {
@@ -249,6 +253,7 @@ fn finish(
     let at = ["listener", name.as_str()];
     let before = layers.errors.len();
     let secure = raw.is_secure();
+    let authenticated = authenticated || raw.keys.password_file.is_some();
     let tls = if secure { tls_files(layers, &at, &raw, shared.tls) } else { None };
     let proxy = proxy_policy(layers, &name, &raw.proxy);
     let anonymous_setting = match raw.keys.allow_anonymous {
@@ -288,6 +293,8 @@ fn finish(
         tenant: raw.keys.tenant,
         authenticators,
         automatic: raw.keys.authenticators.is_empty(),
+        password_file: raw.keys.password_file,
+        acl_file: raw.keys.acl_file,
     };
     listener.allow_anonymous = match anonymous_setting {
         Switch::On => true,

@@ -2,8 +2,10 @@
 
 pub mod bans;
 pub mod cluster;
+pub(crate) mod connector;
 pub(crate) mod console;
 pub(crate) mod core_settings;
+pub(crate) mod destinations;
 pub mod error;
 pub mod given;
 pub mod http_auth;
@@ -85,6 +87,8 @@ pub struct Config {
     pub bans: Vec<Ban>,
     pub flapping: Flapping,
     pub cluster: Cluster,
+    pub connector_limits: connector::Connectors,
+    pub connectors: Vec<connector::Connector>,
     pub default_tenant: Option<String>,
     /// The file it was read from, for a reload.
     pub file: Option<PathBuf>,
@@ -201,6 +205,7 @@ impl Sources {
         let http_auth = section!(HttpAuth, "http_auth");
         let flapping = section!(Flapping, "flapping");
         let cluster = section!(Cluster, "cluster");
+        let connector_limits = section!(connector::Connectors, "connectors");
         let (names, tenant_sections) = identity::tenants(layers, &tenants);
         let mut tenant_limits = tenant_limits::build(layers, &["tenant_limits"]);
         if limits.max_connections_per_tenant > 0 {
@@ -218,6 +223,7 @@ impl Sources {
         identity::check_jwt(layers, &jwt);
         http_auth::check(layers, &http_auth);
         let bans = bans::bans(layers, &names);
+        let connectors = connector::all(layers, &names, &connector_limits);
         check_memory(layers, &limits);
         check_store(layers, &store);
         if !mqtt.accept_v3 && !mqtt.accept_v5 {
@@ -272,6 +278,8 @@ impl Sources {
             bans,
             flapping,
             cluster,
+            connector_limits,
+            connectors,
             default_tenant: tenants.default,
             file: self.file.clone(),
             remarks,

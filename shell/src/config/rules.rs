@@ -25,7 +25,7 @@ choice! {
 
 choice! {
     /// What a rule is about.
-    RuleAction { Publish = "publish", Subscribe = "subscribe", Receive = "receive", All = "all" }
+    RuleAction { Publish = "publish", Subscribe = "subscribe", Receive = "receive", All = "all", SubscribePattern = "subscribe-pattern", SubscribeLiteral = "subscribe-literal" }
 }
 
 choice! {
@@ -44,7 +44,8 @@ section! {
         /// Whether the rule allows or denies; required.
         effect: RuleEffect = "deny", Kind::Choice(RuleEffect::WORDS);
         /// Action that the rule covers: `publish` (including wills), `subscribe` (including the resulting
-        /// deliveries), `receive` only, or `all`.
+        /// deliveries), `receive` only, or `all`. `subscribe-pattern` covers only subscribing to filters within a topic
+        /// of the rule, and `subscribe-literal` only to exactly that filter.
         action: RuleAction = "all", Kind::Choice(RuleAction::WORDS);
         /// Topic filters, one of which must match. Empty: every topic, including those that begin with `$`.
         topics: Vec<String> = "", Kind::List;
@@ -146,6 +147,8 @@ fn rule(
         RuleAction::Subscribe => Action::Subscribe,
         RuleAction::Receive => Action::Receive,
         RuleAction::All => Action::All,
+        RuleAction::SubscribePattern => Action::SubscribePattern,
+        RuleAction::SubscribeLiteral => Action::SubscribeLiteral,
     };
     let retain = match keys.retain {
         Switch::Auto => None,

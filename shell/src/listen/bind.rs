@@ -228,6 +228,8 @@ mod tests {
             tenant: None,
             authenticators: Vec::new(),
             automatic: false,
+            password_file: None,
+            acl_file: None,
         }
     }
 

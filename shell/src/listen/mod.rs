@@ -5,6 +5,7 @@ pub mod bind;
 mod client_hello;
 pub mod holder;
 mod open;
+pub(crate) mod outbound;
 pub mod proxy;
 mod rotation;
 pub mod tls;

@@ -45,7 +45,7 @@ pub fn register(
     });
     let auth = Arc::clone(auth);
     metrics.register(move |out| {
-        let Some(passwords) = auth.passwords() else { return };
+        let Some(passwords) = auth.has_passwords().then(|| auth.verifier()) else { return };
         let counts = &passwords.counts;
         for (reason, value) in [
             ("accepted", &counts.accepted),

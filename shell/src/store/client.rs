@@ -33,7 +33,7 @@ pub struct StoreClient {
     shared: Arc<Shared>,
 }
 
-fn bytes_of(writes: &[Write]) -> usize {
+pub(super) fn bytes_of(writes: &[Write]) -> usize {
     let each = writes.iter().map(|write| match write {
         Write::Append(append) => append.message.size(),
         Write::Put { key, value, .. } => key.as_bytes().len() + value.len(),

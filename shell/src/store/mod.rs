@@ -21,6 +21,7 @@ pub mod index;
 pub mod inline;
 pub mod journal;
 pub mod keeper;
+pub(crate) mod loader;
 pub mod open;
 pub mod options;
 pub mod reader;

@@ -5,7 +5,9 @@
 
 use super::record::Record;
 use super::segment::{SegmentHeader, Walked, walk};
+use mast_core::ids::SessionUid;
 use mast_core::time::Wall;
+use std::collections::BTreeMap;
 
 const MAGIC: &[u8; 8] = b"mastsidx";
 const VERSION: u32 = 1;
@@ -27,7 +29,7 @@ pub struct Logged {
     pub moved: bool,
 }
 
-/// What a segment holds for the log. Spilled messages are not in it: their sessions end with the process.
+/// What a segment holds for the log. A slow consumer's overflow is not in it, because its session ends with the process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentIndex {
     /// Where its valid part ends.
@@ -40,6 +42,8 @@ pub struct SegmentIndex {
     pub topics: Vec<(Box<str>, Box<str>)>,
     /// In the order of the file.
     pub entries: Vec<Logged>,
+    /// The sessions of the entries that belong to imported queues, by sequence.
+    pub owners: BTreeMap<u64, Vec<SessionUid>>,
 }
 
 /// Collects an index from records.
@@ -71,8 +75,10 @@ impl Collector {
     /// Takes in one record.
     pub fn add(&mut self, offset: u64, seq: u64, record: &Record<'_>) {
         let Record::Append(view) = record else { return };
-        if view.spill.is_some() || !view.log {
-            return;
+        match (view.log, view.spill) {
+            (true, None) => {}
+            (false, Some(_)) => _ = self.index.owners.insert(seq, view.spill_uids().collect()),
+            (true, Some(_)) | (false, None) => return,
         }
         let name = NameRef(view.tenant, view.message.topic);
         let topic = match self.numbers.get(&name) {
@@ -174,6 +180,11 @@ impl SegmentIndex {
                 out.extend_from_slice(&at.0.to_le_bytes());
             }
         }
+        for (seq, owners) in &self.owners {
+            out.extend_from_slice(&seq.to_le_bytes());
+            out.extend_from_slice(&(owners.len() as u32).to_le_bytes());
+            out.extend(owners.iter().flat_map(|uid| uid.0.to_le_bytes()));
+        }
         let sum = crc32fast::hash(&out[16..]);
         out[12..16].copy_from_slice(&sum.to_le_bytes());
         out
@@ -210,6 +221,10 @@ impl SegmentIndex {
                 moved: size & MOVED != 0,
             });
         }
-        r.0.is_empty().then_some(index)
+        while !r.0.is_empty() {
+            let (seq, count) = (r.u64()?, r.u32()?);
+            index.owners.insert(seq, (0..count).map(|_| r.u64().map(SessionUid)).collect::<Option<_>>()?);
+        }
+        Some(index)
     }
 }

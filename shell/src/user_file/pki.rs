@@ -17,7 +17,7 @@ pub(crate) enum PkiError {
     Encoding(#[from] EncodingError),
     #[error("invalid PEM: {}", describe(.0))]
     Pem(#[from] pem::Error),
-    #[error("there is no {0} in this file")]
+    #[error("there is no {0} in it")]
     Missing(&'static str),
     #[error("line {0}: the private key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW_FILE`")]
     Encrypted(usize),

@@ -23,6 +23,7 @@ pub(super) fn required_role(method: &str, path: &str) -> Role {
             | "/sessions/{client}/queue"
             | "/traces/{client}"
             | "/publish"
+            | "/connectors/{name}/test"
             | "/retained/message"
             | "/bans"
             | "/bans/{id}"

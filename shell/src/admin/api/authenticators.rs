@@ -75,8 +75,9 @@ fn view(
         Authenticator::Http => (admin.control.auth.http().is_some(), config.http_auth.url.is_some()),
         Authenticator::Password => {
             let of_tenants = config.tenant_sections.values().any(|tenant| tenant.password_file.is_some());
-            let of_file = of_tenants || config.auth.password_file.is_some();
-            (admin.control.auth.passwords().is_some(), of_file)
+            let of_listeners = config.listeners.iter().any(|listener| listener.password_file.is_some());
+            let of_file = of_tenants || of_listeners || config.auth.password_file.is_some();
+            (admin.control.auth.has_passwords(), of_file)
         }
     };
     AuthenticatorView {

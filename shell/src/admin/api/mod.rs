@@ -9,6 +9,7 @@ mod branding;
 pub mod change;
 mod clients;
 pub mod cluster;
+mod connectors;
 pub mod drops;
 pub mod explain;
 pub mod limits;
@@ -91,6 +92,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(users::routes())
         .merge(branding::routes())
         .merge(clients::routes(handle))
+        .merge(connectors::routes())
         .merge(login::routes())
         .merge(mqtt::routes())
         .merge(operators::routes())

@@ -318,6 +318,10 @@ pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Q
             // It stops.
             None => reply_of(&Problem::slow()),
         },
+        Question::Connectors(names) => {
+            let owned = admin.upgrade().map(|admin| admin.connectors.heard_of(&edge.members.me.name, &names));
+            Reply { status: 200, body: json!(owned) }
+        }
         // Cores are asked.
         Question::RemoveCore { .. } => Reply { status: 404, body: Value::Null },
     }

@@ -51,7 +51,7 @@ struct Overview {
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct Alarm {
-    /// `certificate`, `disk`, `health`, `cluster` or `limit`.
+    /// `certificate`, `disk`, `health`, `cluster`, `limit` or `connector`.
     kind: &'static str,
     /// Clients are or may be affected now. Otherwise it is a warning.
     critical: bool,
@@ -148,12 +148,22 @@ async fn alarms(
     forwarded: Option<axum::Extension<nodes::PassedOn>>,
 ) -> Result<Response, Problem> {
     let admin = &caller.admin;
-    let tenants = match of.resolve(&caller)? {
+    let only = of.resolve(&caller)?;
+    let tenants = match only.clone() {
         _ if forwarded.is_some() => Vec::new(),
         Some(name) => vec![name],
         None => history::busiest(admin, CHECKED_TENANTS).await?,
     };
     let mut alarms = if caller.tenant.is_none() { node_alarms(admin) } else { Vec::new() };
+    for (target, status) in
+        admin.connectors.list(|(tenant, _)| only.as_ref().is_none_or(|only| only == tenant))
+    {
+        if let (crate::connector::State::Retrying, Some((error, _))) = (status.state, status.last_error) {
+            let subject = format!("{}/{}", target.connector.tenant, target.connector.name);
+            let message = format!("connector {subject} cannot reach its target: {error}");
+            alarms.push(Alarm { kind: "connector", critical: false, subject, message });
+        }
+    }
     if forwarded.is_none()
         && let Ok(cluster) = super::cluster::cluster_view(&caller).await
     {

@@ -45,7 +45,7 @@ pub struct NewUser {
     pub name: String,
     /// Kept as an argon2id hash.
     pub password: Option<String>,
-    /// A hash as password files have them: argon2id, bcrypt, $7$ or $6$. It may cost six times what `password` does.
+    /// A hash as password files have them: argon2id, bcrypt, $7$, $6$ or SCRAM-SHA-256. It may cost six times what `password` does.
     pub hash: Option<String>,
     /// What the client id must match: `*` is any text, `%u` the user name.
     pub client_id: Option<String>,

@@ -53,18 +53,18 @@ fn unauthorized(code: &'static str, what: &str) -> Problem {
     )
 }
 
-pub(super) fn admin_of(door: &Door) -> Result<Arc<Admin>, Problem> {
-    door.load_full().ok_or_else(|| {
+pub(super) fn admin_of(handle: &AdminHandle) -> Result<Arc<Admin>, Problem> {
+    handle.load_full().ok_or_else(|| {
         let way_out = "try again when /readyz reports ready; in a cluster, send the request to an edge";
         Problem::new(503, "starting", "the broker is starting, or this is a core", way_out)
     })
 }
 
 /// The caller of a request with these headers.
-pub fn caller(door: &Door, headers: &HeaderMap) -> Result<Caller, Problem> {
-    let admin = admin_of(door)?;
+pub fn caller(handle: &AdminHandle, headers: &HeaderMap) -> Result<Caller, Problem> {
+    let admin = admin_of(handle)?;
     if let Some(cookie) = access::login_cookie(headers) {
-        return with_credential(door, &credential_of(cookie), headers);
+        return with_credential(handle, &credential_of(cookie), headers);
     }
     let given = headers
         .get(header::AUTHORIZATION)
@@ -72,7 +72,7 @@ pub fn caller(door: &Door, headers: &HeaderMap) -> Result<Caller, Problem> {
         .and_then(|value| value.strip_prefix("Bearer "))
         .ok_or_else(|| unauthorized("token_missing", "this request requires a token"))?;
     let found = tokens::find(&admin.state(), given, admin.now()).map(|token| token.id.clone());
-    with_credential(door, &found.ok_or_else(unknown)?, headers)
+    with_credential(handle, &found.ok_or_else(unknown)?, headers)
 }
 
 fn unknown() -> Problem {
@@ -80,8 +80,12 @@ fn unknown() -> Problem {
 }
 
 /// The caller with a credential that this or another edge has verified.
-pub(super) fn with_credential(door: &Door, credential: &str, headers: &HeaderMap) -> Result<Caller, Problem> {
-    let admin = admin_of(door)?;
+pub(super) fn with_credential(
+    handle: &AdminHandle,
+    credential: &str,
+    headers: &HeaderMap,
+) -> Result<Caller, Problem> {
+    let admin = admin_of(handle)?;
     let Principal { who, tenant, role, credential } =
         Principal::find(&admin, credential).ok_or_else(unknown)?;
     Ok(Caller {

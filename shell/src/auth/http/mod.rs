@@ -2,6 +2,7 @@
 //! whatever goes wrong, from a refused connection to a malformed answer, refuses it.
 
 pub mod client;
+pub(crate) mod template;
 pub mod wire;
 
 use std::{
@@ -12,11 +13,9 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use http_body_util::Full;
 use hyper::{
-    Method, Request, Uri,
-    header::{CONTENT_TYPE, HeaderName, HeaderValue},
+    Uri,
+    header::{HeaderName, HeaderValue},
 };
 use mast_core::{codec::Version, time::Wall};
 use tokio::{sync::Semaphore, time::Instant};
@@ -75,7 +74,7 @@ pub struct HttpCounts {
 /// Asks one server.
 pub struct HttpAuthenticator {
     client: HttpClient,
-    uri: Uri,
+    template: template::Template,
     wire: HttpWire,
     headers: Vec<(HeaderName, HeaderValue)>,
     timeout: Duration,
@@ -96,6 +95,7 @@ impl HttpAuthenticator {
     /// With the section of the configuration; `None` if it names no server. Reads the files that it names.
     pub fn new(settings: &HttpAuth) -> Result<Option<Self>, HttpAuthError> {
         let Some(url) = &settings.url else { return Ok(None) };
+        template::sample(url).and_then(|url| url.parse::<Uri>().ok()).ok_or(HttpAuthError::Url)?;
         let mut headers: Vec<_> = settings.headers.iter().filter_map(|h| header(h)).collect();
         if let Some(path) = &settings.headers_file {
             let bad = |problem: String| HttpAuthError::Headers { path: path.display().to_string(), problem };
@@ -107,7 +107,7 @@ impl HttpAuthenticator {
         }
         Ok(Some(Self {
             client: HttpClient::new(url, settings.ca_file.as_deref(), settings.timeout, MAX_ANSWER)?,
-            uri: url.parse().map_err(|_| HttpAuthError::Url)?,
+            template: template::Template::new(url, settings),
             wire: settings.wire,
             headers,
             timeout: settings.timeout,
@@ -115,6 +115,11 @@ impl HttpAuthenticator {
             known: Mutex::new(Successes::new(settings.cache_ttl, settings.cache_entries)?),
             counts: Arc::default(),
         }))
+    }
+
+    /// Whether a response can carry a tenant. A bare status code cannot, so its clients belong to the default tenant.
+    pub(super) fn can_name_tenant(&self) -> bool {
+        self.wire != HttpWire::Status
     }
 
     /// Waits for a request slot for as long as the server keeps responding to others.
@@ -197,16 +202,8 @@ impl HttpAuthenticator {
     }
 
     async fn verdict(&self, asked: &Asked<'_>, now: Wall) -> Result<Verdict, String> {
-        let Some(body) = wire::request(self.wire, asked) else { return Ok(Verdict::Deny) };
-        let mut request = Request::builder()
-            .method(Method::POST)
-            .uri(self.uri.clone())
-            .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(Bytes::from(body)))
-            .map_err(|e| e.to_string())?;
-        for (name, value) in &self.headers {
-            request.headers_mut().insert(name.clone(), value.clone());
-        }
+        let request = self.template.request(asked, &self.headers, || wire::request(self.wire, asked));
+        let Some(request) = request else { return Ok(Verdict::Deny) };
         let (status, body) = self.client.send(request).await.map_err(|e| e.to_string())?;
         wire::answer(self.wire, status, &body, asked.user, now)
     }

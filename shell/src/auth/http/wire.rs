@@ -49,7 +49,7 @@ pub fn request(wire: HttpWire, asked: &Asked<'_>) -> Option<Vec<u8>> {
     let text = asked.password.map(std::str::from_utf8);
     let address = asked.address.map(|a| a.to_string());
     let mut body = match wire {
-        HttpWire::Mast => json!({
+        HttpWire::Mast | HttpWire::Status => json!({
             "client_id": asked.client_id,
             "username": asked.user,
             "password": text.and_then(Result::ok),
@@ -72,7 +72,9 @@ pub fn request(wire: HttpWire, asked: &Asked<'_>) -> Option<Vec<u8>> {
     };
     if let (Some(Err(_)), Some(password)) = (text, asked.password) {
         match wire {
-            HttpWire::Mast => body["password_base64"] = Value::String(STANDARD.encode(password)),
+            HttpWire::Mast | HttpWire::Status => {
+                body["password_base64"] = Value::String(STANDARD.encode(password))
+            }
             HttpWire::Emqx => return None,
         }
     }
@@ -96,11 +98,18 @@ pub fn answer(
     name: Option<&str>,
     now: Wall,
 ) -> Result<Verdict, String> {
+    match (wire, status.as_u16()) {
+        (HttpWire::Status, 400 | 401 | 403) => return Ok(Verdict::Deny),
+        (HttpWire::Status, 404) => return Ok(Verdict::Ignore),
+        _ => {}
+    }
     if !status.is_success() {
         return Err(format!("status {}", status.as_u16()));
     }
     // EMQX takes an empty 204 as yes.
     let body = match wire {
+        HttpWire::Status if name.is_none() => return Ok(Verdict::Ignore),
+        HttpWire::Status => json!({ "result": "allow" }),
         HttpWire::Emqx if status == StatusCode::NO_CONTENT => json!({ "result": "allow" }),
         HttpWire::Mast | HttpWire::Emqx => {
             serde_json::from_slice(body).map_err(|e| format!("no JSON (line {})", e.line()))?
@@ -109,7 +118,7 @@ pub fn answer(
     let Value::Object(body) = body else { return Err("no JSON object".to_owned()) };
     match body.get("result").and_then(Value::as_str) {
         Some("allow") => match wire {
-            HttpWire::Mast => mast_user(&body, name, now),
+            HttpWire::Mast | HttpWire::Status => mast_user(&body, name, now),
             HttpWire::Emqx => emqx_user(&body, name, now),
         },
         Some("deny") => Ok(Verdict::Deny),

@@ -85,6 +85,9 @@ pub struct UserFields {
     /// Precomputed password hash, instead of a password on standard input.
     #[arg(long)]
     pub hash: Option<String>,
+    /// Store the password as a SCRAM-SHA-256 verifier, so that the user can also log in with that method.
+    #[arg(long, conflicts_with = "hash")]
+    pub scram: bool,
     /// Pattern that the client id must match: `*` is any text, `%u` the user name.
     #[arg(long, value_name = "PATTERN")]
     pub client_id: Option<String>,

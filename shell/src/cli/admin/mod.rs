@@ -4,6 +4,7 @@ mod args;
 mod authenticators;
 mod bans;
 mod cluster;
+mod connectors;
 mod http;
 mod limits;
 mod messages;
@@ -27,6 +28,7 @@ use args::{
 pub use authenticators::{AuthenticatorArgs, run as authenticator};
 pub use bans::{BanArgs, run as ban};
 pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
+pub use connectors::{ConnectorArgs, run as connector};
 use http::{Client, escape};
 pub use limits::{LimitArgs, LoginsArgs, limit, logins};
 pub use messages::{PublishArgs, TraceArgs, publish, trace};
@@ -259,6 +261,16 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
     }
 }
 
+/// Reads a password, and returns it or its SCRAM verifier as a field of a request.
+fn password_field(scram: bool) -> Result<(String, Value), Failure> {
+    let password = read_password()?;
+    if !scram {
+        return Ok(("password".into(), json!(password)));
+    }
+    let hash = crate::auth::hash::StoredHash::create_scram(password.as_bytes());
+    Ok(("hash".into(), json!(hash.map_err(|error| Failure::new(error.to_string()))?.to_string())))
+}
+
 pub fn user(args: UserArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let users = format!("{}/users", args.of.base(&job)?);
@@ -276,17 +288,17 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
         }
         UserCommand::Show { name } => job.get(&at(&name)),
         UserCommand::Create { name, fields } => {
-            let mut body = fields.body()?;
+            let (scram, mut body) = (fields.scram, fields.body()?);
             if !body.contains_key("hash") {
-                body.insert("password".into(), json!(read_password()?));
+                body.extend([password_field(scram)?]);
             }
             body.insert("name".into(), json!(name));
             job.send("POST", &users, Some(&Value::Object(body)))
         }
         UserCommand::Set { name, fields, password } => {
-            let mut body = fields.body()?;
-            if password {
-                body.insert("password".into(), json!(read_password()?));
+            let (scram, mut body) = (fields.scram, fields.body()?);
+            if password || scram {
+                body.extend([password_field(scram)?]);
             }
             job.send("PATCH", &at(&name), Some(&Value::Object(body)))
         }

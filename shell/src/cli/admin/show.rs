@@ -16,7 +16,8 @@ pub fn table(items: &[Value], columns: &[&str]) -> String {
 }
 
 /// Columns with times, which the API gives in milliseconds since 1970.
-const TIMES: [&str; 8] = ["created", "first", "since", "away_since", "at", "last", "until", "expires"];
+const TIMES: [&str; 10] =
+    ["created", "first", "since", "away_since", "at", "last", "until", "expires", "oldest", "last_error_at"];
 
 fn shown(item: &Value, column: &str) -> String {
     field(column.rsplit('.').next().unwrap_or(column), find(item, column))

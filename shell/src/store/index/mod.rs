@@ -177,27 +177,31 @@ impl Index {
             if entry.seq <= self.tenants.trimmed(tenant) {
                 continue;
             }
-            if topics[ix] == u32::MAX {
+            let owners = sealed.owners.get(&entry.seq);
+            if owners.is_none() && topics[ix] == u32::MAX {
                 topics[ix] = self.tenants.topic(tenant, &sealed.topics[ix].1);
             }
             let place = Place {
                 segment,
                 offset: entry.offset,
                 size: entry.size,
-                topic: topics[ix],
-                spilled: false,
+                topic: if owners.is_some() { u32::MAX } else { topics[ix] },
+                spilled: owners.is_some(),
                 expires: entry.expires,
             };
-            if entry.moved {
-                if let Some(old) = self.blocks.relocate(entry.seq, place) {
-                    self.account(old.segment, -i64::from(old.size), -1);
-                } else {
-                    self.tenants.load(topics[ix], entry.seq);
-                    self.tenants.account(tenant, i64::from(entry.size), 1);
-                }
+            let replaced = if entry.moved {
+                self.blocks.relocate(entry.seq, place)
             } else {
                 self.blocks.push(entry.seq, &place);
-                self.tenants.load(topics[ix], entry.seq);
+                None
+            };
+            if let Some(old) = replaced {
+                self.account(old.segment, -i64::from(old.size), -1);
+            } else {
+                match owners {
+                    Some(owners) => self.tenants.spill(tenant, entry.seq, owners),
+                    None => self.tenants.load(topics[ix], entry.seq),
+                }
                 self.tenants.account(tenant, i64::from(entry.size), 1);
             }
             self.account(segment, i64::from(entry.size), 1);

@@ -242,6 +242,11 @@ impl Tenants {
             topic.seqs.make_contiguous().sort_unstable();
             topic.unsorted = false;
         }
+        for tenant in &mut self.tenants {
+            for list in tenant.spills.values_mut().chain([&mut tenant.spilled]) {
+                list.make_contiguous().sort_unstable();
+            }
+        }
         for ix in 0..self.topics.len() as u32 {
             self.release_if_empty(ix);
         }

@@ -1,0 +1,475 @@
+//! One connection to a remote MQTT broker.
+//!
+//! Messages travel at QoS 1 at most, so a connection has no state that outlives it: the next one starts again at the
+//! oldest message that is not confirmed.
+
+use super::next_id;
+use super::route::Routes;
+use super::session::{Inbound, Session, forwarded, is_permanent, state_message};
+use crate::codec::{
+    self, AckKind, ConnAck, Connect, FiltersBuf, Packet, PacketType, Property, Props, PropsBuf, Publish,
+    Reason, SubOptions, Subscribe, Version, Will,
+};
+use crate::message::QoS;
+use crate::time::Mono;
+use crate::topic;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use bytes::{Buf, BytesMut};
+use core::fmt;
+
+/// Encoding pauses at this many unwritten bytes.
+const MAX_OUTPUT_BYTES: usize = 256 << 10;
+/// Marks the tag of an inbound QoS 2 message. The low bits are its packet ID.
+const QOS_2_TAG: u32 = 1 << 16;
+
+/// The settings of a [`Bridge`].
+#[derive(Clone, Debug)]
+pub struct BridgeOptions {
+    /// The protocol version.
+    pub version: Version,
+    /// Ask an MQTT 3.x broker not to echo messages and to keep their RETAIN flag, as Mosquitto's bridges do.
+    pub bridge_flag: bool,
+    /// The client ID at the remote broker.
+    pub client_id: String,
+    /// The user name.
+    pub username: Option<String>,
+    /// The password.
+    pub password: Option<String>,
+    /// Discard the remote session when connecting.
+    pub clean_start: bool,
+    /// The remote session's expiry interval, in seconds.
+    pub session_expiry: u32,
+    /// Keep alive, in seconds.
+    pub keep_alive: u16,
+    /// How long a response may take, in milliseconds.
+    pub timeout_ms: u64,
+    /// The most unacknowledged messages in each direction.
+    pub window: u16,
+    /// The topics to carry.
+    pub routes: Routes,
+    /// The remote topic for the connection's retained state.
+    pub state_topic: Option<String>,
+    /// Forward the RETAIN flag.
+    pub retain: bool,
+    /// Larger outbound packets are rejected without being sent.
+    pub max_packet: u32,
+}
+
+/// Why a connection cannot be used any more.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BridgeError {
+    /// CONNACK had this reason, in MQTT 5 terms.
+    Refused(Reason),
+    /// The remote broker sent DISCONNECT.
+    Disconnected(Reason),
+    /// The remote broker cannot accept a message now.
+    RemoteBusy(Reason),
+    /// This broker cannot store a message now.
+    LocalBusy(Reason),
+    /// The remote broker does not respond.
+    TimedOut,
+    /// The remote broker broke the protocol.
+    Protocol(&'static str),
+}
+
+impl fmt::Display for BridgeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            BridgeError::Refused(reason) => write!(f, "the connection was refused: {reason}"),
+            BridgeError::Disconnected(reason) => write!(f, "the remote broker disconnected: {reason}"),
+            BridgeError::RemoteBusy(reason) => {
+                write!(f, "the remote broker cannot accept a message: {reason}")
+            }
+            BridgeError::LocalBusy(reason) => write!(f, "this broker cannot store a message: {reason}"),
+            BridgeError::TimedOut => f.write_str("the remote broker does not respond"),
+            BridgeError::Protocol(why) => write!(f, "invalid MQTT from the remote broker: {why}"),
+        }
+    }
+}
+
+/// What became of a pending message on this connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Sent {
+    Awaiting(u16),
+    /// Sent at QoS 0. It is confirmed once the output has been taken.
+    Unwritten,
+    Confirmed,
+    Unrouted,
+    Expired,
+    Rejected(String),
+}
+
+/// The limits of CONNACK.
+#[derive(Clone, Copy, Debug)]
+struct Limits {
+    window: usize,
+    max_qos: QoS,
+    retain: bool,
+    max_packet: u32,
+    keep_alive_ms: u64,
+}
+
+/// One connection to a remote MQTT broker.
+#[derive(Debug)]
+pub struct Bridge {
+    options: BridgeOptions,
+    /// `None` before CONNACK.
+    limits: Option<Limits>,
+    output: Vec<u8>,
+    /// One entry for each of the session's oldest pending messages.
+    sent: VecDeque<Sent>,
+    unacknowledged: usize,
+    last_id: u16,
+    /// The packet ID of the state message, until it is acknowledged.
+    state_id: Option<u16>,
+    /// The packet IDs and filters of unacknowledged SUBSCRIBE packets.
+    subscribing: Vec<(u16, String)>,
+    /// Bytes of an oversized packet that have yet to be discarded.
+    discarding: usize,
+    last_heard: Mono,
+    last_ping: Mono,
+}
+
+impl Bridge {
+    /// Starts a connection. Its first output is CONNECT.
+    #[must_use]
+    pub fn new(options: BridgeOptions, now: Mono) -> Bridge {
+        let mut props = PropsBuf::new();
+        if options.version.is_v5() {
+            let expiry = if options.clean_start { 0 } else { options.session_expiry };
+            props.push(&Property::SessionExpiry(expiry)).unwrap_or_default();
+            props.push(&Property::ReceiveMaximum(options.window.max(1))).unwrap_or_default();
+        }
+        let will = options.state_topic.as_deref().map(|topic| Will {
+            qos: QoS::AtLeastOnce,
+            retain: options.retain,
+            props: Props::EMPTY,
+            topic,
+            payload: b"0",
+        });
+        let connect = Connect {
+            version: options.version,
+            bridge: options.bridge_flag,
+            clean_start: options.clean_start,
+            keep_alive: options.keep_alive,
+            props: props.as_props(),
+            client_id: &options.client_id,
+            will,
+            username: options.username.as_deref(),
+            password: options.password.as_deref().map(str::as_bytes),
+        };
+        let mut output = Vec::new();
+        Packet::Connect(connect).encode(options.version, &mut output).unwrap_or_default();
+        Bridge {
+            options,
+            limits: None,
+            output,
+            sent: VecDeque::new(),
+            unacknowledged: 0,
+            last_id: 0,
+            state_id: None,
+            subscribing: Vec::new(),
+            discarding: 0,
+            last_heard: now,
+            last_ping: now,
+        }
+    }
+
+    /// Whether the remote broker has accepted the connection and answered all subscriptions.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.limits.is_some() && self.subscribing.is_empty()
+    }
+
+    /// The bytes to write. Call it again only after they are written.
+    pub fn take_output(&mut self) -> Vec<u8> {
+        for sent in self.sent.iter_mut().filter(|sent| **sent == Sent::Unwritten) {
+            *sent = Sent::Confirmed;
+        }
+        core::mem::take(&mut self.output)
+    }
+
+    /// A blocked transfer has made progress, so a slow link is not a dead one.
+    pub const fn progress(&mut self, now: Mono) {
+        self.last_heard = now;
+    }
+
+    /// Consumes CONNACK, if `input` starts with a whole one.
+    ///
+    /// # Errors
+    /// The connection was refused.
+    pub fn receive_connack(&mut self, input: &mut BytesMut) -> Result<bool, BridgeError> {
+        if self.limits.is_some() {
+            return Ok(true);
+        }
+        let invalid = |violation: codec::Violation| BridgeError::Protocol(violation.why);
+        let Some(frame) = codec::cut(input, 1 << 16).map_err(invalid)? else { return Ok(false) };
+        let total = frame.total;
+        // An MQTT 3.x broker answers MQTT 5 in its own format.
+        let version = if frame.body.len() == 2 && self.options.version.is_v5() {
+            Version::V311
+        } else {
+            self.options.version
+        };
+        let Packet::ConnAck(ack) = codec::decode(&frame, version).map_err(invalid)? else {
+            return Err(BridgeError::Protocol("the first packet is not CONNACK"));
+        };
+        self.accept(&ack, version)?;
+        input.advance(total);
+        Ok(true)
+    }
+
+    fn accept(&mut self, ack: &ConnAck<'_>, version: Version) -> Result<(), BridgeError> {
+        let reason = match ack.code.0 {
+            _ if version.is_v5() => ack.code,
+            0 => Reason::SUCCESS,
+            1 => Reason::UNSUPPORTED_PROTOCOL_VERSION,
+            2 => Reason::CLIENT_IDENTIFIER_NOT_VALID,
+            4 => Reason::BAD_USER_NAME_OR_PASSWORD,
+            5 => Reason::NOT_AUTHORIZED,
+            _ => Reason::SERVER_UNAVAILABLE,
+        };
+        if reason.is_error() {
+            return Err(BridgeError::Refused(reason));
+        }
+        let (options, props) = (&self.options, ack.props);
+        let limits = Limits {
+            window: props.receive_maximum().unwrap_or(u16::MAX).min(options.window).max(1).into(),
+            max_qos: if props.maximum_qos() == Some(0) { QoS::AtMostOnce } else { QoS::AtLeastOnce },
+            retain: options.retain && props.retain_available().unwrap_or(true),
+            max_packet: props.maximum_packet_size().unwrap_or(u32::MAX).min(options.max_packet),
+            keep_alive_ms: 1000
+                * u64::from(props.server_keep_alive().filter(|s| *s > 0).unwrap_or(options.keep_alive)),
+        };
+        self.limits = Some(limits);
+        let routes = self.options.routes.clone();
+        for (filter, qos) in routes.remote_filters() {
+            self.subscribe(filter, qos);
+        }
+        if let Some(topic) = self.options.state_topic.clone() {
+            let state = Publish { retain: limits.retain, ..state_message(&topic, true) };
+            self.state_id = self.send(state, limits.max_qos, limits).ok().filter(|id| *id != 0);
+        }
+        Ok(())
+    }
+
+    /// One packet per filter, because some brokers limit the filters in a packet.
+    fn subscribe(&mut self, filter: &str, qos: QoS) {
+        let options = if self.options.version.is_v5() {
+            SubOptions { qos, no_local: true, retain_as_published: true, retain_handling: 1 }
+        } else {
+            SubOptions::new(qos)
+        };
+        let mut filters = FiltersBuf::new();
+        filters.push(filter, options).unwrap_or_default();
+        self.last_id = next_id(self.last_id);
+        let packet =
+            Subscribe { packet_id: self.last_id, props: Props::EMPTY, filters: filters.as_filters() };
+        Packet::Subscribe(packet).encode(self.options.version, &mut self.output).unwrap_or_default();
+        self.subscribing.push((self.last_id, filter.into()));
+    }
+
+    /// Consumes packets from `input`, moves messages in both directions and checks the deadlines.
+    ///
+    /// # Errors
+    /// The connection cannot be used any more.
+    pub fn poll(
+        &mut self,
+        now: Mono,
+        input: &mut BytesMut,
+        session: &mut Session,
+    ) -> Result<(), BridgeError> {
+        let received = self.receive(now, input, session);
+        // Acknowledgements that preceded an error still count.
+        self.settle(session);
+        received?;
+        let Some(limits) = self.limits else {
+            let late = now > self.last_heard.after_millis(self.options.timeout_ms);
+            return if late { Err(BridgeError::TimedOut) } else { Ok(()) };
+        };
+        while let Some(outcome) = session.take_outcome() {
+            match outcome {
+                Inbound::Done(tag) if tag & QOS_2_TAG == 0 => self.acknowledge(AckKind::PubAck, tag as u16),
+                Inbound::Done(tag) => self.acknowledge(AckKind::PubRec, tag as u16),
+                Inbound::Failed(reason) => return Err(BridgeError::LocalBusy(reason)),
+            }
+        }
+        self.forward(now, session, limits);
+        self.settle(session);
+        if now >= self.last_ping.after_millis(limits.keep_alive_ms) {
+            self.last_ping = now;
+            Packet::PingReq.encode(self.options.version, &mut self.output).unwrap_or_default();
+        }
+        let late = now > self.last_heard.after_millis(limits.keep_alive_ms + self.options.timeout_ms);
+        if late { Err(BridgeError::TimedOut) } else { Ok(()) }
+    }
+
+    fn acknowledge(&mut self, kind: AckKind, packet_id: u16) {
+        codec::put_ack(kind, packet_id, Reason::SUCCESS, self.options.version, &mut self.output);
+    }
+
+    fn receive(&mut self, now: Mono, input: &mut BytesMut, session: &mut Session) -> Result<(), BridgeError> {
+        if self.limits.is_none() {
+            if !self.receive_connack(input)? {
+                return Ok(());
+            }
+            self.last_heard = now;
+            session.forget_outcomes();
+        }
+        let invalid = |violation: codec::Violation| BridgeError::Protocol(violation.why);
+        while session.can_publish() {
+            let discarded = self.discarding.min(input.len());
+            input.advance(discarded);
+            self.discarding -= discarded;
+            let Some(header) = codec::header(input).map_err(invalid)? else { break };
+            if header.total() > session.max_packet() as usize {
+                if !self.discard(header, input, session)? {
+                    break;
+                }
+                continue;
+            }
+            let Some(frame) = codec::cut(input, u32::MAX).map_err(invalid)? else { break };
+            let total = frame.total;
+            self.last_heard = now;
+            self.handle(codec::decode(&frame, self.options.version).map_err(invalid)?, session)?;
+            input.advance(total);
+        }
+        Ok(())
+    }
+
+    /// Starts to discard a PUBLISH that this broker would refuse. Closing would only get it sent again. False if its
+    /// packet ID has not arrived yet.
+    fn discard(
+        &mut self,
+        header: codec::Header,
+        input: &[u8],
+        session: &mut Session,
+    ) -> Result<bool, BridgeError> {
+        let qos = QoS::from_bits(header.first >> 1 & 3)
+            .filter(|_| PacketType::of_first_byte(header.first) == Some(PacketType::Publish))
+            .ok_or(BridgeError::Protocol("the packet is too large"))?;
+        let number = |at: usize| input.get(at..)?.first_chunk().copied().map(u16::from_be_bytes);
+        let packet_id = number(header.len).and_then(|topic_len| match qos {
+            QoS::AtMostOnce => Some(0),
+            QoS::AtLeastOnce | QoS::ExactlyOnce => number(header.len + 2 + usize::from(topic_len)),
+        });
+        let Some(packet_id) = packet_id else { return Ok(false) };
+        self.discarding = header.total();
+        let why = format!("a message of {} bytes exceeds this broker's maximum packet size", header.total());
+        session.drop_inbound(qos, tag(qos, packet_id), &why);
+        Ok(true)
+    }
+
+    fn handle(&mut self, packet: Packet<'_>, session: &mut Session) -> Result<(), BridgeError> {
+        match packet {
+            Packet::Publish(publish) => {
+                let tag = tag(publish.qos, publish.packet_id);
+                match self.options.routes.to_local(publish.topic) {
+                    Some(topic) => session.publish(Publish { topic: &topic, ..publish }, tag),
+                    None => {
+                        let why = format!(
+                            "the remote session has a subscription without a route: {}",
+                            publish.topic
+                        );
+                        session.drop_inbound(publish.qos, tag, &why);
+                    }
+                }
+            }
+            Packet::PubAck(ack) if self.state_id == Some(ack.packet_id) => {
+                self.state_id = None;
+                self.unacknowledged -= 1;
+            }
+            Packet::PubAck(ack) if ack.reason.is_error() && !is_permanent(ack.reason) => {
+                return Err(BridgeError::RemoteBusy(ack.reason));
+            }
+            Packet::PubAck(ack) => {
+                if let Some(sent) = self.sent.iter_mut().find(|sent| **sent == Sent::Awaiting(ack.packet_id))
+                {
+                    let refused = || Sent::Rejected(format!("{}", ack.reason));
+                    *sent = if ack.reason.is_error() { refused() } else { Sent::Confirmed };
+                    self.unacknowledged -= 1;
+                }
+            }
+            // A session that another client left behind can still hold QoS 2 messages.
+            Packet::PubRel(ack) => self.acknowledge(AckKind::PubComp, ack.packet_id),
+            Packet::SubAck(ack) => {
+                let Some(at) = self.subscribing.iter().position(|(id, _)| *id == ack.packet_id) else {
+                    return Ok(());
+                };
+                let (_, filter) = self.subscribing.remove(at);
+                if let Some(code) = ack.codes.first().map(|code| Reason(*code)).filter(|code| code.is_error())
+                {
+                    session.warn(format!("the remote broker refused the filter {filter}: {code}"));
+                }
+            }
+            Packet::Disconnect(packet) => return Err(BridgeError::Disconnected(packet.reason)),
+            Packet::PingResp => {}
+            _ => return Err(BridgeError::Protocol("unexpected packet type")),
+        }
+        Ok(())
+    }
+
+    /// Sends pending messages, as far as the remote broker's window allows.
+    fn forward(&mut self, now: Mono, session: &Session, limits: Limits) {
+        for delivery in session.pending().range(self.sent.len()..) {
+            if self.unacknowledged >= limits.window || self.output.len() >= MAX_OUTPUT_BYTES {
+                return;
+            }
+            let (original, expiry) = (delivery.publish(), delivery.expiry(now));
+            let sent = match self.options.routes.to_remote(original.topic) {
+                None => Sent::Unrouted,
+                Some(_) if expiry == Some(0) => Sent::Expired,
+                Some((topic, qos)) => {
+                    let v5 = self.options.version.is_v5();
+                    let props = if v5 { forwarded(original.props, expiry) } else { PropsBuf::new() };
+                    let retain = original.retain && limits.retain;
+                    let publish = Publish { topic: &topic, retain, props: props.as_props(), ..original };
+                    match self.send(publish, original.qos.min(qos).min(limits.max_qos), limits) {
+                        Ok(0) => Sent::Unwritten,
+                        Ok(packet_id) => Sent::Awaiting(packet_id),
+                        Err(why) => Sent::Rejected(why.into()),
+                    }
+                }
+            };
+            self.sent.push_back(sent);
+        }
+    }
+
+    /// Returns the packet ID.
+    fn send(&mut self, publish: Publish<'_>, qos: QoS, limits: Limits) -> Result<u16, &'static str> {
+        let any = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: 0 };
+        topic::check_name(publish.topic, &any).map_err(|error| error.why())?;
+        let packet_id = if qos == QoS::AtMostOnce { 0 } else { next_id(self.last_id) };
+        let packet = Packet::Publish(Publish { dup: false, qos, packet_id, ..publish });
+        if packet.encoded_len(self.options.version) > limits.max_packet as usize {
+            return Err("it exceeds the remote broker's maximum packet size");
+        }
+        packet.encode(self.options.version, &mut self.output).map_err(|_| "it cannot be encoded")?;
+        if packet_id != 0 {
+            self.last_id = packet_id;
+            self.unacknowledged += 1;
+        }
+        Ok(packet_id)
+    }
+
+    /// Advances the session over the messages at the front whose outcome is known.
+    fn settle(&mut self, session: &mut Session) {
+        while let Some(sent) = self.sent.front() {
+            match sent {
+                Sent::Awaiting(_) | Sent::Unwritten => return,
+                Sent::Confirmed => session.confirm(),
+                Sent::Unrouted => session.skip(),
+                Sent::Expired => session.expire(),
+                Sent::Rejected(why) => session.reject(why),
+            }
+            self.sent.pop_front();
+        }
+    }
+}
+
+fn tag(qos: QoS, packet_id: u16) -> u32 {
+    u32::from(packet_id) | if qos == QoS::ExactlyOnce { QOS_2_TAG } else { 0 }
+}

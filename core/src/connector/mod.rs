@@ -1,0 +1,21 @@
+//! The protocol logic of connectors, which move messages between a tenant and another system.
+//!
+//! A connector is an MQTT 5 client of its own broker, with a persistent session. [`Session`] is that client: it
+//! acknowledges a message only after the target has, so the session's cursor is the connector's progress. [`Bridge`]
+//! is the client of a remote MQTT broker. Neither performs I/O.
+
+mod bridge;
+mod route;
+mod session;
+
+pub use bridge::{Bridge, BridgeError, BridgeOptions};
+pub use route::{Direction, Route, RouteError, Routes};
+pub use session::{Counts, Delivery, Inbound, Session, SessionError, SessionOptions};
+
+pub use crate::conn::events::{ClientEvent, EVENT_TOPIC};
+pub use crate::identity::CONNECTOR_PREFIX;
+
+/// The packet ID that follows `id`.
+const fn next_id(id: u16) -> u16 {
+    if id == u16::MAX { 1 } else { id + 1 }
+}

@@ -1,0 +1,253 @@
+//! Which topics a connector carries, in which direction, and their names on the other side.
+
+use crate::message::QoS;
+use crate::topic;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+
+/// The direction in which a route carries messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// From the target to this broker.
+    In,
+    /// From this broker to the target.
+    Out,
+    /// Both ways.
+    Both,
+}
+
+/// Why a route is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteError {
+    /// There is no pattern, a quote is not closed, or there are more than five words.
+    Syntax,
+    /// The direction is unknown.
+    Direction,
+    /// The QoS is not 0, 1 or 2.
+    QoS,
+    /// A prefix contains a wildcard.
+    Prefix,
+    /// A prefix and the pattern do not form a topic filter.
+    Filter,
+}
+
+impl fmt::Display for RouteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            RouteError::Syntax => "expected PATTERN [DIRECTION [QOS [LOCAL_PREFIX [REMOTE_PREFIX]]]]",
+            RouteError::Direction => "the direction must be in, out or both",
+            RouteError::QoS => "the QoS must be 0, 1 or 2",
+            RouteError::Prefix => "a prefix cannot contain + or #",
+            RouteError::Filter => {
+                "each prefix followed by the pattern must be a topic filter, without $share"
+            }
+        })
+    }
+}
+
+/// One route, written like Mosquitto's bridge `topic` option.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    direction: Direction,
+    qos: QoS,
+    local: Side,
+    remote: Side,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Side {
+    /// The prefix followed by the pattern.
+    filter: String,
+    prefix_len: usize,
+}
+
+impl Side {
+    fn new(prefix: &str, pattern: &str) -> Result<Side, RouteError> {
+        if topic::has_wildcard(prefix) {
+            return Err(RouteError::Prefix);
+        }
+        let filter = format!("{prefix}{pattern}");
+        let any = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
+        if topic::check_filter(&filter, &any).is_err() || filter.starts_with("$share/") {
+            return Err(RouteError::Filter);
+        }
+        Ok(Side { filter, prefix_len: prefix.len() })
+    }
+
+    fn prefix(&self) -> &str {
+        &self.filter[..self.prefix_len]
+    }
+
+    /// The name on the other side of a topic that matches this side's filter.
+    fn rename(&self, topic: &str, other: &Side) -> String {
+        match topic.strip_prefix(self.prefix()) {
+            Some(rest) => [other.prefix(), rest].concat(),
+            // `site/#` also matches `site`.
+            None => other.prefix().strip_suffix('/').unwrap_or(other.prefix()).into(),
+        }
+    }
+}
+
+/// Splits at spaces. Double quotes enclose a word that is empty or contains spaces.
+fn words(text: &str) -> Option<Vec<&str>> {
+    let (mut words, mut rest) = (Vec::new(), text.trim());
+    while !rest.is_empty() {
+        let (word, tail) = match rest.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => rest.split_once([' ', '\t']).unwrap_or((rest, "")),
+        };
+        words.push(word);
+        rest = tail.trim_start();
+    }
+    Some(words)
+}
+
+impl Route {
+    /// Parses `PATTERN [DIRECTION [QOS [LOCAL_PREFIX [REMOTE_PREFIX]]]]`. The defaults are `out` and `qos`.
+    ///
+    /// # Errors
+    /// Names the part that is invalid.
+    pub fn parse(text: &str, qos: QoS) -> Result<Route, RouteError> {
+        let words = words(text).filter(|words| (1..=5).contains(&words.len())).ok_or(RouteError::Syntax)?;
+        let word = |at: usize| words.get(at).copied().unwrap_or_default();
+        let direction = match &*word(1).to_ascii_lowercase() {
+            "out" | "" => Direction::Out,
+            "in" => Direction::In,
+            "both" => Direction::Both,
+            _ => return Err(RouteError::Direction),
+        };
+        let qos = match word(2) {
+            "" => qos,
+            level => level.parse().ok().and_then(QoS::from_bits).ok_or(RouteError::QoS)?,
+        };
+        Ok(Route {
+            direction,
+            qos,
+            local: Side::new(word(3), word(0))?,
+            remote: Side::new(word(4), word(0))?,
+        })
+    }
+
+    /// Its direction.
+    #[must_use]
+    pub const fn direction(&self) -> Direction {
+        self.direction
+    }
+
+    /// Its QoS as written. Connectors use at most QoS 1.
+    #[must_use]
+    pub const fn qos(&self) -> QoS {
+        self.qos
+    }
+
+    /// Whether topics have another name on the other side.
+    #[must_use]
+    pub fn renames(&self) -> bool {
+        self.local != self.remote
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let word = |text: &str| -> String {
+            if text.is_empty() || text.contains([' ', '\t']) { format!("\"{text}\"") } else { text.into() }
+        };
+        let direction = match self.direction {
+            Direction::In => "in",
+            Direction::Out => "out",
+            Direction::Both => "both",
+        };
+        write!(f, "{} {direction} {}", word(&self.local.filter[self.local.prefix_len..]), self.qos as u8)?;
+        if self.local.prefix_len + self.remote.prefix_len > 0 {
+            write!(f, " {} {}", word(self.local.prefix()), word(self.remote.prefix()))?;
+        }
+        Ok(())
+    }
+}
+
+/// A connector's routes. The first that matches a topic applies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Routes(Arc<[Route]>);
+
+impl FromIterator<Route> for Routes {
+    fn from_iter<I: IntoIterator<Item = Route>>(routes: I) -> Routes {
+        Routes(routes.into_iter().collect())
+    }
+}
+
+impl Routes {
+    fn except(&self, direction: Direction) -> impl Iterator<Item = &Route> {
+        self.0.iter().filter(move |route| route.direction != direction)
+    }
+
+    /// The filters to subscribe to on this broker.
+    pub fn local_filters(&self) -> impl Iterator<Item = &str> {
+        self.except(Direction::In).map(|route| &*route.local.filter)
+    }
+
+    /// The filters to subscribe to on the target, each with its QoS.
+    pub fn remote_filters(&self) -> impl Iterator<Item = (&str, QoS)> {
+        self.except(Direction::Out).map(|route| (&*route.remote.filter, route.qos.min(QoS::AtLeastOnce)))
+    }
+
+    /// The target's name for a local topic, and the highest QoS to send it with.
+    #[must_use]
+    pub fn to_remote(&self, topic: &str) -> Option<(String, QoS)> {
+        let route = self.except(Direction::In).find(|route| topic::matches(&route.local.filter, topic))?;
+        Some((route.local.rename(topic, &route.remote), route.qos.min(QoS::AtLeastOnce)))
+    }
+
+    /// The local name for a topic of the target.
+    #[must_use]
+    pub fn to_local(&self, topic: &str) -> Option<String> {
+        let route = self.except(Direction::Out).find(|route| topic::matches(&route.remote.filter, topic))?;
+        Some(route.remote.rename(topic, &route.local))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::string::ToString;
+
+    fn parse(text: &str) -> Result<Route, RouteError> {
+        Route::parse(text, QoS::AtLeastOnce)
+    }
+
+    #[test]
+    fn prefixes_are_exchanged_in_the_direction_of_the_route() {
+        let texts =
+            ["up/# out 1 \"\" sites/4/", "# in 0 cloud/ down/", "\"\" both 2 \"a b\" c", "# out 1 x/ y/"];
+        let routes: Routes = texts.iter().map(|text| parse(text).expect("a route")).collect();
+        assert_eq!(routes.to_remote("up/t"), Some(("sites/4/up/t".into(), QoS::AtLeastOnce)));
+        assert_eq!(routes.to_local("sites/4/up/t"), None);
+        assert_eq!(routes.to_local("down/go").as_deref(), Some("cloud/go"));
+        assert_eq!(routes.to_remote("cloud/go"), None);
+        assert_eq!(routes.to_remote("a b"), Some(("c".into(), QoS::AtLeastOnce)));
+        assert_eq!(routes.to_local("c").as_deref(), Some("a b"));
+        assert_eq!(routes.to_remote("x").map(|(topic, _)| topic).as_deref(), Some("y"));
+        for text in texts {
+            assert_eq!(parse(text).expect("a route").to_string(), text);
+        }
+    }
+
+    #[test]
+    fn invalid_routes_name_their_problem() {
+        for (text, error) in [
+            ("", RouteError::Syntax),
+            ("\"a out", RouteError::Syntax),
+            ("a out 1 b c d", RouteError::Syntax),
+            ("a up", RouteError::Direction),
+            ("a out 3", RouteError::QoS),
+            ("a out 1 +/", RouteError::Prefix),
+            ("# out 1 site", RouteError::Filter),
+            ("\"\" out 1 a", RouteError::Filter),
+            ("$share/g/a", RouteError::Filter),
+        ] {
+            assert_eq!(parse(text), Err(error), "{text}");
+        }
+    }
+}

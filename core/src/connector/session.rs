@@ -1,0 +1,535 @@
+//! A connector's MQTT session with its own broker.
+
+use super::next_id;
+use crate::codec::{
+    self, AckKind, Connect, FiltersBuf, NamesBuf, Packet, Property, Props, PropsBuf, Publish, Reason,
+    SubOptions, Subscribe, Unsubscribe, Version,
+};
+use crate::conn::message_id;
+use crate::message::QoS;
+use crate::publish::ingress::check_publish;
+use crate::settings::Settings;
+use crate::time::Mono;
+use crate::topic;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use bytes::{Bytes, BytesMut};
+use core::fmt;
+
+/// The session outlives a broker that is down for this long.
+const EXPIRY_SECS: u32 = 30 * 24 * 3600;
+const PING_INTERVAL_MS: u64 = 20_000;
+/// Reading pauses at this many bytes of unconfirmed messages.
+const MAX_PENDING_BYTES: usize = 8 << 20;
+/// Reading pauses at this many messages beyond the window, which bounds only QoS 1.
+const MAX_PENDING_QOS_0: usize = 1000;
+/// Publishing pauses at this many unwritten bytes or unacknowledged messages.
+const MAX_OUTPUT_BYTES: usize = 1 << 20;
+const MAX_UNACKNOWLEDGED: usize = 30_000;
+/// Subscription changes use this packet ID and publishes never do.
+const SUBSCRIPTION_ID: u16 = u16::MAX;
+
+/// The settings of a [`Session`].
+#[derive(Clone, Debug)]
+pub struct SessionOptions {
+    /// The most QoS 1 messages that await the target's acknowledgement.
+    pub window: u16,
+    /// Receives the messages that the target rejects.
+    pub dead_letter_topic: Option<String>,
+    /// The broker's settings, so that a message that would close the connection is dropped instead.
+    pub broker: Arc<Settings>,
+}
+
+/// Why the connection cannot be used any more. A new one resumes the session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionError {
+    /// CONNACK or DISCONNECT had this reason.
+    Closed(Reason),
+    /// The broker refused this filter.
+    Filter(String, Reason),
+    /// A dead letter was not stored.
+    DeadLetter(Reason),
+    /// The broker sent an unexpected packet.
+    Protocol,
+}
+
+impl fmt::Display for SessionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SessionError::Closed(reason) => write!(f, "this broker closed the connector's session: {reason}"),
+            SessionError::Filter(filter, reason) => {
+                write!(f, "this broker refused the filter {filter}: {reason}")
+            }
+            SessionError::DeadLetter(reason) => write!(f, "a dead letter was not stored: {reason}"),
+            SessionError::Protocol => f.write_str("unexpected packet in the connector's session"),
+        }
+    }
+}
+
+/// A message for the target.
+#[derive(Clone, Debug)]
+pub struct Delivery {
+    packet: Bytes,
+    packet_id: u16,
+    received: Mono,
+}
+
+fn decode(packet: &[u8]) -> Option<Packet<'_>> {
+    codec::decode(&codec::cut(packet, u32::MAX).ok()??, Version::V5).ok()
+}
+
+impl Delivery {
+    /// The message.
+    #[must_use]
+    pub fn publish(&self) -> Publish<'_> {
+        match decode(&self.packet) {
+            Some(Packet::Publish(publish)) => publish,
+            _ => unreachable!("a delivery is made from a decoded PUBLISH"),
+        }
+    }
+
+    /// The same for every delivery of a message, on any node. `None` for QoS 0 messages that are not stored.
+    #[must_use]
+    pub fn id(&self) -> Option<u128> {
+        message_id::decode(self.publish().props.subscription_ids())
+    }
+
+    /// The size of its packet.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.packet.len()
+    }
+
+    /// The seconds until it expires, if it does.
+    #[must_use]
+    pub fn expiry(&self, now: Mono) -> Option<u32> {
+        let waited = u32::try_from(now.micros_since(self.received) / 1_000_000).unwrap_or(u32::MAX);
+        self.publish().props.message_expiry().map(|seconds| seconds.saturating_sub(waited))
+    }
+}
+
+/// Message counts since the last [`Session::take_counts`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Acknowledged by the target.
+    pub delivered: u64,
+    /// Received from the target and stored.
+    pub received: u64,
+    /// Rejected by the target and stored under the dead-letter topic.
+    pub dead_lettered: u64,
+    /// Rejected by either side, or expired.
+    pub dropped: u64,
+}
+
+/// The outcome of [`Session::publish`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Inbound {
+    /// The message with this tag was stored or dropped, so the target may forget it.
+    Done(u32),
+    /// The broker cannot store it now, so the target must send it again.
+    Failed(Reason),
+}
+
+/// Why a PUBACK is awaited.
+#[derive(Clone, Copy, Debug)]
+enum Awaited {
+    Inbound(u32),
+    /// An inbound message that was dropped without being sent. It keeps its place among the outcomes.
+    Dropped(u32),
+    /// With the packet ID of the rejected delivery.
+    DeadLetter(u16),
+    Nothing,
+}
+
+/// Whether sending the same message again cannot succeed.
+pub(super) fn is_permanent(reason: Reason) -> bool {
+    matches!(reason, Reason::NOT_AUTHORIZED | Reason::TOPIC_NAME_INVALID | Reason::PAYLOAD_FORMAT_INVALID)
+}
+
+/// The properties that travel with a message.
+pub(super) fn forwarded(props: Props<'_>, expiry: Option<u32>) -> PropsBuf {
+    let travels = |property: &Property<'_>| {
+        !matches!(
+            property,
+            Property::SubscriptionId(_) | Property::TopicAlias(_) | Property::MessageExpiry(_)
+        )
+    };
+    let mut out = PropsBuf::new();
+    for property in props.iter().filter(travels).chain(expiry.map(Property::MessageExpiry)) {
+        // Each was decoded from a packet, so it fits into one.
+        out.push(&property).unwrap_or_default();
+    }
+    out
+}
+
+/// One connection of a connector to its own broker.
+#[derive(Debug)]
+pub struct Session {
+    options: SessionOptions,
+    connected: bool,
+    /// From CONNACK.
+    max_packet: u32,
+    retain_available: bool,
+    max_qos: QoS,
+    /// The filters of the subscription changes that are not acknowledged. Only the first has been sent.
+    changes: VecDeque<(String, Option<SubOptions>)>,
+    output: Vec<u8>,
+    pending: VecDeque<Delivery>,
+    pending_bytes: usize,
+    awaited: VecDeque<Awaited>,
+    outcomes: VecDeque<Inbound>,
+    last_id: u16,
+    ping_at: Mono,
+    counts: Counts,
+    warning: Option<String>,
+}
+
+impl Session {
+    /// A connection whose CONNECT is [`Session::connect_packet`].
+    #[must_use]
+    pub fn new(options: SessionOptions, now: Mono) -> Session {
+        Session {
+            options,
+            connected: false,
+            max_packet: u32::MAX,
+            retain_available: true,
+            max_qos: QoS::AtLeastOnce,
+            changes: VecDeque::new(),
+            output: Vec::new(),
+            pending: VecDeque::new(),
+            pending_bytes: 0,
+            awaited: VecDeque::new(),
+            outcomes: VecDeque::new(),
+            last_id: 0,
+            ping_at: now.after_millis(PING_INTERVAL_MS),
+            counts: Counts::default(),
+            warning: None,
+        }
+    }
+
+    /// The CONNECT that resumes the session. With `discard`, it ends the session instead.
+    #[must_use]
+    pub fn connect_packet(client_id: &str, window: u16, discard: bool) -> Vec<u8> {
+        let mut props = PropsBuf::new();
+        props.push(&Property::SessionExpiry(if discard { 0 } else { EXPIRY_SECS })).unwrap_or_default();
+        props.push(&Property::ReceiveMaximum(window.max(1))).unwrap_or_default();
+        let connect = Connect {
+            version: Version::V5,
+            bridge: false,
+            clean_start: discard,
+            keep_alive: 0,
+            props: props.as_props(),
+            client_id,
+            will: None,
+            username: None,
+            password: None,
+        };
+        let mut packet = Vec::new();
+        Packet::Connect(connect).encode(Version::V5, &mut packet).unwrap_or_default();
+        packet
+    }
+
+    /// Whether CONNACK has arrived and all subscription changes are stored.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.connected && self.changes.is_empty()
+    }
+
+    /// Subscribes to `wanted`, and unsubscribes from the rest of `existing`. With `retained`, a new subscription also
+    /// delivers the current retained messages.
+    pub fn subscribe(&mut self, wanted: &[&str], existing: &[&str], retained: bool) {
+        // QoS 1 even for QoS 0 routes, so that their QoS 1 messages survive an outage.
+        let options = SubOptions {
+            qos: QoS::AtLeastOnce,
+            no_local: true,
+            retain_as_published: true,
+            retain_handling: if retained { 1 } else { 2 },
+        };
+        self.changes.extend(wanted.iter().map(|filter| (filter.to_string(), Some(options))));
+        let removed = existing.iter().filter(|filter| !wanted.contains(filter));
+        self.changes.extend(removed.map(|filter| (filter.to_string(), None)));
+        self.send_change();
+    }
+
+    fn send_change(&mut self) {
+        let Some((filter, options)) = self.changes.front() else { return };
+        let (mut filters, mut names) = (FiltersBuf::new(), NamesBuf::new());
+        let (packet_id, props) = (SUBSCRIPTION_ID, Props::EMPTY);
+        let packet = match options {
+            Some(options) => {
+                filters.push(filter, *options).unwrap_or_default();
+                Packet::Subscribe(Subscribe { packet_id, props, filters: filters.as_filters() })
+            }
+            None => {
+                names.push(filter).unwrap_or_default();
+                Packet::Unsubscribe(Unsubscribe { packet_id, props, filters: names.as_names() })
+            }
+        };
+        packet.encode(Version::V5, &mut self.output).unwrap_or_default();
+    }
+
+    /// Whether the caller should read from the broker. While it does not, the backlog stays in the log.
+    #[must_use]
+    pub fn wants_input(&self) -> bool {
+        self.pending_bytes < MAX_PENDING_BYTES
+            && self.pending.len() < usize::from(self.options.window) + MAX_PENDING_QOS_0
+    }
+
+    /// Consumes the complete packets at the start of `input`.
+    ///
+    /// # Errors
+    /// The connection cannot be used any more.
+    pub fn receive(&mut self, now: Mono, input: &mut BytesMut) -> Result<(), SessionError> {
+        while let Some(frame) = codec::cut(input, u32::MAX).map_err(|_| SessionError::Protocol)? {
+            let packet = input.split_to(frame.total).freeze();
+            match decode(&packet).ok_or(SessionError::Protocol)? {
+                Packet::Publish(Publish { packet_id, .. }) => {
+                    self.pending_bytes += packet.len();
+                    self.pending.push_back(Delivery { packet, packet_id, received: now });
+                }
+                Packet::PubAck(ack) => self.acknowledged(ack.reason)?,
+                Packet::ConnAck(ack) if ack.code.is_error() => return Err(SessionError::Closed(ack.code)),
+                Packet::ConnAck(ack) => {
+                    self.connected = true;
+                    self.max_packet = ack.props.maximum_packet_size().unwrap_or(u32::MAX);
+                    self.retain_available = ack.props.retain_available().unwrap_or(true);
+                    if ack.props.maximum_qos() == Some(0) {
+                        self.max_qos = QoS::AtMostOnce;
+                    }
+                }
+                Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
+                    let (filter, _) = self.changes.pop_front().ok_or(SessionError::Protocol)?;
+                    if let Some(code) =
+                        ack.codes.first().map(|code| Reason(*code)).filter(|code| code.is_error())
+                    {
+                        return Err(SessionError::Filter(filter, code));
+                    }
+                    self.send_change();
+                }
+                Packet::Disconnect(packet) => return Err(SessionError::Closed(packet.reason)),
+                Packet::PingResp => {}
+                _ => return Err(SessionError::Protocol),
+            }
+        }
+        Ok(())
+    }
+
+    /// The broker acknowledges publishes in order.
+    fn acknowledged(&mut self, reason: Reason) -> Result<(), SessionError> {
+        let retry = reason.is_error() && !is_permanent(reason);
+        let awaited = self.awaited.pop_front().ok_or(SessionError::Protocol)?;
+        let counter = match awaited {
+            Awaited::Inbound(_) if retry => {
+                self.outcomes.push_back(Inbound::Failed(reason));
+                None
+            }
+            Awaited::DeadLetter(_) if retry => return Err(SessionError::DeadLetter(reason)),
+            Awaited::Inbound(tag) => {
+                self.outcomes.push_back(Inbound::Done(tag));
+                Some(&mut self.counts.received)
+            }
+            Awaited::DeadLetter(packet_id) => {
+                self.acknowledge(packet_id);
+                Some(&mut self.counts.dead_lettered)
+            }
+            Awaited::Dropped(_) | Awaited::Nothing => None,
+        };
+        match counter {
+            Some(_) if reason.is_error() => {
+                self.count_drop(format!("this broker refused a message: {reason}"))
+            }
+            Some(counter) => *counter += 1,
+            None => {}
+        }
+        self.release_dropped();
+        Ok(())
+    }
+
+    fn release_dropped(&mut self) {
+        while let Some(Awaited::Dropped(tag)) = self.awaited.front() {
+            self.outcomes.push_back(Inbound::Done(*tag));
+            self.awaited.pop_front();
+        }
+    }
+
+    fn count_drop(&mut self, why: String) {
+        self.counts.dropped += 1;
+        self.warning = Some(why);
+    }
+
+    fn acknowledge(&mut self, packet_id: u16) {
+        if packet_id != 0 {
+            codec::put_ack(AckKind::PubAck, packet_id, Reason::SUCCESS, Version::V5, &mut self.output);
+        }
+    }
+
+    /// The bytes to write to the broker.
+    pub fn take_output(&mut self, now: Mono) -> Vec<u8> {
+        if now >= self.ping_at {
+            self.ping_at = now.after_millis(PING_INTERVAL_MS);
+            Packet::PingReq.encode(Version::V5, &mut self.output).unwrap_or_default();
+        }
+        core::mem::take(&mut self.output)
+    }
+
+    /// The messages that the target has yet to acknowledge, oldest first.
+    #[must_use]
+    pub const fn pending(&self) -> &VecDeque<Delivery> {
+        &self.pending
+    }
+
+    /// When the oldest pending message arrived.
+    #[must_use]
+    pub fn oldest(&self) -> Option<Mono> {
+        self.pending.front().map(|delivery| delivery.received)
+    }
+
+    fn pop(&mut self) -> Option<Delivery> {
+        let delivery = self.pending.pop_front()?;
+        self.pending_bytes -= delivery.size();
+        Some(delivery)
+    }
+
+    /// The target has acknowledged the oldest pending message.
+    pub fn confirm(&mut self) {
+        self.counts.delivered += u64::from(!self.pending.is_empty());
+        self.skip();
+    }
+
+    /// The oldest pending message is not meant for the target.
+    pub fn skip(&mut self) {
+        if let Some(delivery) = self.pop() {
+            self.acknowledge(delivery.packet_id);
+        }
+    }
+
+    /// The oldest pending message expired before it could be sent.
+    pub fn expire(&mut self) {
+        self.counts.dropped += 1;
+        self.skip();
+    }
+
+    /// The target will never accept the oldest pending message. It is acknowledged once its dead letter is stored.
+    pub fn reject(&mut self, why: &str) {
+        let Some(delivery) = self.pop() else { return };
+        let original = delivery.publish();
+        let why_here = format!("a message on {} was rejected: {why}", original.topic);
+        if let Some(topic) = self.options.dead_letter_topic.clone() {
+            let mut props = forwarded(original.props, None);
+            for (name, value) in [("mast-topic", original.topic), ("mast-error", why)] {
+                props.push(&Property::UserProperty(name, value)).unwrap_or_default();
+            }
+            let letter = Publish { topic: &topic, retain: false, props: props.as_props(), ..original };
+            if self.send(letter, QoS::AtLeastOnce, Awaited::DeadLetter(delivery.packet_id)).is_ok() {
+                self.warning = Some(why_here);
+                return;
+            }
+        }
+        self.count_drop(why_here);
+        self.acknowledge(delivery.packet_id);
+    }
+
+    /// Whether there is room for [`Session::publish`].
+    #[must_use]
+    pub fn can_publish(&self) -> bool {
+        self.output.len() < MAX_OUTPUT_BYTES && self.awaited.len() < MAX_UNACKNOWLEDGED
+    }
+
+    /// Publishes a message from the target. Unless it has QoS 0, [`Session::take_outcome`] returns `tag` later.
+    pub fn publish(&mut self, publish: Publish<'_>, tag: u32) {
+        let props = forwarded(publish.props, publish.props.message_expiry());
+        let qos = publish.qos.min(QoS::AtLeastOnce);
+        match self.send(Publish { props: props.as_props(), ..publish }, qos, Awaited::Inbound(tag)) {
+            Ok(()) => self.counts.received += u64::from(qos == QoS::AtMostOnce),
+            Err(why) => {
+                self.drop_inbound(qos, tag, &format!("a message for {} was dropped: {why}", publish.topic))
+            }
+        }
+    }
+
+    /// Counts a message from the target that cannot be published. Its outcome is reported like any other.
+    pub fn drop_inbound(&mut self, qos: QoS, tag: u32, why: &str) {
+        self.count_drop(why.into());
+        if qos > QoS::AtMostOnce {
+            self.awaited.push_back(Awaited::Dropped(tag));
+            self.release_dropped();
+        }
+    }
+
+    /// Publishes the retained state of the connection to the target: `1` or `0`.
+    pub fn publish_state(&mut self, topic: &str, connected: bool) {
+        let state = state_message(topic, connected);
+        if let Err(why) = self.send(state, QoS::AtLeastOnce, Awaited::Nothing) {
+            self.warn(format!("cannot publish the state on {topic}: {why}"));
+        }
+    }
+
+    fn send(&mut self, publish: Publish<'_>, qos: QoS, awaited: Awaited) -> Result<(), &'static str> {
+        if qos > self.max_qos {
+            return Err("the tenant's QoS limit is 0");
+        }
+        let packet_id =
+            if qos == QoS::AtMostOnce { 0 } else { next_id(self.last_id % (SUBSCRIPTION_ID - 1)) };
+        let retain = publish.retain && self.retain_available;
+        let publish = Publish { dup: false, qos, packet_id, retain, ..publish };
+        topic::check_name(publish.topic, &self.options.broker.topic_limits).map_err(|error| error.why())?;
+        check_publish(&self.options.broker, &publish, publish.topic, true)
+            .map_err(|violation| violation.why)?;
+        let packet = Packet::Publish(publish);
+        if packet.encoded_len(Version::V5) > self.max_packet as usize {
+            return Err("it exceeds this broker's maximum packet size");
+        }
+        packet.encode(Version::V5, &mut self.output).map_err(|_| "it cannot be encoded")?;
+        if packet_id != 0 {
+            self.last_id = packet_id;
+            self.awaited.push_back(awaited);
+        }
+        Ok(())
+    }
+
+    /// The next outcome of [`Session::publish`], in the order of the calls.
+    pub fn take_outcome(&mut self) -> Option<Inbound> {
+        self.outcomes.pop_front()
+    }
+
+    /// Discards the outcomes of earlier publishes, because their connection to the target has ended.
+    pub fn forget_outcomes(&mut self) {
+        self.outcomes.clear();
+        self.awaited.retain(|awaited| !matches!(awaited, Awaited::Dropped(_)));
+        for awaited in self.awaited.iter_mut().filter(|awaited| matches!(awaited, Awaited::Inbound(_))) {
+            *awaited = Awaited::Nothing;
+        }
+    }
+
+    /// The largest packet that the broker accepts.
+    #[must_use]
+    pub const fn max_packet(&self) -> u32 {
+        self.max_packet
+    }
+
+    /// Reports a problem that does not stop the connector.
+    pub fn warn(&mut self, warning: String) {
+        self.warning = Some(warning);
+    }
+
+    /// Resets the counts, and returns them with the latest warning.
+    pub fn take_counts(&mut self) -> (Counts, Option<String>) {
+        (core::mem::take(&mut self.counts), self.warning.take())
+    }
+}
+
+/// The retained message that reports whether a connector is connected.
+pub(super) fn state_message(topic: &str, connected: bool) -> Publish<'_> {
+    Publish {
+        dup: false,
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        topic,
+        packet_id: 0,
+        props: Props::EMPTY,
+        payload: if connected { b"1" } else { b"0" },
+    }
+}

@@ -1,0 +1,109 @@
+//! The life of one connector on this node: resume its session, update its subscriptions, and deliver.
+
+use crate::accept::local::{self, LocalClient};
+use crate::admin::Admin;
+use crate::config::connector::{Connector, ConnectorType};
+use crate::connector::{self, Link, LinkError, Status, Target};
+use mast_core::ask::{Answer, Ask};
+use mast_core::codec::{Packet, Reason};
+use mast_core::connector::{CONNECTOR_PREFIX, EVENT_TOPIC, Session, SessionError, SessionOptions};
+use mast_core::identity::{Claims, ClientType, Identity};
+use mast_core::ids::TenantId;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+const SOURCE: &str = "connector";
+/// The pause before a session that failed is resumed.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+
+/// The client ID of a connector's session.
+pub(in crate::admin) fn client_id(name: &str) -> String {
+    format!("{CONNECTOR_PREFIX}{name}")
+}
+
+/// An application and a superuser of its tenant, so only the node's rules apply.
+fn identity(tenant: TenantId) -> Identity {
+    let claims =
+        Claims { superuser: true, ..Claims::default() }.with_client_type(Some(ClientType::Application));
+    Identity { claims, ..Identity::new(tenant, Some("$connector".into())) }
+}
+
+/// Runs a connector until its session ends. The task returns whether another edge took it over. `None` if its tenant is
+/// not served.
+pub(super) fn spawn(
+    admin: &Arc<Admin>,
+    target: &Arc<Target>,
+    status: &Arc<Status>,
+    ready: watch::Sender<bool>,
+) -> Option<JoinHandle<bool>> {
+    let tenant = admin.control.tenant(&target.connector.tenant)?;
+    let runtime = connector::runtime()
+        .map_err(|error| status.stop(Some((format!("cannot start a thread: {error}"), admin.now()))))
+        .ok()?;
+    let (admin, target, status) = (Arc::clone(admin), Arc::clone(target), Arc::clone(status));
+    Some(runtime.spawn(async move {
+        let error = run(&admin, tenant, &target, &status, ready).await;
+        let moved = [Reason::SESSION_TAKEN_OVER, Reason::USE_ANOTHER_SERVER, Reason::SERVER_MOVED, Reason::SERVER_SHUTTING_DOWN];
+        let taken_over = matches!(&error, LinkError::Session(SessionError::Closed(reason)) if moved.contains(reason));
+        let text = error.to_string();
+        if !taken_over && status.snapshot().last_error.is_none_or(|(last, _)| last != text) {
+            tracing::warn!(tenant = target.connector.tenant, connector = target.connector.name, %error, "connector interrupted; restarting it");
+        }
+        status.stop((!taken_over).then(|| (text, admin.now())));
+        tokio::time::sleep(RESTART_PAUSE).await;
+        taken_over
+    }))
+}
+
+async fn run(
+    admin: &Admin,
+    tenant: TenantId,
+    target: &Arc<Target>,
+    status: &Arc<Status>,
+    ready: watch::Sender<bool>,
+) -> LinkError {
+    let Connector { name, keys, routes, events, kind, .. } = &target.connector;
+    let (client, acceptor) = (client_id(name), admin.control.acceptor());
+    let connect = Session::connect_packet(&client, keys.window, false);
+    let stream = match local::attach(acceptor, identity(tenant), &connect, SOURCE) {
+        Ok(stream) => stream,
+        Err(error) => return error.into(),
+    };
+    let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
+    let options =
+        SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
+    let link = Link::new(options, &target.connector, Arc::clone(status), admin.clock);
+    let work = async {
+        link.wait(|session| session.is_ready().then_some(())).await;
+        let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
+        let Ok((Answer::Subscriptions { subscriptions, .. }, _)) = admin.ask_of(tenant, &client, ask).await
+        else {
+            return LinkError::Io(io::Error::other("its subscriptions cannot be read"));
+        };
+        let existing = Vec::from_iter(subscriptions.iter().map(|subscription| &*subscription.filter));
+        let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
+        link.update(|session| session.subscribe(&wanted, &existing, *kind == ConnectorType::Mqtt));
+        let report = async {
+            link.wait(|session| session.is_ready().then_some(())).await;
+            ready.send_replace(true);
+        };
+        match tokio::join!(report, connector::deliver(&link, target)).1 {}
+    };
+    tokio::select! {
+        error = link.pump(stream) => error,
+        error = work => error,
+    }
+}
+
+/// Ends a connector's session, on whichever edge it is, and with it the backlog.
+pub(in crate::admin) async fn discard_session(admin: &Admin, tenant: TenantId, name: &str) -> io::Result<()> {
+    let connect = Session::connect_packet(&client_id(name), 1, true);
+    let mut client = LocalClient::with(admin.control.acceptor(), identity(tenant), &connect, SOURCE)?;
+    match local::decode(&client.receive().await?) {
+        Some(Packet::ConnAck(ack)) if ack.code.is_error() => Err(io::Error::other(ack.code.to_string())),
+        _ => Ok(()),
+    }
+}

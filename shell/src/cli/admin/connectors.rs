@@ -1,0 +1,135 @@
+//! `mast connector`: bridges and integrations.
+
+use super::args::{Access, Of};
+use super::http::escape;
+use crate::cli::Failure;
+use clap::{Args, Subcommand};
+use serde_json::{Map, Value, json};
+
+/// Keys that take several values.
+const LISTS: [&str; 4] = ["url", "topics", "events", "headers"];
+
+#[derive(Debug, Args)]
+pub struct ConnectorArgs {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    of: Of,
+    #[command(subcommand)]
+    command: ConnectorCommand,
+}
+
+#[derive(Debug, Args)]
+struct Named {
+    /// Connector name.
+    name: String,
+}
+
+#[derive(Debug, Args)]
+struct WithSettings {
+    /// Connector name.
+    name: String,
+    /// Keys of [tenant.<name>.connector.<name>]. Repeat a key for a list. KEY=@FILE reads the value from a file,
+    /// KEY=@@TEXT is a value that starts with @, and KEY= removes the key.
+    #[arg(required = true, value_name = "KEY=VALUE")]
+    settings: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum ConnectorCommand {
+    /// List a tenant's connectors with their state and backlog.
+    List,
+    /// Show a connector.
+    Show(Named),
+    /// Create a connector, such as: create hook url=https://example.com/mqtt 'topics=sensors/#'
+    Create(WithSettings),
+    /// Change some of a connector's settings.
+    Set(WithSettings),
+    /// Check that the target accepts a connection. Exits with 1 if it does not.
+    Test(Named),
+    /// Resume a disabled connector.
+    Enable(Named),
+    /// Stop contacting the target. The backlog is kept.
+    Disable(Named),
+    /// Delete a connector and its backlog.
+    Delete(Named),
+}
+
+fn body(arguments: &[String]) -> Result<Value, Failure> {
+    let mut settings = Map::new();
+    for argument in arguments {
+        let (key, text) =
+            argument.split_once('=').ok_or_else(|| Failure::usage("write each setting as KEY=VALUE"))?;
+        let text = match text.strip_prefix('@') {
+            Some(path) if !path.starts_with('@') => {
+                let read = crate::user_file::read_text(path)
+                    .map_err(|error| Failure::new(format!("{path}: {error}")))?;
+                read.trim_end_matches('\n').to_owned()
+            }
+            rest => rest.unwrap_or(text).to_owned(),
+        };
+        // Commas can be part of a topic or header, but not of an event's name.
+        let items = text.split(|c| c == '\n' || c == ',' && key == "events").map(|item| json!(item.trim()));
+        match settings.entry(key).or_insert(Value::Null) {
+            value if text.is_empty() => *value = Value::Null,
+            Value::Array(earlier) => earlier.extend(items),
+            value if LISTS.contains(&key) => *value = items.collect(),
+            value => *value = json!(text),
+        }
+    }
+    Ok(json!({ "settings": settings }))
+}
+
+pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
+    let job = args.access.job()?;
+    let base = format!("{}/connectors", args.of.base(&job)?);
+    let at = |name: &str| format!("{base}/{}", escape(name));
+    let enable =
+        |name: &str, on: bool| job.send("PATCH", &at(name), Some(&json!({ "settings": { "enabled": on } })));
+    match args.command {
+        ConnectorCommand::List => {
+            let columns = [
+                "name",
+                "type",
+                "state",
+                "node",
+                "backlog",
+                "oldest",
+                "delivered",
+                "received",
+                "dropped",
+                "last_error",
+            ];
+            job.list(&base, &columns, u64::MAX)
+        }
+        ConnectorCommand::Show(Named { name }) => job.get(&at(&name)),
+        ConnectorCommand::Create(WithSettings { name, settings }) => {
+            if job.client.send("GET", &at(&name), None).is_ok() {
+                return Err(Failure::new(format!(
+                    "the connector {name} already exists; change it with `mast connector set`"
+                )));
+            }
+            job.send("PUT", &at(&name), Some(&body(&settings)?))
+        }
+        ConnectorCommand::Set(WithSettings { name, settings }) => {
+            job.send("PATCH", &at(&name), Some(&body(&settings)?))
+        }
+        ConnectorCommand::Test(Named { name }) => {
+            let outcome = job.client.send("POST", &format!("{}/test", at(&name)), None)?;
+            let failed = outcome["addresses"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|tested| !tested["error"].is_null());
+            let errors = failed.map(|tested| {
+                format!("{}: {}", super::show::cell(&tested["address"]), super::show::cell(&tested["error"]))
+            });
+            let errors = Vec::from_iter(errors).join("; ");
+            job.show(&if job.json { outcome.clone() } else { json!({ "ok": outcome["ok"] }) })?;
+            if errors.is_empty() { Ok(()) } else { Err(Failure::new(errors)) }
+        }
+        ConnectorCommand::Enable(Named { name }) => enable(&name, true),
+        ConnectorCommand::Disable(Named { name }) => enable(&name, false),
+        ConnectorCommand::Delete(Named { name }) => job.send("DELETE", &at(&name), None),
+    }
+}

@@ -1,0 +1,113 @@
+//! The loop that webhooks, Kafka and NATS share: take a batch from the session, send it, and confirm it.
+
+use super::record::{Outcome, Record};
+use super::{Failure, Link, State, Target};
+use mast_core::connector::Session;
+use std::convert::Infallible;
+
+/// Kafka's default limit is 1 MiB per batch, and many HTTP servers have the same.
+const MAX_BATCH_BYTES: usize = 512 << 10;
+
+/// A connected target.
+pub(super) trait Sink: Send + Sized {
+    /// Sends the pending records and sets their outcomes. It must not send a record after an earlier one with the same
+    /// key has failed, unless it leaves both pending.
+    fn send(&mut self, batch: &mut [Record]) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Sends batches until one fails. That batch stays in `batch`, so the next attempt repeats only its pending records.
+    fn run(
+        mut self,
+        link: &Link,
+        target: &Target,
+        batch: &mut Vec<Record>,
+    ) -> impl Future<Output = Result<Infallible, Failure>> + Send {
+        async move {
+            loop {
+                if batch.is_empty() {
+                    link.set_state(State::Connected);
+                    *batch = link.wait(|session| take(session, link, target)).await;
+                }
+                let sent = self.send(batch).await;
+                link.update(|session| settle(session, batch));
+                sent?;
+            }
+        }
+    }
+}
+
+fn take(session: &Session, link: &Link, target: &Target) -> Option<Vec<Record>> {
+    let (mut batch, mut bytes, now) = (Vec::new(), 0, link.now());
+    for delivery in session.pending().iter().take(target.connector.keys.batch) {
+        let record = Record::new(&target.connector, delivery, now);
+        bytes += record.body.len().max(delivery.size());
+        if bytes > MAX_BATCH_BYTES && !batch.is_empty() {
+            break;
+        }
+        batch.push(record);
+    }
+    (!batch.is_empty()).then_some(batch)
+}
+
+/// Advances the session over the finished records at the front of the batch.
+fn settle(session: &mut Session, batch: &mut Vec<Record>) {
+    let finished = batch.iter().take_while(|record| !record.is_pending()).count();
+    for record in batch.drain(..finished) {
+        match record.outcome {
+            Outcome::Delivered => session.confirm(),
+            Outcome::Rejected(why) => session.reject(&why),
+            Outcome::Expired => session.expire(),
+            Outcome::Skipped | Outcome::Pending => session.skip(),
+        }
+    }
+}
+
+/// Sends one group of records in a single request.
+pub(super) trait Request: Send {
+    /// Returns the reason if the target will never accept this group.
+    fn request(
+        &mut self,
+        records: &[&mut Record],
+    ) -> impl Future<Output = Result<Option<String>, Failure>> + Send;
+
+    /// Sends `records` in order, `size` at a time. A rejected group is halved until the culprits are found.
+    fn send_all(
+        &mut self,
+        mut records: Vec<&mut Record>,
+        size: usize,
+    ) -> impl Future<Output = Result<(), Failure>> + Send {
+        async move {
+            let (mut at, mut count) = (0, size);
+            while at < records.len() {
+                let end = records.len().min(at + count);
+                let outcome = match self.request(&records[at..end]).await? {
+                    Some(_) if end - at > 1 => {
+                        count = (end - at) / 2;
+                        continue;
+                    }
+                    Some(why) => Outcome::Rejected(why),
+                    None => Outcome::Delivered,
+                };
+                records[at..end].iter_mut().for_each(|record| record.outcome = outcome.clone());
+                (at, count) = (end, size.min(2 * count));
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Divides the pending records among `lanes`, and sends those concurrently.
+pub(super) async fn send_in_lanes<R: Request>(
+    lanes: &mut [R],
+    batch: &mut [Record],
+    size: usize,
+    hash: impl Fn(&Record) -> usize,
+) -> Result<(), Failure> {
+    let mut groups: Vec<Vec<&mut Record>> = lanes.iter().map(|_| Vec::new()).collect();
+    for record in batch.iter_mut().filter(|record| record.is_pending()) {
+        groups[hash(record) % lanes.len()].push(record);
+    }
+    let sends =
+        Vec::from_iter(lanes.iter_mut().zip(groups).map(|(lane, records)| lane.send_all(records, size)));
+    let failures = futures_util::future::join_all(sends).await.into_iter().filter_map(Result::err);
+    failures.max_by_key(|failure| failure.retry_after).map_or(Ok(()), Err)
+}

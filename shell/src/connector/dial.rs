@@ -1,0 +1,100 @@
+//! Opens connections to a target, within the destinations that its connector may reach.
+
+use super::{Failure, Target};
+use crate::config::connector::{Address, ConnectorKeys};
+use crate::config::destinations::Destination;
+use crate::listen::outbound::{self, HostCheck, Io};
+use crate::user_file::pki::{Pem, PkiError};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+/// The destinations that a connector may reach.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Reach {
+    /// The global operator chose its addresses.
+    Anywhere,
+    /// A tenant chose them.
+    Only(Vec<Destination>),
+}
+
+impl Reach {
+    /// The permitted addresses of a host. Callers connect to these, so a second lookup cannot return others.
+    pub async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Failure> {
+        let lookup = tokio::net::lookup_host((host, port));
+        let Reach::Only(allowed) = self else {
+            return lookup.await.map(Vec::from_iter).map_err(Failure::new);
+        };
+        let resolved = if allowed.is_empty() { None } else { lookup.await.ok() };
+        let is_allowed = |address: &SocketAddr| allowed.iter().any(|entry| entry.allows(host, *address));
+        let permitted = Vec::from_iter(resolved.into_iter().flatten().filter(is_allowed));
+        // The same error for an unknown name, so that a tenant cannot probe internal DNS.
+        if permitted.is_empty() {
+            Err(Failure::new("the destination is unknown or not in connectors.allow"))
+        } else {
+            Ok(permitted)
+        }
+    }
+
+    pub(super) async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, Failure> {
+        let stream = TcpStream::connect(&self.resolve(host, port).await?[..]).await.map_err(Failure::new)?;
+        stream.set_nodelay(true).map_err(Failure::new)?;
+        Ok(stream)
+    }
+}
+
+fn load<T>(
+    key: &str,
+    (text, file): (&Option<String>, &Option<PathBuf>),
+    parse: impl FnOnce(Pem) -> Result<T, PkiError>,
+) -> Result<Option<T>, Failure> {
+    let (pem, place) = match (text, file) {
+        (Some(text), _) => (Pem::decode(text.as_bytes()), key.to_owned()),
+        (None, Some(file)) => (Pem::read(file), format!("{key}_file")),
+        (None, None) => return Ok(None),
+    };
+    pem.and_then(parse).map(Some).map_err(|error| Failure::new(format!("{place}: {error}")))
+}
+
+pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
+    ServerName::try_from(host.to_owned()).map_err(|_| Failure::new("the host name is not valid for TLS"))
+}
+
+/// `expected` is the name to verify if the client library is given an IP address in its place.
+pub(super) fn tls_config(
+    keys: &ConnectorKeys,
+    expected: Option<ServerName<'static>>,
+) -> Result<ClientConfig, Failure> {
+    let authorities = load("ca", (&keys.ca, &keys.ca_file), Pem::certificates)?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(
+        authorities.unwrap_or_else(|| rustls_native_certs::load_native_certs().certs),
+    );
+    if roots.is_empty() {
+        return Err(Failure::new(
+            "there is no usable CA certificate: set ca, or install the package ca-certificates",
+        ));
+    }
+    let chain = load("cert", (&keys.cert, &keys.cert_file), Pem::certificates)?;
+    let key = load("key", (&keys.key, &keys.key_file), Pem::private_key)?;
+    let check =
+        if keys.verify_host { expected.map_or(HostCheck::Dialled, HostCheck::Named) } else { HostCheck::Off };
+    let mut config = outbound::tls_config(roots, check, chain.zip(key))
+        .map_err(|error| Failure::new(format!("TLS: {error}")))?;
+    config.alpn_protocols = keys.alpn.iter().map(|protocol| protocol.clone().into_bytes()).collect();
+    Ok(config)
+}
+
+/// Opens a TCP connection, with TLS if the address asks for it.
+pub(super) async fn open(target: &Target, address: &Address) -> Result<Box<dyn Io>, Failure> {
+    let stream = target.reach.connect(&address.host, address.port).await?;
+    if !address.tls {
+        return Ok(Box::new(stream));
+    }
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(tls_config(&target.connector.keys, None)?));
+    let stream = connector.connect(server_name(&address.host)?, stream).await;
+    Ok(Box::new(stream.map_err(|error| Failure::new(format!("TLS: {error}")))?))
+}

@@ -1,0 +1,175 @@
+//! Webhooks. Redirects are not followed, and only the configured URL is requested.
+
+use super::batches::{Request, Sink, send_in_lanes};
+use super::record::{Record, is_json};
+use super::{Failure, Target, dial};
+use crate::config::connector::Address;
+use crate::driver::clock::Clock;
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT};
+use hyper::{HeaderMap, StatusCode};
+use hyper_util::rt::TokioIo;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::task::JoinSet;
+
+/// A longer response is not read, and its connection is not reused.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+pub(super) struct Webhook {
+    lanes: Vec<Lane>,
+    /// Records per request.
+    size: usize,
+}
+
+/// One connection, with one request at a time.
+struct Lane {
+    target: Arc<Target>,
+    address: Address,
+    connection: Option<Connection>,
+}
+
+/// The set holds the connection's task, which ends with it.
+type Connection = (SendRequest<Full<Bytes>>, JoinSet<hyper::Result<()>>);
+
+impl Webhook {
+    pub async fn open(target: &Arc<Target>, address: &Address) -> Result<Webhook, Failure> {
+        let keys = &target.connector.keys;
+        let lane = |_| Lane { target: Arc::clone(target), address: address.clone(), connection: None };
+        let mut lanes: Vec<Lane> = (0..keys.concurrency).map(lane).collect();
+        target.timed(lanes[0].connect()).await?;
+        Ok(Webhook { lanes, size: if is_json(&target.connector) { keys.batch } else { 1 } })
+    }
+}
+
+impl Sink for Webhook {
+    async fn send(&mut self, batch: &mut [Record]) -> Result<(), Failure> {
+        let hash = |record: &Record| crc32fast::hash(record.order_key().as_bytes()) as usize;
+        send_in_lanes(&mut self.lanes, batch, self.size, hash).await
+    }
+}
+
+impl Lane {
+    async fn connect(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, Failure> {
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => {
+                let stream = TokioIo::new(dial::open(&self.target, &self.address).await?);
+                let (sender, connection) = http1::handshake(stream).await.map_err(Failure::new)?;
+                (sender, JoinSet::from_iter([connection]))
+            }
+        };
+        Ok(&mut self.connection.insert(connection).0)
+    }
+
+    fn build(&self, records: &[&mut Record]) -> Result<hyper::Request<Full<Bytes>>, hyper::http::Error> {
+        let (connector, mut headers) = (&self.target.connector, HeaderMap::new());
+        let keys = &connector.keys;
+        let (body, content_type) = match records {
+            [record] if !is_json(connector) => {
+                for (name, value) in record.escaped_headers() {
+                    headers.try_append(HeaderName::try_from(name)?, HeaderValue::try_from(value)?)?;
+                }
+                (
+                    record.body.clone(),
+                    if record.client.is_some() { "application/json" } else { "application/octet-stream" },
+                )
+            }
+            _ => {
+                let bodies: Vec<&[u8]> = records.iter().map(|record| &*record.body).collect();
+                ([b"[", &*bodies.join(&b','), b"]"].concat().into(), "application/json")
+            }
+        };
+        let authority = self.address.authority();
+        let host =
+            authority.strip_suffix(if self.address.tls { ":443" } else { ":80" }).unwrap_or(&authority);
+        headers.insert(HOST, host.try_into()?);
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert(USER_AGENT, HeaderValue::from_static(concat!("mast/", env!("CARGO_PKG_VERSION"))));
+        if let Some(token) = &keys.token {
+            headers.insert(AUTHORIZATION, format!("Bearer {token}").try_into()?);
+        } else if let Some(user) = &keys.username {
+            let login = STANDARD.encode(format!("{user}:{}", keys.password.as_deref().unwrap_or_default()));
+            headers.insert(AUTHORIZATION, format!("Basic {login}").try_into()?);
+        }
+        if let Some(secret) = &keys.hmac_secret {
+            headers.insert("mast-signature", signature(secret, Clock::wall().0 / 1000, &body).try_into()?);
+        }
+        for (name, value) in keys.headers.iter().filter_map(|text| crate::auth::http::header(text)) {
+            // Only the body decides how the request is framed.
+            if !["content-length", "transfer-encoding"].contains(&name.as_str()) {
+                headers.insert(name, value);
+            }
+        }
+        let mut request = hyper::Request::post(&self.address.path).body(Full::new(body))?;
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+
+    async fn exchange(
+        &mut self,
+        request: hyper::Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, HeaderMap), Failure> {
+        let sender = self.connect().await?;
+        sender.ready().await.map_err(Failure::new)?;
+        let (head, body) = sender.send_request(request).await.map_err(Failure::new)?.into_parts();
+        if Limited::new(body, MAX_RESPONSE_BYTES).collect().await.is_err() {
+            self.connection = None;
+        }
+        Ok((head.status, head.headers))
+    }
+}
+
+impl Request for Lane {
+    async fn request(&mut self, records: &[&mut Record]) -> Result<Option<String>, Failure> {
+        let Ok(request) = self.build(records) else {
+            return Ok(Some("its properties do not fit into HTTP headers".into()));
+        };
+        let (target, reused) = (Arc::clone(&self.target), self.connection.is_some());
+        let exchange = async {
+            match self.exchange(request.clone()).await {
+                // The server may have closed the idle connection.
+                Err(_) if reused => {
+                    self.connection = None;
+                    self.exchange(request).await
+                }
+                outcome => outcome,
+            }
+        };
+        let (status, headers) = target.timed(exchange).await?;
+        match status.as_u16() {
+            200..300 => Ok(None),
+            // These are about the message. Other statuses are about the endpoint, so its messages must wait.
+            400 | 413 | 415 | 422 | 431 => Ok(Some(format!("HTTP status {status}"))),
+            _ => Err(Failure {
+                message: format!("HTTP status {status}"),
+                retry_after: retry_after(&headers).unwrap_or_default(),
+            }),
+        }
+    }
+}
+
+fn signature(secret: &str, seconds: u64, body: &[u8]) -> String {
+    let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()));
+    context.update(format!("{seconds}.").as_bytes());
+    context.update(body);
+    let digits: String = context.sign().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("t={seconds},v1={digits}")
+}
+
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let until = || {
+        httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(UNIX_EPOCH + Duration::from_millis(Clock::wall().0))
+            .ok()
+    };
+    text.parse().ok().map(Duration::from_secs).or_else(until).map(|pause| pause.min(MAX_RETRY_AFTER))
+}

@@ -1,0 +1,150 @@
+//! The I/O of connectors: MQTT bridges, webhooks, Kafka and NATS.
+//!
+//! A [`Link`] holds a connector's session with this broker. [`deliver`] moves its messages to and from the target,
+//! and reconnects for as long as the link lives.
+
+mod batches;
+mod dial;
+mod http;
+mod kafka;
+mod link;
+mod mqtt;
+mod nats;
+mod record;
+mod socks;
+mod status;
+
+pub(crate) use dial::Reach;
+pub(crate) use link::{Link, LinkError};
+pub(crate) use status::{Snapshot, State, Status};
+
+use crate::config::connector::{Address, Connector, ConnectorType};
+use batches::Sink;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::Instant;
+
+/// Connectors have their own threads, so that a large backlog does not delay logins.
+static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4);
+    Builder::new_multi_thread().worker_threads(threads).thread_name("mast-connector").enable_all().build()
+});
+
+pub(crate) fn runtime() -> Result<&'static Runtime, &'static std::io::Error> {
+    RUNTIME.as_ref()
+}
+
+/// A connector with the node's settings that it depends on.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Target {
+    pub connector: Connector,
+    pub reach: Reach,
+    /// Identifies the connector to the target. It is the same on every edge.
+    pub identity: String,
+    /// `cluster.name`, which prefixes the NATS subjects and streams that connectors must not touch.
+    pub cluster: String,
+}
+
+/// Why an attempt ended. Its message is shown to the tenant, so it never contains a response body.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct Failure {
+    message: String,
+    /// The pause that the target asked for.
+    retry_after: Duration,
+}
+
+impl Failure {
+    fn new(message: impl Display) -> Failure {
+        Failure { message: message.to_string(), retry_after: Duration::ZERO }
+    }
+}
+
+impl Target {
+    /// Bounds one step of talking to the target by the connector's timeout.
+    async fn timed<T>(&self, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        let outcome = tokio::time::timeout(self.connector.keys.timeout, step).await;
+        outcome.unwrap_or_else(|_| Err(Failure::new("timed out")))
+    }
+
+    /// Checks the certificates and credentials without contacting the target.
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.connector.addresses.iter().any(|address| address.tls) {
+            dial::tls_config(&self.connector.keys, None)?;
+        }
+        nats::check(self)
+    }
+
+    /// Connects to each address and logs in, without sending a message. Returns each one's outcome.
+    pub async fn test(self: Arc<Self>) -> Vec<(String, Result<(), Failure>)> {
+        let mut outcomes = Vec::new();
+        for address in &self.connector.addresses {
+            let outcome = match self.connector.kind {
+                ConnectorType::Mqtt => mqtt::test(&self, address).await,
+                ConnectorType::Http => http::Webhook::open(&self, address).await.map(drop),
+                ConnectorType::Kafka => kafka::Producer::open(&self, address).await.map(drop),
+                ConnectorType::Nats => nats::test(&self, address).await,
+            };
+            outcomes.push((address.authority(), outcome));
+        }
+        outcomes
+    }
+}
+
+/// What outlives an attempt.
+struct Progress {
+    /// The messages being sent, with the outcomes so far.
+    batch: Vec<record::Record>,
+    /// The remote broker has refused Mosquitto's bridge flag.
+    plain_mqtt: bool,
+}
+
+async fn attempt(
+    link: &Link,
+    target: &Arc<Target>,
+    address: &Address,
+    progress: &mut Progress,
+) -> Result<Infallible, Failure> {
+    match target.connector.kind {
+        ConnectorType::Mqtt => mqtt::run(link, target, address, &mut progress.plain_mqtt).await,
+        ConnectorType::Http => {
+            http::Webhook::open(target, address).await?.run(link, target, &mut progress.batch).await
+        }
+        ConnectorType::Kafka => {
+            kafka::Producer::open(target, address).await?.run(link, target, &mut progress.batch).await
+        }
+        ConnectorType::Nats => nats::run(link, target, address, &mut progress.batch).await,
+    }
+}
+
+/// Moves messages until it is cancelled. It tries the addresses in order, and pauses after the last one.
+pub(crate) async fn deliver(link: &Link, target: &Arc<Target>) -> Infallible {
+    let Connector { keys, addresses, .. } = &target.connector;
+    if !keys.enabled {
+        link.set_state(State::Disabled);
+        return std::future::pending().await;
+    }
+    link.set_state(State::Connecting);
+    let (mut progress, mut pause) = (Progress { batch: Vec::new(), plain_mqtt: false }, keys.retry_min);
+    loop {
+        let mut retry_after = Duration::ZERO;
+        for address in addresses {
+            let (started, moved) = (Instant::now(), link.moved());
+            let Err(failure) = attempt(link, target, address, &mut progress).await;
+            let worked = link.is_connected() && (link.moved() != moved || started.elapsed() > keys.retry_max);
+            link.fail(format!("{}: {failure}", address.authority()));
+            retry_after = retry_after.max(failure.retry_after);
+            if worked {
+                pause = keys.retry_min;
+                break;
+            }
+        }
+        // The jitter keeps a fleet of sites from returning at the same moment.
+        let jitter = crate::entropy::entropy().unwrap_or_default() % 250;
+        tokio::time::sleep(retry_after.max(pause - pause * jitter as u32 / 1000)).await;
+        pause = keys.retry_max.min(2 * pause);
+    }
+}

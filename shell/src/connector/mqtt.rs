@@ -1,0 +1,198 @@
+//! The socket of an MQTT bridge. The protocol is in [`mast_core::connector::Bridge`].
+
+use super::{Failure, Link, State, Target, dial};
+use crate::config::connector::{Address, Protocol};
+use crate::listen::outbound::{self, Io};
+use crate::listen::ws_codec::{WsCodec, WsState, wrap_masked};
+use bytes::{Buf, BytesMut};
+use mast_core::codec::{Disconnect, Packet, Props, Reason, Version};
+use mast_core::connector::{Bridge, BridgeError, BridgeOptions, Routes};
+use mast_core::time::Mono;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+
+const READ_BYTES: usize = 64 << 10;
+
+/// A full-duplex stream of MQTT bytes. Both directions must move at once, or two full socket buffers would deadlock.
+struct Socket {
+    reader: ReadHalf<Box<dyn Io>>,
+    writer: WriteHalf<Box<dyn Io>>,
+    websocket: Option<WsCodec>,
+    /// MQTT bytes that have arrived.
+    input: BytesMut,
+    frames: BytesMut,
+    output: BytesMut,
+    unflushed: bool,
+}
+
+impl Socket {
+    async fn open(target: &Target, address: &Address) -> Result<Socket, Failure> {
+        let mut stream = dial::open(target, address).await?;
+        let mut frames = BytesMut::new();
+        if address.websocket {
+            let subprotocol = if version(target) == Version::V31 { "mqttv3.1" } else { "mqtt" };
+            let upgraded =
+                outbound::upgrade(&mut stream, &address.authority(), &address.path, subprotocol).await;
+            frames.extend(upgraded.map_err(|error| Failure::new(format!("WebSocket: {error}")))?);
+        }
+        let (reader, writer) = tokio::io::split(stream);
+        let websocket = address.websocket.then(|| WsCodec::client(u64::MAX >> 1));
+        let mut socket = Socket {
+            reader,
+            writer,
+            websocket,
+            input: BytesMut::new(),
+            frames,
+            output: BytesMut::new(),
+            unflushed: false,
+        };
+        socket.unwrap_frames()?;
+        Ok(socket)
+    }
+
+    fn queue(&mut self, mqtt: &[u8]) -> Result<(), Failure> {
+        if self.websocket.is_none() || mqtt.is_empty() {
+            self.output.extend_from_slice(mqtt);
+            return Ok(());
+        }
+        let mask = (crate::entropy::entropy().map_err(Failure::new)? as u32).to_be_bytes();
+        let mut frame = Vec::new();
+        wrap_masked(mqtt, mask, &mut frame);
+        self.output.extend_from_slice(&frame);
+        Ok(())
+    }
+
+    fn unwrap_frames(&mut self) -> Result<(), Failure> {
+        let Some(codec) = &mut self.websocket else { return Ok(()) };
+        let (mut mqtt, mut responses) = (Vec::new(), Vec::new());
+        let state = codec.decode(&self.frames.split(), &mut mqtt, &mut responses);
+        self.input.extend_from_slice(&mqtt);
+        // A peer that sends pings and reads nothing gets no further responses.
+        if self.output.len() < READ_BYTES {
+            self.output.extend_from_slice(&responses);
+        }
+        match state.map_err(Failure::new)? {
+            WsState::Open => Ok(()),
+            WsState::Closed if !mqtt.is_empty() => Ok(()),
+            WsState::Closed => Err(Failure::new("the remote broker closed the connection")),
+        }
+    }
+
+    /// Reads or writes once. Returns whether a large transfer is making progress. Cancelling it loses nothing.
+    async fn step(&mut self, may_read: bool) -> Result<bool, Failure> {
+        let Socket { reader, writer, websocket, input, frames, output, unflushed } = self;
+        let buffer = if websocket.is_some() { frames } else { input };
+        buffer.reserve(READ_BYTES);
+        let has_output = *unflushed || !output.is_empty();
+        let write = async {
+            if output.is_empty() { writer.flush().await.map(|()| 0) } else { writer.write(output).await }
+        };
+        tokio::select! {
+            read = reader.read_buf(buffer), if may_read => {
+                if read.map_err(Failure::new)? == 0 {
+                    return Err(Failure::new("the remote broker closed the connection"));
+                }
+                self.unwrap_frames().map(|()| true)
+            }
+            written = write, if has_output => {
+                let count = written.map_err(Failure::new)?;
+                self.output.advance(count);
+                self.unflushed = count > 0;
+                Ok(!self.output.is_empty())
+            }
+            else => std::future::pending().await,
+        }
+    }
+}
+
+fn version(target: &Target) -> Version {
+    match target.connector.keys.protocol {
+        Protocol::V5 => Version::V5,
+        Protocol::V311 => Version::V311,
+        Protocol::V31 => Version::V31,
+    }
+}
+
+fn options(target: &Target, plain: bool) -> BridgeOptions {
+    let keys = &target.connector.keys;
+    BridgeOptions {
+        version: version(target),
+        bridge_flag: keys.bridge_flag && !plain && keys.protocol != Protocol::V5,
+        client_id: keys.client_id.clone().unwrap_or_else(|| target.identity.clone()),
+        username: keys.username.clone(),
+        password: keys.password.clone(),
+        clean_start: keys.clean_start,
+        session_expiry: u32::try_from(keys.session_expiry.as_secs()).unwrap_or(u32::MAX),
+        keep_alive: u16::try_from(keys.keep_alive.as_secs()).unwrap_or(u16::MAX),
+        timeout_ms: keys.timeout.as_millis() as u64,
+        window: keys.window,
+        routes: target.connector.routes.clone(),
+        state_topic: keys.remote_state_topic.clone(),
+        retain: keys.retain,
+        max_packet: keys.max_message_size,
+    }
+}
+
+const FLAG_REFUSED: BridgeError = BridgeError::Refused(Reason::UNSUPPORTED_PROTOCOL_VERSION);
+
+/// Runs one connection. `plain` is set if the remote broker refuses the bridge flag.
+pub(super) async fn run(
+    link: &Link,
+    target: &Target,
+    address: &Address,
+    plain: &mut bool,
+) -> Result<Infallible, Failure> {
+    let mut socket = target.timed(Socket::open(target, address)).await?;
+    let options = options(target, *plain);
+    let flagged = options.bridge_flag;
+    let (mut bridge, mut changes) = (Bridge::new(options, link.now()), link.changes());
+    let (mut tick, mut connected) = (tokio::time::interval(Duration::from_millis(250)), false);
+    loop {
+        let polled = link.update(|session| {
+            bridge.poll(link.now(), &mut socket.input, session).map(|()| session.can_publish())
+        });
+        let may_read = polled.map_err(|error| {
+            *plain |= flagged && error == FLAG_REFUSED;
+            Failure::new(error)
+        })?;
+        if !connected && bridge.is_connected() {
+            connected = true;
+            link.set_state(State::Connected);
+            if *plain {
+                let warning = "the remote broker refuses the bridge flag, so routes in both directions can echo messages";
+                link.update(|session| session.warn(warning.to_owned()));
+            }
+        }
+        if socket.output.is_empty() {
+            socket.queue(&bridge.take_output())?;
+        }
+        tokio::select! {
+            progressed = socket.step(may_read) => if progressed? { bridge.progress(link.now()) },
+            _ = changes.changed() => {}
+            _ = tick.tick() => {}
+        }
+    }
+}
+
+/// Logs in and disconnects. It acknowledges nothing, so the remote session keeps its messages.
+pub(super) async fn test(target: &Target, address: &Address) -> Result<(), Failure> {
+    let login = async {
+        let mut socket = Socket::open(target, address).await?;
+        let options = BridgeOptions { routes: Routes::default(), state_topic: None, ..options(target, true) };
+        let mut bridge = Bridge::new(options, Mono(0));
+        socket.queue(&bridge.take_output())?;
+        while !bridge.receive_connack(&mut socket.input).map_err(Failure::new)? {
+            socket.step(true).await?;
+        }
+        let mut disconnect = Vec::new();
+        let packet = Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, props: Props::EMPTY });
+        packet.encode(version(target), &mut disconnect).unwrap_or_default();
+        socket.queue(&disconnect)?;
+        while socket.unflushed || !socket.output.is_empty() {
+            socket.step(false).await?;
+        }
+        Ok(())
+    };
+    target.timed(login).await
+}

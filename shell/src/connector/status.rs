@@ -1,0 +1,56 @@
+//! What a connector reports about itself.
+
+use mast_core::connector::Counts;
+use serde::{Deserialize, Serialize};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A connector's state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = ConnectorState)]
+pub(crate) enum State {
+    /// It does not run on this node.
+    #[default]
+    Standby,
+    Connecting,
+    Connected,
+    /// The last attempt failed.
+    Retrying,
+    Disabled,
+}
+
+/// A connector's status on one node, since the node started. Times are milliseconds since the epoch.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Snapshot {
+    pub state: State,
+    pub counts: Counts,
+    /// When the oldest message that the target has not acknowledged reached the connector.
+    pub oldest: Option<u64>,
+    pub last_error: Option<(String, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Status(Mutex<Snapshot>);
+
+impl Status {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Snapshot> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn snapshot(&self) -> Snapshot {
+        self.lock().clone()
+    }
+
+    /// The connector has stopped on this node, with an error unless another edge took it over.
+    pub fn stop(&self, error: Option<(String, u64)>) {
+        let mut status = self.lock();
+        (status.state, status.oldest) = (State::Standby, None);
+        status.last_error = error.or(status.last_error.take());
+    }
+}
+
+impl From<Snapshot> for Status {
+    fn from(snapshot: Snapshot) -> Status {
+        Status(Mutex::new(snapshot))
+    }
+}

@@ -1,0 +1,9 @@
+//! Converts the configuration and stored data of other brokers.
+
+mod document;
+pub mod mosquitto;
+mod report;
+mod source;
+
+pub use report::Report;
+pub use source::{Disk, Source};

@@ -1,0 +1,308 @@
+//! Each listener's users and rules, from security options and plugins.
+
+use super::conf::{Conf, Plugin, Scope};
+use super::dynsec;
+use super::line::{Line, Options};
+use super::listener::{self, Converted};
+use super::plan::Plan;
+use crate::auth::acl_file;
+use crate::auth::hash::HashProblem;
+use crate::auth::password_file::{LineProblem, PasswordFile};
+use crate::import::report::{Outcome, Place};
+use crate::model::records::UserObject;
+use mast_core::authz::Subject;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
+    (&["auto_id_prefix"], Outcome::Changed, "assigned client IDs have mast's own format"),
+    (&["psk_file"], Outcome::Decision, "mast has no TLS-PSK; use certificates or passwords"),
+];
+
+#[derive(Default)]
+pub(super) struct Users {
+    /// The users for the store.
+    pub stored: Vec<UserObject>,
+    /// The names of those and of the users in password files.
+    pub names: BTreeSet<String>,
+}
+
+/// One thing that decides who may connect or what a client may do.
+#[derive(Clone)]
+enum Control {
+    Passwords(PathBuf),
+    Acl {
+        path: PathBuf,
+        names_users: bool,
+    },
+    DynamicSecurity,
+    /// With advice for the operator.
+    Unsupported(&'static str),
+}
+
+#[derive(Clone, Default)]
+struct Security {
+    allow_anonymous: Option<bool>,
+    controls: Vec<(Line, Control)>,
+}
+
+/// The files that a listener uses in the new configuration.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Files {
+    passwords: Option<PathBuf>,
+    acl: Option<PathBuf>,
+}
+
+pub(super) fn convert(plan: &mut Plan<'_>, conf: &mut Conf) -> Users {
+    let mut users = Users::default();
+    let mut global = security(plan, std::mem::take(&mut conf.security), &mut users);
+    if let Some(line) = conf.global.take(plan, &["clientid_prefixes"]) {
+        global
+            .controls
+            .push((line, Control::Unsupported("bind users to client ID patterns with `mast user`")));
+    }
+    let mut dynamic = None;
+    let plugins: Vec<_> = std::mem::take(&mut conf.plugins)
+        .into_iter()
+        .map(|mut plugin| (control_of(plan, &mut plugin, &mut users, &mut dynamic), plugin))
+        .collect();
+
+    let first = &conf.listeners[0];
+    let has_default = listener::opens_default(&first.options, &first.security)
+        || plugins.iter().any(|(_, plugin)| plugin.scope == Scope::Listener(0));
+    let local_only = !has_default && conf.listeners.len() == 1;
+    let mut listeners = Vec::new();
+    for (index, mut scope) in std::mem::take(&mut conf.listeners).into_iter().enumerate() {
+        if index == 0 && !has_default && !local_only {
+            for line in scope.options.lines().iter().chain(scope.security.lines()) {
+                plan.note(
+                    line,
+                    Outcome::NotNeeded,
+                    "has no effect before the first `listener` line of its file",
+                );
+            }
+            continue;
+        }
+        let mut own = security(plan, scope.security, &mut users);
+        own.controls.extend(global.controls.iter().cloned());
+        if let Some((line, allow)) = scope.options.flag(plan, &["listener_allow_anonymous"]) {
+            plan.note(&line, Outcome::CarriedOver, "");
+            own.allow_anonymous = Some(allow);
+        }
+        let mut scopes = vec![Scope::Global, Scope::Listener(index)];
+        for line in scope.options.take_all(&["plugin_use"]) {
+            let named = scopes.push_mut(Scope::Named(line.word().into()));
+            match plugins.iter().any(|(_, plugin)| plugin.scope == *named) {
+                true => plan.note(&line, Outcome::CarriedOver, ""),
+                false => plan.note(&line, Outcome::Error, "no plugin_load has this name"),
+            }
+        }
+        let used = plugins.iter().filter(|(_, plugin)| scopes.contains(&plugin.scope));
+        own.controls
+            .extend(used.filter_map(|(control, plugin)| Some((plugin.line.clone(), control.clone()?))));
+        let Some(mut listener) = listener::convert(plan, scope.options, local_only) else { continue };
+        let files = files_of(plan, &mut listener, &own.controls, dynamic.as_ref());
+        let anonymous = own.allow_anonymous.or(global.allow_anonymous).unwrap_or(local_only);
+        listeners.push((listener, files, anonymous));
+    }
+    write(plan, &listeners);
+    users
+}
+
+fn write(plan: &mut Plan<'_>, listeners: &[(Converted, Files, bool)]) {
+    let Some(max_qos) = listeners.iter().map(|(listener, ..)| listener.max_qos).min() else {
+        return plan.report.add(Outcome::Error, &plan.main.clone(), "listener", "no listener serves MQTT");
+    };
+    if max_qos < 2 {
+        plan.table("mqtt").set("max_qos", max_qos);
+    }
+    let mut open = listeners.iter().filter(|(listener, ..)| !listener.locked).map(|(_, files, _)| files);
+    let shared = open.next().filter(|first| open.all(|files| files == *first));
+    for (listener, files, anonymous) in listeners {
+        plan.table(&listener.table).set("allow_anonymous", *anonymous && !listener.locked);
+        if listener.locked {
+            let nobody = plan.add_file(
+                "nobody",
+                "passwd",
+                "# A listener with this password file refuses every client.\n".into(),
+            );
+            plan.table(&listener.table)
+                .set_path("password_file", &nobody)
+                .set("authenticators", ["password"]);
+        } else if listener.certificate_users {
+            plan.table(&listener.table).set("authenticators", ["certificate"]).set("allow_anonymous", false);
+        }
+        // Users that are added later in the console apply only to listeners without a file of their own.
+        let table = if shared == Some(files) && !listener.locked { "auth" } else { &listener.table };
+        let passwords = files.passwords.as_ref().filter(|_| !listener.locked);
+        for (key, path) in [("password_file", passwords), ("acl_file", files.acl.as_ref())] {
+            if let Some(path) = path {
+                plan.table(table).set_path(key, path);
+            }
+        }
+    }
+}
+
+/// `dynamic` is the plugin whose rules the tenant has. They would apply to a listener that does not use it.
+fn files_of(
+    plan: &mut Plan<'_>,
+    listener: &mut Converted,
+    controls: &[(Line, Control)],
+    dynamic: Option<&Line>,
+) -> Files {
+    let mut files = Files::default();
+    for (line, control) in controls {
+        let replaced = match control {
+            Control::Passwords(path) => {
+                files.passwords.replace(path.clone()).is_some_and(|other| other != *path)
+            }
+            Control::Acl { path, .. } => files.acl.replace(path.clone()).is_some_and(|other| other != *path),
+            Control::DynamicSecurity => false,
+            Control::Unsupported(advice) => {
+                listener.lock(plan, line, advice);
+                false
+            }
+        };
+        if replaced {
+            listener.lock(plan, line, "a listener can have only one file of this kind; merge them");
+        }
+    }
+    if let Some(line) = dynamic {
+        if !controls.iter().any(|(_, control)| matches!(control, Control::DynamicSecurity)) {
+            listener.lock(
+                plan,
+                line,
+                "its rules apply to all listeners in mast, including one that did not use it",
+            );
+        } else if files != Files::default() || listener.certificate_users {
+            listener.lock(
+                plan,
+                line,
+                "cannot be combined with a password file, an ACL file or certificate users",
+            );
+        }
+    }
+    let by_user =
+        controls.iter().find(|(_, control)| matches!(control, Control::Acl { names_users: true, .. }));
+    if let Some((line, _)) =
+        by_user.filter(|_| files.passwords.is_none() && !listener.certificate_users && !listener.locked)
+    {
+        let note = "mast ignores user names that nothing verifies, so clients get the anonymous rules; add a password file";
+        plan.note(line, Outcome::Decision, note);
+    }
+    files
+}
+
+fn security(plan: &mut Plan<'_>, mut options: Options, users: &mut Users) -> Security {
+    let mut security = Security::default();
+    if let Some((line, allow)) = options.flag(plan, &["allow_anonymous"]) {
+        plan.note(&line, Outcome::CarriedOver, "");
+        security.allow_anonymous = Some(allow);
+    }
+    if let Some((line, allow)) = options.flag(plan, &["allow_zero_length_clientid"]) {
+        if !allow {
+            plan.table("mqtt").set("assign_client_id", false);
+        }
+        plan.note(&line, Outcome::CarriedOver, if allow { "" } else { "applies to all listeners" });
+    }
+    if let Some(line) = options.take(plan, &["password_file"]) {
+        security.controls.extend(passwords(plan, &line, users).map(|control| (line, control)));
+    }
+    if let Some(line) = options.take(plan, &["acl_file"]) {
+        security.controls.extend(acl(plan, &line).map(|control| (line, control)));
+    }
+    options.finish(plan, OTHER_OPTIONS);
+    security
+}
+
+/// A plugin is recognised by its file name and never loaded.
+fn control_of(
+    plan: &mut Plan<'_>,
+    plugin: &mut Plugin,
+    users: &mut Users,
+    dynamic: &mut Option<Line>,
+) -> Option<Control> {
+    let known =
+        [("password_file", "password_file"), ("acl_file", "acl_file"), ("dynamic_security", "config_file")];
+    let Some((name, option)) = known.into_iter().find(|(name, _)| plugin.is(name)) else {
+        for line in plugin.options.lines() {
+            plan.note(line, Outcome::NotNeeded, format!("belongs to the plugin at {}", plugin.line.place));
+        }
+        return Some(Control::Unsupported(
+            "mast loads no plugins; HTTP authentication ([http_auth]) replaces most",
+        ));
+    };
+    let file = plugin.options.take(plan, &[&format!("plugin_opt_{option}")]);
+    plugin.options.lines().iter().for_each(|line| plan.note(line, Outcome::NotNeeded, ""));
+    let file = plan.checked(&plugin.line, file.ok_or(format!("plugin_opt_{option} is missing")))?;
+    plan.note(&plugin.line, Outcome::CarriedOver, "built into mast");
+    match name {
+        "password_file" => passwords(plan, &file, users),
+        "acl_file" => acl(plan, &file),
+        _ if dynamic.is_some() => {
+            Some(Control::Unsupported("only the first dynamic security file is imported"))
+        }
+        _ => {
+            *dynamic = Some(plugin.line.clone());
+            users.stored = dynsec::convert(plan, &file);
+            users.names.extend(users.stored.iter().map(|user| user.name.clone()));
+            Some(Control::DynamicSecurity)
+        }
+    }
+}
+
+fn passwords(plan: &mut Plan<'_>, option: &Line, users: &mut Users) -> Option<Control> {
+    let (path, text) = plan.text_of(option)?;
+    let (mut kept, mut names) = (String::new(), BTreeSet::new());
+    for (number, line) in (1..).zip(text.lines()) {
+        let place = Place::file(&path).at(number);
+        match PasswordFile::parse(line) {
+            Ok(file) => {
+                if file.users().any(|user| !names.insert(user.to_owned())) {
+                    plan.report.add(
+                        Outcome::NotNeeded,
+                        &place,
+                        "repeated user",
+                        "this line replaces the earlier one",
+                    );
+                }
+                kept.extend([line, "\n"]);
+            }
+            Err((_, problem @ (LineProblem::Hash(HashProblem::UnknownScheme) | LineProblem::NoColon))) => {
+                plan.report.add(Outcome::Decision, &place, "user left out", problem.to_string());
+            }
+            Err((_, problem)) => plan.report.add(Outcome::Error, &place, "password", problem.to_string()),
+        }
+    }
+    let copy = plan.add_file("users", "passwd", kept);
+    plan.note(option, Outcome::CarriedOver, format!("copied to {}; users: {}", copy.display(), names.len()));
+    users.names.append(&mut names);
+    Some(Control::Passwords(copy))
+}
+
+fn acl(plan: &mut Plan<'_>, option: &Line) -> Option<Control> {
+    let (path, text) = plan.text_of(option)?;
+    for (number, line) in (1..).zip(text.lines()) {
+        if let Err((_, problem)) = acl_file::parse(line) {
+            plan.report.add(Outcome::Error, &Place::file(&path).at(number), "rule", problem.to_string());
+        }
+    }
+    let list = acl_file::parse(&text).ok()?;
+    let names_users = list.rules().iter().any(|rule| match rule.subject {
+        Subject::User(_) => true,
+        Subject::Pattern => rule.filter.contains("%u"),
+        Subject::Anonymous => false,
+    });
+    let copy = plan.add_file("rules", "acl", text);
+    plan.note(
+        option,
+        Outcome::CarriedOver,
+        format!("copied to {}; rules: {}", copy.display(), list.rules().len()),
+    );
+    plan.note(
+        option,
+        Outcome::Changed,
+        "mast refuses a subscription that could never deliver; Mosquitto grants it",
+    );
+    Some(Control::Acl { path: copy, names_users })
+}

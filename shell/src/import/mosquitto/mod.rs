@@ -1,0 +1,98 @@
+//! `mast import mosquitto`. The result never grants more than the original: a listener whose access control cannot be
+//! converted refuses every client.
+
+mod access;
+mod bridge;
+mod conf;
+mod database;
+mod dynsec;
+mod global;
+mod line;
+mod listener;
+mod plan;
+mod store;
+
+use super::report::{Outcome, Place, Report};
+use super::source::Source;
+use plan::Plan;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+
+/// Mosquitto has one topic space, so everything goes to one tenant.
+const TENANT: &str = "default";
+const CONFIG_FILE: &str = "mast.toml";
+const DATA_DIR: &str = "data";
+
+/// How far a long step has come.
+pub struct Progress {
+    pub what: &'static str,
+    pub done: u64,
+    pub total: u64,
+}
+
+/// A converted installation, in memory.
+pub struct Import {
+    report: Report,
+    files: Vec<(String, Vec<u8>)>,
+    contents: store::Contents,
+}
+
+impl Import {
+    /// Converts the configuration `conf` and everything that it refers to, for the absolute directory `out`.
+    pub fn read(source: &dyn Source, conf: &Path, out: &Path, progress: &mut dyn FnMut(Progress)) -> Import {
+        let mut plan = Plan::new(source, out, Place::file(conf));
+        if out.to_str().is_none() {
+            plan.report.add(Outcome::Error, &Place::file(out), "--out", "the path is not valid UTF-8");
+        }
+        let mut conf = conf::read(&mut plan);
+        plan.table("node").set_path("data_dir", &out.join(DATA_DIR));
+        let database = database::locate(&mut plan, &mut conf);
+        let users = access::convert(&mut plan, &mut conf);
+        let bridges = conf.bridges.into_iter().map(|options| bridge::convert(&mut plan, options)).collect();
+        let stored = database.map(|file| file.read(&mut plan, progress)).unwrap_or_default();
+        let contents = store::Contents::new(&mut plan, stored, users, bridges);
+        global::convert(&mut plan, conf.global, &contents);
+        let (report, files) = plan.finish();
+        Import { report, files, contents }
+    }
+
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Creates the directory `out`, completely or not at all.
+    pub fn write(&self, out: &Path, progress: &mut dyn FnMut(Progress)) -> io::Result<()> {
+        if out.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+            return Err(io::Error::other("the directory is not empty"));
+        }
+        // An existing directory may be a mount point, which cannot be replaced.
+        let in_place = out.is_dir();
+        let parent = if in_place { out } else { out.parent().unwrap_or(out) };
+        fs::create_dir_all(parent)?;
+        let private = fs::Permissions::from_mode(0o700);
+        let staging =
+            tempfile::Builder::new().prefix(".mast-import-").permissions(private).tempdir_in(parent)?;
+        for (name, bytes) in &self.files {
+            let mut file = fs::File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(staging.path().join(name))?;
+            file.write_all(bytes)?;
+            file.sync_all()?;
+        }
+        self.contents.write(&staging.path().join(DATA_DIR), progress)?;
+        fs::File::open(staging.path())?.sync_all()?;
+        if in_place {
+            // The configuration file is the last of the files, so the broker cannot start before all are there.
+            for name in [DATA_DIR].into_iter().chain(self.files.iter().map(|(name, _)| &**name)) {
+                fs::rename(staging.path().join(name), out.join(name))?;
+            }
+        } else {
+            fs::rename(staging.path(), out)?;
+        }
+        fs::File::open(parent)?.sync_all()
+    }
+}
