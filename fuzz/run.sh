@@ -1,6 +1,7 @@
 #!/bin/sh
 # Runs one fuzz target: fuzz/run.sh TARGET [SECONDS]; or all, one per CPU: fuzz/run.sh SECONDS. New inputs go to
 # target/fuzz/TARGET, so that the committed corpus stays small. The code is free of unsafe, so no sanitizer is needed.
+# MAST_FUZZ_SEED fixes libFuzzer's seed.
 # A target is built with most dependencies as the tests built them; fuzz/instrumented.sh compiles mast's own crates.
 set -eu
 cd "$(dirname "$0")/.."
@@ -20,7 +21,7 @@ echo "$targets" | xargs -n 1 -P "$(nproc)" sh -c '
     mkdir -p "$found" "fuzz/artifacts/$1"
     echo "-- $1"
     "$target_dir/debug/$1" "$found" "fuzz/corpus/$1" -artifact_prefix="fuzz/artifacts/$1/" \
-        -max_total_time="$seconds" -max_len=1024 -timeout=60 -print_funcs=0 || {
+        -max_total_time="$seconds" -seed="${MAST_FUZZ_SEED:-0}" -max_len=1024 -timeout=60 -print_funcs=0 || {
         echo "ended in a crash: $1" >&2
         exit 1
     }' fuzz

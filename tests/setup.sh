@@ -14,6 +14,7 @@ missing=()
 # Debian installs the broker outside an ordinary user's PATH.
 PATH="$PATH:/usr/sbin"
 command -v mosquitto >/dev/null || missing+=(mosquitto)
+command -v kcat >/dev/null || missing+=(kcat)
 command -v jq >/dev/null || missing+=(jq)
 command -v shellcheck >/dev/null || missing+=(shellcheck)
 command -v curl >/dev/null || missing+=(curl)
@@ -42,11 +43,11 @@ if ((${#missing[@]})); then
   fi
 fi
 
-if ! "$place/venv/bin/python" -c 'import paho.mqtt.client' 2>/dev/null; then
-  echo "setup: paho-mqtt into $place/venv"
+if ! "$place/venv/bin/python" -c 'import paho.mqtt.client, confluent_kafka, scramp' 2>/dev/null; then
+  echo "setup: paho-mqtt, confluent-kafka and scramp into $place/venv"
   rm -rf "$place/venv"
   python3 -m venv "$place/venv"
-  "$place/venv/bin/pip" install --quiet --disable-pip-version-check 'paho-mqtt==2.1.0'
+  "$place/venv/bin/pip" install --quiet --disable-pip-version-check 'paho-mqtt==2.1.0' 'confluent-kafka==2.*' 'scramp==1.*'
 fi
 
 if ! "$place/schemathesis/bin/python" -c 'import schemathesis' 2>/dev/null; then

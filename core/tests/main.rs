@@ -3,6 +3,7 @@
 mod acknowledged;
 mod asking;
 mod auth_exchange;
+mod bridge_simulation;
 mod cluster_records;
 mod codec_bytes;
 mod codec_hostile;

@@ -3,6 +3,7 @@
 
 mod auth_files;
 mod config;
+mod import;
 mod journal;
 mod preamble;
 mod records;
@@ -11,6 +12,7 @@ mod token;
 
 pub use auth_files::auth_files;
 pub use config::config;
+pub use import::import;
 pub use journal::journal;
 pub use preamble::preamble;
 pub use records::records;
@@ -21,9 +23,10 @@ pub use token::token;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets of this crate.
-pub const TARGETS: [Target; 7] = [
+pub const TARGETS: [Target; 8] = [
     ("auth_files", auth_files),
     ("config", config),
+    ("import", import),
     ("journal", journal),
     ("preamble", preamble),
     ("records", records),

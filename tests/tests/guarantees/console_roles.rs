@@ -10,7 +10,8 @@ use std::net::TcpStream;
 const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
 /// The changes that need less than an admin, by the end of their paths.
 const FOR_VIEWERS: &str = "/explain /password";
-const FOR_OPERATORS: &str = "/{client} /disconnect /queue /publish /retained/message /bans /bans/{id} /drain";
+const FOR_OPERATORS: &str =
+    "/{client} /disconnect /queue /publish /retained/message /bans /bans/{id} /drain /test";
 /// These do not rely on a role.
 const PUBLIC: [&str; 5] = ["/console", "/login", "/oidc-login", "/oidc-callback", "/token-reset"];
 /// The other paths outside a tenant that its accounts may use.
@@ -32,7 +33,7 @@ fn body(path: &str) -> &'static str {
         "partitions" => r#"{"count": 1}"#,
         "listeners" => r#"{"name": "", "kind": "mqtt", "bind": [], "port": 1}"#,
         "authenticators" if path.starts_with("/listeners") => r#"{"authenticators": []}"#,
-        "authenticators" => r#"{"settings": {}}"#,
+        "authenticators" | "connectors" => r#"{"settings": {}}"#,
         _ => "{}",
     }
 }

@@ -1,6 +1,7 @@
 //! Black-box tests of mast's guarantees with many shards, untidy clients and default settings.
 
 mod backlog;
+mod bridges;
 mod buckets;
 mod cli;
 mod client_types;
@@ -16,12 +17,17 @@ mod credentials;
 mod external_nats;
 mod files;
 mod first_run;
+mod import_cases;
+mod import_data;
+mod import_differential;
+mod integrations;
 mod interest;
 mod layers;
 mod logins;
 mod pipelining;
 mod protocol;
 mod resources;
+mod scram;
 mod support;
 mod tls;
 mod trimming;

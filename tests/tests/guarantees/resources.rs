@@ -72,6 +72,9 @@ fn case(kind: &str) -> Case {
                     == 200
             },
         ),
+        "connector" => owned("mast connector create c url=mqtt://$HOST:1 topics=t -t acme", |node, first| {
+            api(node, first).get("/api/v1/tenants/acme/connectors/c").status == 200
+        }),
         "branding" => global("mast branding --name Acme", |node, _| {
             Api::at(node, "").get("/api/v1/console").text.contains("Acme")
         }),

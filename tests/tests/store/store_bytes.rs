@@ -137,6 +137,7 @@ fn an_index_file_reads_back_and_any_damage_makes_it_void() {
         wall: Wall(99),
         topics: vec![("acme".into(), "t/1".into())],
         entries: vec![logged(100, None, false), logged(5, Some(Wall(1)), true)],
+        owners: [(5, vec![mast_core::ids::SessionUid(2)])].into(),
     };
     let raw = index.encode(&header);
     assert_eq!(SegmentIndex::decode(&raw, &header), Some(index));

@@ -1,0 +1,114 @@
+//! `cargo run --release -p mast-tests --bin connector_bench`: how fast each connector type, and Mosquitto's bridge, drains a
+//! backlog. `MAST_BIN` names a release build.
+
+use mast_tests::http::{Answer, Server};
+use mast_tests::kafka::{self, Kafka};
+use mast_tests::mosquitto::Mosquitto;
+use mast_tests::nats::Servers;
+use mast_tests::usage::cpu_of;
+use mast_tests::{Api, Broker, Client, Connect, raw};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+const MESSAGES: usize = 200_000;
+const PASSES: usize = 5;
+const WINDOW: u16 = 1000;
+
+/// Messages per second, and the sender's CPU seconds per million.
+type Figures = (f64, f64);
+type Scenario = (&'static str, fn() -> Figures);
+
+fn fill(mut writer: Client) {
+    let burst: Vec<u8> = (1..=WINDOW)
+        .flat_map(|id| raw::publish3(0x32, format!("t/{}", id % 100).as_bytes(), Some(id), &[b'x'; 64]))
+        .collect();
+    for _ in 0..MESSAGES / usize::from(WINDOW) {
+        writer.send_bytes(&burst);
+        (1..=WINDOW).for_each(|id| _ = writer.finish_publish(id, 1));
+    }
+}
+
+/// Measures from the first arrival to the last.
+fn drain(sender: u32, arrived: impl Fn() -> f64) -> Figures {
+    let wait_for = |count: f64| loop {
+        let seen = arrived();
+        if seen >= count {
+            return (seen, Instant::now());
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    };
+    let cpu = cpu_of(sender);
+    let ((first, start), (last, end)) = (wait_for(1.0), wait_for(MESSAGES as f64));
+    ((last - first) / (end - start).as_secs_f64(), (cpu_of(sender) - cpu) / last * 1e6)
+}
+
+fn bridge(from_mosquitto: bool) -> Figures {
+    let mut hub = Broker::prepared();
+    let address = hub.address();
+    let mut measure = |writer, sender| {
+        fill(writer);
+        hub.launch();
+        drain(sender, || hub.metric_sum("mast_publish_total"))
+    };
+    if from_mosquitto {
+        let site = Mosquitto::with(&format!(
+            "allow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 0\nmax_inflight_messages {WINDOW}\nconnection up\n\
+             address {address}\nbridge_protocol_version mqttv50\nnotifications false\nrestart_timeout 1\ntopic t/# out 1"
+        ));
+        measure(site.open(&Connect::v311("")), site.id())
+    } else {
+        let site = Broker::with(&format!(
+            "[tenant.default.connector.up]\nurl = ['mqtt://{address}']\ntopics = ['t/#']\nretry_max = '1s'"
+        ));
+        measure(Connect::v311("").open(&site), site.id())
+    }
+}
+
+fn integration(mut settings: Value) -> Figures {
+    const PATH: &str = "/api/v1/tenants/default/connectors/c";
+    let broker = Broker::start();
+    let api = Api::first(&broker);
+    (settings["topics"], settings["enabled"]) = (json!(["t/#"]), json!(false));
+    api.put(PATH, &json!({ "settings": settings })).ok();
+    broker.until("its session", || api.get(PATH).ok()["state"] == "disabled");
+    fill(Connect::v311("").open(&broker));
+    api.patch(PATH, &json!({ "settings": { "enabled": true } })).ok();
+    drain(broker.id(), || broker.metric_sum("mast_connector_messages_total"))
+}
+
+fn nats(jetstream: bool) -> Figures {
+    let servers = Servers::start(1);
+    let created = || {
+        servers
+            .tell(0, "STREAM.CREATE.s", r#"{"name": "s", "subjects": ["t.>"]}"#)
+            .is_some_and(|answer| answer.get("error").is_none())
+    };
+    while jetstream && !created() {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    integration(json!({ "url": servers.urls(), "jetstream": jetstream }))
+}
+
+fn main() {
+    let scenarios: [Scenario; 6] = [
+        ("bridge", || bridge(false)),
+        ("Mosquitto's bridge", || bridge(true)),
+        ("webhook", || {
+            let server = Server::start(|_| Answer::ok(""));
+            integration(json!({ "url": [server.url("/")] }))
+        }),
+        ("Kafka", || {
+            let cluster = Kafka::start();
+            integration(json!({ "url": cluster.urls(), "kafka_topic": kafka::TOPIC }))
+        }),
+        ("NATS", || nats(false)),
+        ("JetStream", || nats(true)),
+    ];
+    let passes: Vec<_> = (0..PASSES).map(|_| scenarios.map(|(_, run)| run())).collect();
+    for (index, (name, _)) in scenarios.iter().enumerate() {
+        let (mut rates, mut cpu): (Vec<f64>, Vec<f64>) = passes.iter().map(|pass| pass[index]).unzip();
+        rates.sort_by(f64::total_cmp);
+        cpu.sort_by(f64::total_cmp);
+        println!("{name}: {:.0}/s {rates:.0?}, {:.1} CPU s per million", rates[PASSES / 2], cpu[PASSES / 2]);
+    }
+}

@@ -1,0 +1,35 @@
+//! Target `import`: Mosquitto's configuration and the files that it names.
+
+use mast::import::Source;
+use mast::import::mosquitto::Import;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The input's parts. The first is the main file, and a path that ends in a digit names the part with that number.
+struct Parts<'a>(Vec<&'a [u8]>);
+
+impl Source for Parts<'_> {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let digit = path.file_stem().and_then(|stem| stem.to_str()?.chars().last()?.to_digit(10));
+        let part = digit.and_then(|digit| self.0.get(digit as usize));
+        part.map(|part| part.to_vec()).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(vec![dir.join("1.conf")])
+    }
+}
+
+/// Up to three files, separated by `~`.
+///
+/// # Panics
+/// When the report hides an error or has a control character.
+pub fn import(data: &[u8]) {
+    let parts = Parts(data.splitn(3, |byte| *byte == b'~').collect());
+    let import =
+        Import::read(&parts, "0".as_ref(), "/out".as_ref(), &mut |step| assert!(step.done <= step.total));
+    let text = import.report().to_string();
+    assert_eq!(text.lines().any(|line| line == "Errors"), import.report().errors() > 0);
+    assert!(!text.contains(|c: char| c.is_control() && c != '\n'));
+    assert!(!text.contains("not valid TOML"), "{text}");
+}
