@@ -85,7 +85,9 @@ impl fmt::Display for BridgeError {
             }
             BridgeError::LocalBusy(reason) => write!(f, "this broker cannot store a message: {reason}"),
             BridgeError::TimedOut => f.write_str("the remote broker does not respond"),
-            BridgeError::Protocol(why) => write!(f, "invalid MQTT from the remote broker: {why}"),
+            BridgeError::Protocol(why) => {
+                write!(f, "invalid MQTT from the remote broker: {why}; check the URL's scheme and port")
+            }
         }
     }
 }

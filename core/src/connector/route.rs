@@ -42,7 +42,7 @@ impl fmt::Display for RouteError {
             RouteError::QoS => "the QoS must be 0, 1 or 2",
             RouteError::Prefix => "a prefix cannot contain + or #",
             RouteError::Filter => {
-                "each prefix followed by the pattern must be a topic filter, without $share"
+                "the pattern, with any prefix in front, must be one valid topic filter without $share"
             }
         })
     }

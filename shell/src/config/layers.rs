@@ -310,8 +310,8 @@ fn unknown(path: &[String], origin: Origin) -> ConfigError {
         let elsewhere = SECTIONS.iter().flat_map(|s| s.keys.iter().map(move |k| (s, k)));
         suggestion = elsewhere
             .filter(|(_, k)| k.name == name)
-            .map(|(s, k)| format!("{}.{}", s.path.join("."), k.name))
-            .next();
+            .min_by_key(|(s, _)| s.path.contains(&"*"))
+            .map(|(s, k)| format!("{}.{}", s.path.join("."), k.name));
     }
     if suggestion.is_none() && !parent.is_empty() && section_of(parent).is_none() {
         suggestion = nearest(&parent[0], SECTIONS.iter().map(|s| s.path[0])).map(|section| {

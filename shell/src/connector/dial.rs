@@ -96,5 +96,15 @@ pub(super) async fn open(target: &Target, address: &Address) -> Result<Box<dyn I
     }
     let connector = tokio_rustls::TlsConnector::from(Arc::new(tls_config(&target.connector.keys, None)?));
     let stream = connector.connect(server_name(&address.host)?, stream).await;
-    Ok(Box::new(stream.map_err(|error| Failure::new(format!("TLS: {error}")))?))
+    Ok(Box::new(stream.map_err(|error| Failure::new(format!("TLS: {error}{}", advice(&error))))?))
+}
+
+fn advice(error: &std::io::Error) -> &'static str {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+            "; set ca to the target's CA certificate"
+        }
+        Some(rustls::Error::InvalidMessage(_)) | None => "; check that this port uses TLS",
+        Some(_) => "",
+    }
 }

@@ -1,4 +1,4 @@
-//! `cargo run --release -p mast-tests --bin connector_bench`: how fast each connector type, and Mosquitto's bridge, drains a
+//! `cargo run --release -p mast-tests --bin connector_bench [NAME]`: how fast each connector type, and Mosquitto's bridge, drains a
 //! backlog. `MAST_BIN` names a release build.
 
 use mast_tests::http::{Answer, Server};
@@ -47,8 +47,13 @@ fn bridge(from_mosquitto: bool) -> Figures {
     let address = hub.address();
     let mut measure = |writer, sender| {
         fill(writer);
-        hub.launch();
-        drain(sender, || hub.metric_sum("mast_publish_total"))
+        // Waiting for readiness would miss the start.
+        hub.spawn();
+        drain(sender, || {
+            let (_, text) = hub.http("/metrics").unwrap_or_default();
+            let counts = text.lines().filter(|line| line.starts_with("mast_publish_total{"));
+            counts.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+        })
     };
     if from_mosquitto {
         let site = Mosquitto::with(&format!(
@@ -76,6 +81,12 @@ fn integration(mut settings: Value) -> Figures {
     drain(broker.id(), || broker.metric_sum("mast_connector_messages_total"))
 }
 
+fn kafka(mut settings: Value) -> Figures {
+    let cluster = Kafka::start();
+    (settings["url"], settings["kafka_topic"]) = (json!(cluster.urls()), json!(kafka::TOPIC));
+    integration(settings)
+}
+
 fn nats(jetstream: bool) -> Figures {
     let servers = Servers::start(1);
     let created = || {
@@ -90,21 +101,21 @@ fn nats(jetstream: bool) -> Figures {
 }
 
 fn main() {
-    let scenarios: [Scenario; 6] = [
+    let scenarios: [Scenario; 7] = [
         ("bridge", || bridge(false)),
         ("Mosquitto's bridge", || bridge(true)),
         ("webhook", || {
             let server = Server::start(|_| Answer::ok(""));
             integration(json!({ "url": [server.url("/")] }))
         }),
-        ("Kafka", || {
-            let cluster = Kafka::start();
-            integration(json!({ "url": cluster.urls(), "kafka_topic": kafka::TOPIC }))
-        }),
+        ("Kafka", || kafka(json!({}))),
+        ("Kafka, large batches", || kafka(json!({ "batch": 4000, "window": 8000 }))),
         ("NATS", || nats(false)),
         ("JetStream", || nats(true)),
     ];
-    let passes: Vec<_> = (0..PASSES).map(|_| scenarios.map(|(_, run)| run())).collect();
+    let chosen = std::env::args().nth(1).unwrap_or_default();
+    let scenarios = Vec::from_iter(scenarios.into_iter().filter(|(name, _)| name.contains(&chosen)));
+    let passes: Vec<Vec<_>> = (0..PASSES).map(|_| scenarios.iter().map(|(_, run)| run()).collect()).collect();
     for (index, (name, _)) in scenarios.iter().enumerate() {
         let (mut rates, mut cpu): (Vec<f64>, Vec<f64>) = passes.iter().map(|pass| pass[index]).unzip();
         rates.sort_by(f64::total_cmp);

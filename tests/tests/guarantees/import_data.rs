@@ -177,3 +177,18 @@ fn version_5_is_read_and_a_cut_database_is_refused() {
         assert_eq!((success, broker.dir().join("out").exists()), (bytes == v5, bytes == v5));
     }
 }
+
+#[test]
+fn data_that_may_be_missing_needs_a_decision() {
+    let original = Mosquitto::with("persistence true\npid_file pid");
+    let scratch = Broker::prepared();
+    let dry_run = |script: &str| {
+        let (success, report) =
+            try_sh(&scratch, &format!("{script}; mast import mosquitto mosquitto.conf --dry-run"));
+        assert!(!success, "{report}");
+        report.split_once("Needs a decision").expect("decisions").1.to_owned()
+    };
+    assert_contains(&dry_run(&format!("cd {}", original.dir().display())), &["Mosquitto is running"]);
+    let elsewhere = "printf 'persistence true\\npersistence_location gone/' > mosquitto.conf";
+    assert_contains(&dry_run(elsewhere), &["gone/mosquitto.db", "directory does not exist"]);
+}

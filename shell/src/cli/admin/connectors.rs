@@ -97,6 +97,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
                 "oldest",
                 "delivered",
                 "received",
+                "dead_lettered",
                 "dropped",
                 "last_error",
             ];

@@ -136,6 +136,15 @@ fn lines_of(plan: &mut Plan<'_>, path: &Path) -> Vec<Line> {
         plan.report.add(Outcome::Error, &place, "cannot be read", error.to_string());
         String::new()
     });
+    if text.trim_start().starts_with(['{', '[']) {
+        plan.report.add(
+            Outcome::Error,
+            &place,
+            "not a Mosquitto configuration file",
+            "it starts like JSON or TOML",
+        );
+        return Vec::new();
+    }
     Line::all(&place, &text)
 }
 
@@ -166,6 +175,9 @@ impl Conf {
         let option = &*line.option;
         let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| option.starts_with(prefix));
         match option {
+            _ if option[line.name().len()..].starts_with('=') || line.word() == "=" => {
+                plan.note(&line, Outcome::Error, "separate an option from its value with a space, not `=`");
+            }
             "include_dir" => plan.note(&line, Outcome::NotNeeded, "Mosquitto ignores it in an included file"),
             "per_listener_settings" => self.set_per_listener(plan, &line),
             "listener" => {

@@ -26,7 +26,7 @@ const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
         Outcome::NotNeeded,
         "mast logs to standard error; see node.log_level",
     ),
-    (&["pid_file", "user"], Outcome::NotNeeded, "a task for the service manager"),
+    (&["user"], Outcome::NotNeeded, "a task for the service manager"),
     (&["autosave_on_changes"], Outcome::NotNeeded, "mast stores each change before it acknowledges it"),
     (
         &["retry_interval", "store_clean_interval", "max_log_entries"],

@@ -31,11 +31,9 @@ impl Line {
     }
 
     /// The option's name, without a value that follows it by mistake, as in `remote_password=secret`.
-    pub fn label(&self) -> &str {
+    pub fn name(&self) -> &str {
         let end = self.option.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.' | '-'));
-        Some(&self.option[..end.unwrap_or(self.option.len()).min(64)])
-            .filter(|name| !name.is_empty())
-            .unwrap_or("line")
+        &self.option[..end.unwrap_or(self.option.len()).min(64)]
     }
 
     pub fn words(&self) -> impl Iterator<Item = &str> {
@@ -125,13 +123,6 @@ impl Options {
         for line in &self.0 {
             match table.iter().find(|(names, ..)| names.contains(&&*line.option)) {
                 Some((_, outcome, note)) => plan.note(line, *outcome, *note),
-                None if line.option.contains('=') || line.value.starts_with('=') => {
-                    plan.note(
-                        line,
-                        Outcome::Error,
-                        "separate an option from its value with a space, not `=`",
-                    );
-                }
                 None => plan.note(line, Outcome::Error, "unknown option"),
             }
         }

@@ -43,7 +43,12 @@ impl<'a> Plan<'a> {
     }
 
     pub fn note(&mut self, line: &Line, outcome: Outcome, note: impl Into<String>) {
-        self.report.add(outcome, &line.place, line.label(), note);
+        self.report.add(
+            outcome,
+            &line.place,
+            Some(line.name()).filter(|name| !name.is_empty()).unwrap_or("line"),
+            note,
+        );
     }
 
     /// The value, or `None` after reporting the error.

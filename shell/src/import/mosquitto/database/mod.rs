@@ -5,6 +5,7 @@ mod sqlite;
 
 use super::Progress;
 use super::conf::Conf;
+use super::line::Line;
 use super::plan::Plan;
 use crate::import::report::{Outcome, Place};
 use bytes::Bytes;
@@ -107,7 +108,23 @@ pub(super) fn locate(plan: &mut Plan<'_>, conf: &mut Conf) -> Option<File> {
             sqlite: true,
         });
     }
+    if let Some(line) = conf.global.take(plan, &["pid_file"]) {
+        match file.is_some() && is_running(plan, &line) {
+            true => plan.note(
+                &line,
+                Outcome::Decision,
+                "Mosquitto is running, so its database is out of date; stop it and import again",
+            ),
+            false => plan.note(&line, Outcome::NotNeeded, "a task for the service manager"),
+        }
+    }
     file
+}
+
+fn is_running(plan: &Plan<'_>, pid_file: &Line) -> bool {
+    let pid = plan.source.text(pid_file.value.as_ref()).ok().and_then(|text| text.trim().parse::<u32>().ok());
+    pid.and_then(|pid| plan.source.text(format!("/proc/{pid}/comm").as_ref()).ok())
+        .is_some_and(|name| name.trim() == "mosquitto")
 }
 
 impl File {
@@ -115,12 +132,15 @@ impl File {
         let place = Place::file(&self.path);
         let database = match plan.source.read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                plan.report.add(
-                    Outcome::NotNeeded,
-                    &place,
-                    "stored data",
-                    "this file does not exist, so mast starts empty",
-                );
+                let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
+                let (outcome, note) = match dir.is_none_or(|dir| plan.source.list(dir).is_ok()) {
+                    true => (Outcome::Changed, "this file does not exist, so mast starts empty"),
+                    false => (
+                        Outcome::Decision,
+                        "its directory does not exist, so no sessions or messages are imported",
+                    ),
+                };
+                plan.report.add(outcome, &place, "stored data", note);
                 return Database::default();
             }
             Err(error) => Err(error.to_string()),

@@ -32,7 +32,7 @@ pub(super) struct Client {
     pub disabled: bool,
     #[serde(default)]
     roles: Vec<Reference>,
-    password: Option<String>,
+    pub password: Option<String>,
     salt: Option<String>,
     iterations: Option<u32>,
     encoded_password: Option<String>,

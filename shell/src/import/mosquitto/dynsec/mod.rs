@@ -122,7 +122,10 @@ fn user(plan: &mut Plan<'_>, text: &Text, client: &Client) -> Option<UserObject>
         return None;
     }
     let Some(hash) = client.hash() else {
-        note(Outcome::NotNeeded, "has no password, so it cannot log in");
+        match client.password {
+            Some(_) => note(Outcome::Decision, "left out: its password has no salt or no iterations"),
+            None => note(Outcome::NotNeeded, "has no password, so it cannot log in"),
+        }
         return None;
     };
     StoredHash::parse(&hash).map_err(|problem| note(Outcome::Error, &problem.to_string())).ok()?;
