@@ -5,6 +5,9 @@ use crate::{
     listen::OpenListener,
 };
 
+const IN_CONTAINER: &str = "in a container, published ports do not reach these listeners. To let clients in, start it with \
+    -e MAST__AUTH__ALLOW_ANONYMOUS=false and create a user with `mast user create`, or with =true to admit anyone";
+
 /// Logs one line for the broker, and what a newcomer should know.
 pub fn starts(config: &Config) {
     let role = config.cluster.role;
@@ -18,7 +21,9 @@ pub fn starts(config: &Config) {
     );
     for address in &config.admin_addresses {
         tracing::info!(%address, "metrics and health");
-        tracing::info!(url = format_args!("{}://{address}/", config.admin.scheme()), "web console");
+        if role.has_clients() {
+            tracing::info!(url = format_args!("{}://{address}/", config.admin.scheme()), "web console");
+        }
     }
 }
 
@@ -87,6 +92,9 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
              (`mast passwd`), or use `mast user create` and set auth.allow_anonymous = false"
         };
         advice.push(text.to_owned());
+        if std::env::var_os("container").is_some() {
+            advice.push(IN_CONTAINER.to_owned());
+        }
     }
     match config.store.durability {
         Durability::Synced => {}

@@ -14,7 +14,7 @@ use crate::{
     auth::Checked,
     banner,
     cluster::{binary, credentials::Credentials},
-    config::{Cluster, Config, Endpoint, Listener, Role, Sources},
+    config::{Config, Endpoint, Listener, Role, Sources},
     driver::clock::Clock,
     listen::bind,
     obs::process,
@@ -92,19 +92,23 @@ pub fn examine(sources: &Sources) -> Vec<Finding> {
     }
     match config.cluster.role {
         Role::AllInOne => store(&config, &mut found),
-        Role::Core | Role::Edge | Role::CoreEdge => cluster(&config.cluster, &mut found),
+        Role::Core | Role::Edge | Role::CoreEdge => cluster(&config, &mut found),
     }
     found.0
 }
 
-fn cluster(cluster: &Cluster, found: &mut Findings) {
+fn cluster(config: &Config, found: &mut Findings) {
+    let cluster = &config.cluster;
     if let Err(error) = Credentials::of(cluster) {
         found.add(Grade::Bad, "cluster", error);
     }
     if cluster.nats.is_some() {
         return;
     }
-    match binary::find(cluster.server.as_deref()) {
+    match binary::find_for(config) {
+        Ok(path) if path.starts_with("/proc/self") => {
+            found.add(Grade::Good, "cluster", "nats-server is embedded".to_owned())
+        }
         Ok(path) => found.add(Grade::Good, "cluster", format!("{} is new enough", path.display())),
         Err(error) => found.add(Grade::Bad, "cluster", error),
     }

@@ -5,6 +5,7 @@ mod authz;
 mod client;
 mod config;
 mod doctor;
+mod download;
 mod import;
 mod limits;
 mod passwd;
@@ -122,6 +123,8 @@ enum Command {
     Drain(admin::DrainArgs),
     /// Show a running broker's counters and alarms. Exits with 1 if an alarm is critical.
     Status(admin::StatusArgs),
+    /// Exit with 0 if the broker is ready, and with 1 otherwise. It needs no token.
+    Health(admin::Access),
     /// Make a running broker, or all edges, reload the configuration, and show the outcome.
     Reload(admin::Access),
     /// Show a client's packets for a limited time.
@@ -135,6 +138,10 @@ enum Command {
     /// Execute nats-server on behalf of the parent mast process.
     #[command(hide = true)]
     NatsServer(ChildArgs),
+    /// Download and verify the nats-server that cluster roles need. Releases of mast already contain it.
+    InstallNatsServer(download::DownloadArgs),
+    /// Print the man page.
+    Man,
     /// Print a completion script for a shell.
     Completion {
         /// The shell.
@@ -163,13 +170,13 @@ pub struct ConfigArgs {
     /// Cluster role of this process. Default: all-in-one.
     #[arg(long, value_parser = clap::builder::PossibleValuesParser::new(Role::WORDS))]
     role: Option<String>,
-    /// For an edge: addresses of the cores, separated by commas.
+    /// For an edge: addresses of the cores, separated by commas. Default: the core on this machine.
     #[arg(long, value_name = "HOST[,HOST]")]
     join: Option<String>,
     /// For an edge, instead of --join: address of an existing NATS server.
     #[arg(long, value_name = "URL")]
     nats: Option<String>,
-    /// Path of nats-server. Default: search this binary's directory, then PATH.
+    /// Path of nats-server. Default: the embedded one, else this binary's directory, then PATH.
     #[arg(long, value_name = "PATH")]
     nats_server: Option<String>,
     /// Record all input to the core in this directory, for `mast replay`. Passwords and message payloads are omitted.
@@ -319,12 +326,29 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Operator(args) => admin::operator(args),
         Command::Branding(args) => admin::branding(args),
         Command::NatsServer(args) => Err(Failure::new(crate::cluster::child::become_server(&args))),
+        Command::Health(access) => admin::health(&access),
+        Command::InstallNatsServer(args) => download::run(&args),
+        Command::Man => print(&man_page().map_err(|error| Failure::new(error.to_string()))?),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "mast", &mut script);
             print(&script)
         }
     }
+}
+
+fn man_page() -> std::io::Result<Vec<u8>> {
+    let mut page = Vec::new();
+    clap_mangen::Man::new(Cli::command()).render(&mut page)?;
+    // The commands have no pages of their own to refer to.
+    let page = String::from_utf8_lossy(&page).into_owned();
+    let lines = page.lines().map(|line| {
+        match line.strip_prefix("mast\\-").and_then(|rest| rest.strip_suffix("(1)")) {
+            Some(command) => format!("\\fBmast {command}\\fR\n"),
+            None => format!("{line}\n"),
+        }
+    });
+    Ok(lines.collect::<String>().into_bytes())
 }
 
 /// Writes to standard output. A reader that has gone (`| head`) is no failure.

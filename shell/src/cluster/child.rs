@@ -42,6 +42,6 @@ pub fn become_server(args: &ChildArgs) -> String {
     if getppid().map(|pid| pid.as_raw_nonzero().get().unsigned_abs()) != Some(args.parent) {
         return "the mast process that started nats-server has exited".to_owned();
     }
-    let error = Command::new(&args.program).arg("-c").arg(&args.config).exec();
+    let error = Command::new(&args.program).arg0(NAME).arg("-c").arg(&args.config).exec();
     format!("{}: {error}", args.program.display())
 }

@@ -120,7 +120,7 @@ impl CoreServer {
     /// What is in the way, and the way out.
     pub async fn start(config: &Config, metrics: &Metrics, health: &Health) -> Result<CoreServer, String> {
         let cluster = &config.cluster;
-        let program = binary::find(cluster.server.as_deref())?;
+        let program = binary::find_for(config)?;
         let credentials = Credentials::of(cluster)?;
         let component = health.register("cluster");
         let home = Home::open(&config.data_dir)?;

@@ -165,7 +165,7 @@ pub async fn start_link(
 
 fn leaf(config: &Config) -> Result<(Server, Home), String> {
     let cluster = &config.cluster;
-    let program = binary::find(cluster.server.as_deref())?;
+    let program = binary::find_for(config)?;
     let home = Home::open(&config.data_dir)?;
     check_port("client_port", &cluster.client_bind, cluster.client_port)?;
     let run = entropy().map_err(|e| format!("no random bytes: {e}"))? >> 32;

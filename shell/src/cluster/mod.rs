@@ -9,6 +9,7 @@ pub mod child;
 pub mod conf;
 pub mod core;
 pub mod credentials;
+pub(crate) mod embedded;
 mod growth;
 pub mod lines;
 pub mod link;

@@ -61,7 +61,8 @@ section! {
         secret_file: Option<PathBuf> = "", Kind::Text;
         /// On a core: addresses of all cores, `host` or `host:port` (their `route_port`). Empty: it is the only one.
         cores: Vec<String> = "", Kind::List;
-        /// On an edge: addresses of the cores, `host` or `host:port` (their `leaf_port`).
+        /// On an edge: addresses of the cores, `host` or `host:port` (their `leaf_port`). Empty, without
+        /// `nats` and a secret: the core on this machine; the edge's default ports are then 4223 and 18084.
         join: Vec<String> = "", Kind::List;
         /// On an edge, in place of `join`: URLs of existing NATS servers, separated by commas, such as
         /// `nats://n1.example:4222,nats://n2.example:4222`. `tls://` requires TLS.
@@ -97,7 +98,7 @@ section! {
         /// On an edge: how often the log is trimmed, unless its size requires that earlier. Messages that are still owed move to
         /// offline queues.
         trim_interval: Duration = "5m", Kind::Time { min_ms: 1_000, max_ms: 86_400_000 };
-        /// Path of nats-server. Empty: search the mast binary's directory, then PATH.
+        /// Path of nats-server. Empty: the one embedded in a release, else the mast binary's directory, then PATH.
         server: Option<PathBuf> = "", Kind::Text;
         /// Address on which a core listens for other cores and for edges. Empty: all, or only 127.0.0.1 if no secret
         /// is set.
@@ -346,6 +347,22 @@ fn check_role(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
     }
 }
 
+/// An edge that names no cluster joins the core on this machine, and moves its defaults out of that core's way.
+pub(super) fn join_local_core(layers: &Layers, cluster: &mut Cluster, admin: &mut super::Admin) -> bool {
+    let named = ["join", "nats", "secret", "secret_file"].iter().any(|key| layers.is_set(&["cluster", key]));
+    if cluster.role != Role::Edge || named {
+        return false;
+    }
+    cluster.join = vec!["127.0.0.1".into()];
+    if !layers.is_set(&["cluster", "client_port"]) {
+        cluster.client_port = 4223;
+    }
+    if !layers.is_set(&["admin", "bind"]) {
+        admin.bind = vec!["127.0.0.1:18084".into()];
+    }
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -376,7 +393,7 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_together_is_named_with_the_way_out() {
-        refused(&[("role", "edge")], &["--join", "--nats"]);
+        refused(&[("role", "edge"), ("secret", "0123456789abcdef")], &["--join", "--nats"]);
         refused(&[("join", "127.0.0.1")], &["cluster.join", "--role=edge"]);
         refused(
             &[("role", "core"), ("cores", "10.0.0.1,10.0.0.2,10.0.0.3")],

@@ -196,7 +196,7 @@ impl Sources {
         let limits = section!(Limits, "limits");
         let offline = section!(Offline, "offline");
         let store = section!(Store, "store");
-        let admin = section!(Admin, "admin");
+        let mut admin = section!(Admin, "admin");
         let oidc = section!(console::Oidc, "oidc");
         console::check(layers, &admin, &oidc);
         let record = section!(Record, "record");
@@ -204,7 +204,8 @@ impl Sources {
         let jwt = section!(Jwt, "jwt");
         let http_auth = section!(HttpAuth, "http_auth");
         let flapping = section!(Flapping, "flapping");
-        let cluster = section!(Cluster, "cluster");
+        let mut cluster = section!(Cluster, "cluster");
+        let beside_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
         let connector_limits = section!(connector::Connectors, "connectors");
         let (names, tenant_sections) = identity::tenants(layers, &tenants);
         let mut tenant_limits = tenant_limits::build(layers, &["tenant_limits"]);
@@ -248,7 +249,10 @@ impl Sources {
             true => listeners::build(layers, &shared, self.port, &mut remarks),
             false => Vec::new(),
         };
-        let data_dir = node.data_dir.clone().or_else(|| self.place.data_dir());
+        let data_dir = node
+            .data_dir
+            .clone()
+            .or_else(|| self.place.data_dir().map(|dir| if beside_core { dir.join("edge") } else { dir }));
         if data_dir.is_none() {
             let what = "there is no home directory to put the data in; specify a directory";
             invalid(layers, &["node", "data_dir"], what.into());

@@ -24,6 +24,7 @@ mod integrations;
 mod interest;
 mod layers;
 mod logins;
+mod one_binary;
 mod pipelining;
 mod protocol;
 mod resources;

@@ -6,7 +6,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::{Request, StatusCode};
+use hyper::{Request, Response, StatusCode, body::Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
@@ -75,10 +75,18 @@ impl HttpClient {
         Ok(Self { client, timeout, max_answer })
     }
 
+    /// Sends a request. The caller limits the time and the body.
+    pub(crate) async fn request(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, HttpError> {
+        self.client.request(request).await.map_err(|e| HttpError::Failed(chain(&e)))
+    }
+
     /// Sends a request and reads the whole answer.
     pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes), HttpError> {
         let asked = async {
-            let answer = self.client.request(request).await.map_err(|e| HttpError::Failed(chain(&e)))?;
+            let answer = self.request(request).await?;
             let status = answer.status();
             let body = Limited::new(answer.into_body(), self.max_answer).collect().await;
             Ok((status, body.map_err(|_| HttpError::Body)?.to_bytes()))

@@ -51,6 +51,15 @@ impl Client {
         }
     }
 
+    /// The text of `/readyz`, which is an error unless the broker is ready.
+    pub(super) fn readiness(&self) -> Result<Bytes, Failure> {
+        match self.exchange("GET", "/readyz", String::new()) {
+            Ok((200, text)) => Ok(text),
+            Ok((_, text)) => Err(Failure::new(String::from_utf8_lossy(&text).trim().to_owned())),
+            Err(error) => Err(Failure::new(format!("{}: {error}", self.address))),
+        }
+    }
+
     /// Whether there is something at a path.
     pub fn has(&self, path: &str) -> Result<bool, Failure> {
         match self.ask("GET", path, None)? {

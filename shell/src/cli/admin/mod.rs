@@ -35,7 +35,7 @@ pub use messages::{PublishArgs, TraceArgs, publish, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
 use serde_json::{Map, Value, json};
-pub use status::{StatusArgs, reload, status};
+pub use status::{StatusArgs, health, reload, status};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
 

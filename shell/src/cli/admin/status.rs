@@ -18,6 +18,10 @@ fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
+pub fn health(access: &Access) -> Result<(), Failure> {
+    print(&access.with_token(String::new())?.client.readiness()?)
+}
+
 pub fn status(args: StatusArgs) -> Result<(), Failure> {
     let (job, query) = (
         args.access.job()?,

@@ -1,0 +1,107 @@
+//! `mast install-nats-server`: downloads the NATS project's release, for a build that does not embed one.
+
+use super::{Failure, print};
+use crate::cluster::{binary, embedded};
+use aws_lc_rs::digest;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const VERSION: &str = "v2.15.1";
+const TIMEOUT: Duration = Duration::from_secs(600);
+const MAX_BYTES: usize = 200 << 20;
+const MAX_REDIRECTS: usize = 5;
+
+#[derive(Debug, clap::Args)]
+pub struct DownloadArgs {
+    /// The directory to install into. Default: this binary's, where mast finds it.
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+    /// The releases' address, or that of a mirror.
+    #[arg(
+        long,
+        value_name = "URL",
+        default_value = "https://github.com/nats-io/nats-server/releases/download"
+    )]
+    from: String,
+    /// The archive's SHA-256, in place of the one in the release's SHA256SUMS.
+    #[arg(long, value_name = "HEX")]
+    sha256: Option<String>,
+}
+
+pub fn run(args: &DownloadArgs) -> Result<(), Failure> {
+    let path = install(args).map_err(|error| Failure::new(error.to_string()))?;
+    binary::find(Some(&path)).map_err(Failure::new)?;
+    print(format!("installed nats-server {VERSION} as {}\n", path.display()).as_bytes())
+}
+
+fn install(args: &DownloadArgs) -> Result<PathBuf, Box<dyn Error>> {
+    let architecture = match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => {
+            return Err(
+                format!("there is no download for {other}; install nats-server {VERSION} yourself").into()
+            );
+        }
+    };
+    let name = format!("nats-server-{VERSION}-linux-{architecture}.tar.gz");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let get = |file: &str| {
+        let url = format!("{}/{VERSION}/{file}", args.from.trim_end_matches('/'));
+        runtime
+            .block_on(async { tokio::time::timeout(TIMEOUT, fetch(&url)).await? })
+            .map_err(|error| format!("{url}: {error}"))
+    };
+    let expected = match &args.sha256 {
+        Some(sum) => sum.clone(),
+        None => sum_of(&String::from_utf8_lossy(&get("SHA256SUMS")?), &name)
+            .ok_or(format!("SHA256SUMS does not list {name}"))?,
+    };
+    let archive = get(&name)?;
+    let actual: String =
+        digest::digest(&digest::SHA256, &archive).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    if !actual.eq_ignore_ascii_case(&expected) {
+        return Err(format!("{name} has the SHA-256 {actual}, not {expected}; nothing was installed").into());
+    }
+    let own = std::env::current_exe()?;
+    let dir = args.to.as_deref().or(own.parent()).unwrap_or(Path::new("."));
+    for entry in tar::Archive::new(flate2::read::GzDecoder::new(&*archive)).entries()? {
+        let mut entry = entry?;
+        if entry.header().entry_type().is_file() && entry.path()?.ends_with("nats-server") {
+            let installed = embedded::install(dir, |mut file| std::io::copy(&mut entry, &mut file).map(drop));
+            return Ok(installed.map_err(|error| {
+                format!("{}: {error}; choose another directory with --to", dir.display())
+            })?);
+        }
+    }
+    Err(format!("{name} does not contain nats-server").into())
+}
+
+fn sum_of(list: &str, name: &str) -> Option<String> {
+    let mut entries = list.lines().filter_map(|line| line.split_once(' '));
+    entries.find(|(_, file)| file.trim_start_matches([' ', '*']) == name).map(|(sum, _)| sum.to_owned())
+}
+
+async fn fetch(url: &str) -> Result<Bytes, Box<dyn Error>> {
+    let client = crate::auth::http::client::HttpClient::new(url, None, TIMEOUT, MAX_BYTES)?;
+    let mut next = url.to_owned();
+    for _ in 0..=MAX_REDIRECTS {
+        let response = client.request(hyper::Request::get(&next).body(Full::default())?).await?;
+        let (status, location) = (response.status(), response.headers().get(hyper::header::LOCATION));
+        match location.filter(|_| status.is_redirection()) {
+            Some(location) => next = location.to_str()?.to_owned(),
+            None if status.is_success() => {
+                let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
+                return Ok(body.map_err(|error| error.to_string())?.to_bytes());
+            }
+            None => return Err(format!("status {status}").into()),
+        }
+        if url.starts_with("https:") && !next.starts_with("https:") {
+            return Err("it redirects to an address without TLS".into());
+        }
+    }
+    Err("too many redirects".into())
+}
