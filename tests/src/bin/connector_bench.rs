@@ -1,6 +1,8 @@
 //! `cargo run --release -p mast-tests --bin connector_bench [NAME]`: how fast each connector type, and Mosquitto's bridge, drains a
 //! backlog. `MAST_BIN` names a release build.
 
+use mast_core::codec;
+use mast_tests::broker::fresh_ip;
 use mast_tests::http::{Answer, Server};
 use mast_tests::kafka::{self, Kafka};
 use mast_tests::mosquitto::Mosquitto;
@@ -8,6 +10,9 @@ use mast_tests::nats::Servers;
 use mast_tests::usage::cpu_of;
 use mast_tests::{Api, Broker, Client, Connect, raw};
 use serde_json::{Value, json};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const MESSAGES: usize = 200_000;
@@ -42,17 +47,42 @@ fn drain(sender: u32, arrived: impl Fn() -> f64) -> Figures {
     ((last - first) / (end - start).as_secs_f64(), (cpu_of(sender) - cpu) / last * 1e6)
 }
 
+/// An MQTT 5 server that only acknowledges, so that the sender sets the pace.
+fn sink(listener: &TcpListener, arrived: &AtomicUsize) {
+    let (mut socket, _) = listener.accept().expect("the bridge");
+    socket.set_nodelay(true).expect("a socket");
+    let (mut input, mut block) = (Vec::new(), vec![0; 1 << 16]);
+    while arrived.load(Ordering::Relaxed) < MESSAGES {
+        let read = socket.read(&mut block).expect("bytes");
+        assert!(read > 0, "the bridge has closed the connection");
+        input.extend_from_slice(&block[..read]);
+        let (mut output, mut at) = (Vec::new(), 0);
+        while let Some(frame) = codec::cut(&input[at..], u32::MAX).expect("a packet") {
+            match input[at] >> 4 {
+                1 => output.extend([0x20, 3, 0, 0, 0]),
+                3 => {
+                    // The packet ID follows the topic, which is shorter than 256 bytes.
+                    let id = &frame.body[2 + usize::from(frame.body[1])..];
+                    output.extend([0x40, 2, id[0], id[1]]);
+                    arrived.fetch_add(1, Ordering::Relaxed);
+                }
+                _ => {}
+            }
+            at += frame.total;
+        }
+        input.drain(..at);
+        socket.write_all(&output).expect("a socket");
+    }
+}
+
 fn bridge(from_mosquitto: bool) -> Figures {
-    let mut hub = Broker::prepared();
-    let address = hub.address();
-    let mut measure = |writer, sender| {
+    let address = SocketAddr::from((fresh_ip(), 1883));
+    let measure = |writer, sender| {
         fill(writer);
-        // Waiting for readiness would miss the start.
-        hub.spawn();
-        drain(sender, || {
-            let (_, text) = hub.http("/metrics").unwrap_or_default();
-            let counts = text.lines().filter(|line| line.starts_with("mast_publish_total{"));
-            counts.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+        let (listener, arrived) = (TcpListener::bind(address).expect("a port"), AtomicUsize::new(0));
+        std::thread::scope(|scope| {
+            scope.spawn(|| sink(&listener, &arrived));
+            drain(sender, || arrived.load(Ordering::Relaxed) as f64)
         })
     };
     if from_mosquitto {
