@@ -58,10 +58,11 @@ fn wrong_usage_ends_with_2() {
 }
 
 #[test]
-fn an_edge_without_a_cluster_is_told_how_to_name_one() {
+fn an_edge_with_a_secret_but_no_cluster_is_told_how_to_name_one() {
     let dir = tempfile::tempdir().expect("temporary directory");
+    std::fs::write(dir.path().join("edge.toml"), "[cluster]\nsecret = '0123456789abcdef'").expect("a file");
     for command in [&["--role", "edge"][..], &["config", "check", "--role", "edge"]] {
-        let edge = mast(dir.path(), command, "");
+        let edge = mast(dir.path(), &[command, &["-c", "edge.toml"]].concat(), "");
         assert_eq!(code(&edge), 78);
         assert!(stderr(&edge).contains("--join") && stderr(&edge).contains("--nats"), "{}", stderr(&edge));
     }
