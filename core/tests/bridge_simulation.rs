@@ -57,14 +57,16 @@ fn clients(node: &mut Node) -> [Client; 2] {
 }
 
 fn run(seed: u64) {
-    let (mut rng, faulty) = (Rng::new(seed), seed % 4 != 0);
-    let strict = Settings { receive_maximum: if seed % 3 == 0 { 64 } else { 3 }, ..Settings::default() };
+    let (mut rng, faulty) = (Rng::new(seed), !seed.is_multiple_of(4));
+    // MQTT 3.1.1 cannot announce a Receive Maximum.
+    let v3 = seed.is_multiple_of(3);
+    let strict = Settings { receive_maximum: if v3 { 64 } else { 3 }, ..Settings::default() };
     let mut nodes = [Node::new(2, Settings::default()), Node::new(3, strict)];
     let mut peers = nodes.each_mut().map(clients);
     nodes.iter_mut().zip(peers).for_each(|(node, [_, reader])| node.subscribe(reader, "#", 1));
     let options = BridgeOptions {
-        version: if seed % 3 == 0 { Version::V311 } else { Version::V5 },
-        bridge_flag: seed % 3 == 0,
+        version: if v3 { Version::V311 } else { Version::V5 },
+        bridge_flag: v3,
         client_id: "site".into(),
         username: None,
         password: None,
@@ -78,7 +80,7 @@ fn run(seed: u64) {
         retain: true,
         max_packet: u32::MAX,
     };
-    let (mut local, mut remote): (Option<(Session, Wire)>, Option<(Bridge, Wire)>) = (None, None);
+    let (mut local, mut remote) = (None::<(Session, Wire)>, None::<(Bridge, Wire)>);
     let (mut sent, mut seen, mut started) = ([0; 2], [[0; 2]; 2], false);
     for step in 0.. {
         assert!(step < 20_000, "seed {seed}: stuck at {seen:?}");
