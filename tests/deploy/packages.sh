@@ -188,6 +188,8 @@ mount_overlay() {
   mount -t tmpfs tmpfs "$1.layers"
   mkdir "$1.layers"/{upper,work}
   mount -t overlay overlay -o "lowerdir=/,upperdir=$1.layers/upper,workdir=$1.layers/work" "$1"
+  # The view must not inherit this machine's own mast.
+  chroot "$1" rm -rf /var/lib/mast /etc/mast
   mount -t proc proc "$1/proc"
   mount --rbind /dev "$1/dev"
   # Without /run/systemd, the maintainer scripts leave the service manager alone.
