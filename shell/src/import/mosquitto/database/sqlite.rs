@@ -5,6 +5,7 @@ use mast_core::codec::{Property, PropsBuf};
 use rusqlite::{Connection, Row};
 use serde::Deserialize;
 use serde_json::Value;
+use std::os::unix::fs::PermissionsExt;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -18,7 +19,8 @@ struct StoredProperty {
 
 /// Reads a copy, because opening a database can change it. `log` is the write-ahead log.
 pub(super) fn read(file: &[u8], log: &[u8], progress: &mut dyn FnMut(Progress)) -> Result<Database> {
-    let dir = tempfile::tempdir()?;
+    // The default would let other users read the messages.
+    let dir = tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o700)).tempdir()?;
     std::fs::write(dir.path().join("copy"), file)?;
     std::fs::write(dir.path().join("copy-wal"), log)?;
     let db = Connection::open(dir.path().join("copy"))?;
