@@ -2,6 +2,7 @@
 
 use crate::codec::SubOptions;
 use crate::group::Groups;
+use crate::group::deliveries::Deliveries;
 use crate::group::election;
 use crate::group::rejoin;
 use crate::group::{Finished, Group, Member, Outstanding, Waiting};
@@ -20,7 +21,6 @@ use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::tenant::limits::Row;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
@@ -188,7 +188,7 @@ impl Groups {
             uid: SessionUid(cx.rng.next_u64() | 1),
             members: Vec::new(),
             feed,
-            outstanding: BTreeMap::new(),
+            outstanding: Deliveries::default(),
             next_delivery: 1,
             turn: 0,
             durable: false,
@@ -458,7 +458,7 @@ impl Groups {
             let (message, seq) = (Arc::clone(&next.message), next.pos);
             if qos > QoS::AtMostOnce {
                 member.held += 1;
-                group.outstanding.insert(delivery, Outstanding { queued: next, to, unsure: false });
+                group.outstanding.push(delivery, Outstanding { queued: next, to, unsure: false });
             }
             cx.send(to.shard, PeerMsg::GroupDeliver { group: at, delivery, member: to, message, seq, qos });
         }
@@ -477,12 +477,12 @@ impl Groups {
         let Some(group) = self.get(id) else { return };
         // A reused link number can bring a settlement that was meant for another leader. An ended session reports uid 0.
         if by.uid != SessionUid(0)
-            && group.outstanding.get(&delivery).is_some_and(|sent| sent.to.uid != by.uid)
+            && group.outstanding.get_mut(delivery).is_some_and(|sent| sent.to.uid != by.uid)
         {
             return;
         }
         if outcome == Settled::Unsure {
-            let Some(outstanding) = group.outstanding.get_mut(&delivery) else { return };
+            let Some(outstanding) = group.outstanding.get_mut(delivery) else { return };
             outstanding.unsure = true;
             let member = group.members.iter().find(|m| m.at.uid == by.uid);
             let waits = member.is_some_and(|m| (m.at.shard, m.at.session) == (by.shard, by.session));
@@ -492,7 +492,7 @@ impl Groups {
             }
             return;
         }
-        let Some(Outstanding { queued: outstanding, .. }) = group.outstanding.remove(&delivery) else {
+        let Some(Outstanding { queued: outstanding, .. }) = group.outstanding.remove(delivery) else {
             return;
         };
         if let Some(member) = group.members.iter_mut().find(|m| m.at.uid == member.uid) {

@@ -2,6 +2,7 @@
 //! the group's cursor, reads like a session, gives each message to one member with a free window, and
 //! gives it to another if that one hands it back.
 
+mod deliveries;
 pub(crate) mod election;
 pub(crate) mod leader;
 pub(crate) mod log;
@@ -81,7 +82,7 @@ pub(crate) struct Group {
     pub uid: SessionUid,
     pub members: Vec<Member>,
     pub feed: Feed,
-    pub outstanding: BTreeMap<u64, Outstanding>,
+    pub outstanding: deliveries::Deliveries,
     pub next_delivery: u64,
     /// Where round robin stands, or the member that sticky keeps.
     pub turn: usize,
@@ -150,10 +151,10 @@ impl Group {
     /// Ends deliveries whose member cannot answer for them any more: those that it holds are done, the others come back.
     fn resolve(&mut self, which: impl Fn(&Outstanding) -> bool) {
         let of: Vec<u64> =
-            self.outstanding.iter().filter(|(_, o)| which(o)).map(|(number, _)| *number).collect();
+            self.outstanding.iter().filter(|(_, o)| which(o)).map(|(number, _)| number).collect();
         self.moved |= self.durable && !of.is_empty();
         for number in of.into_iter().rev() {
-            let Some(outstanding) = self.outstanding.remove(&number) else { continue };
+            let Some(outstanding) = self.outstanding.remove(number) else { continue };
             let member = self.members.iter_mut().find(|m| m.at.uid == outstanding.to.uid);
             let holds = member.is_some_and(|member| {
                 member.held = member.held.saturating_sub(1);

@@ -36,11 +36,18 @@ pub struct RouteBatch {
     topics: String,
     bytes: Vec<u8>,
     entries: Vec<Entry>,
+    /// The number of messages in the previous batch, for which the first push reserves room.
+    expected: usize,
 }
 
 impl RouteBatch {
     /// Copies a message in.
     pub(crate) fn push(&mut self, parts: &MessageParts<'_>) {
+        if self.entries.is_empty() {
+            self.topics.reserve((self.expected * parts.topic.len()).min(FULL_BYTES));
+            self.bytes.reserve((self.expected * (parts.props.len() + parts.payload.len())).min(FULL_BYTES));
+            self.entries.reserve_exact(self.expected);
+        }
         self.topics.push_str(parts.topic);
         self.bytes.extend_from_slice(parts.props);
         let props_end = self.bytes.len();
@@ -55,6 +62,11 @@ impl RouteBatch {
             props_end,
             payload_end: self.bytes.len(),
         });
+    }
+
+    /// Takes all messages out.
+    pub(crate) fn take_all(&mut self) -> RouteBatch {
+        core::mem::replace(self, RouteBatch { expected: self.len(), ..RouteBatch::default() })
     }
 
     /// Nothing is in it.

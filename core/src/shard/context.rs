@@ -304,7 +304,7 @@ impl Context {
     /// Sends a shard's batch, which must precede any other message to it.
     pub(super) fn send_batch(&mut self, to: ShardIx) {
         let Some(batch) = self.batches.get_mut(to.0 as usize).filter(|b| !b.is_empty()) else { return };
-        let batch = alloc::boxed::Box::new(core::mem::take(batch));
+        let batch = alloc::boxed::Box::new(batch.take_all());
         self.effects.push(Effect::Peer { to, msg: PeerMsg::Routes(batch) });
     }
 
