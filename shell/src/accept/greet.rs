@@ -4,11 +4,12 @@
 use crate::accept::authenticate::{ClientCertificate, refuse};
 use crate::accept::failures::Failure;
 use crate::accept::prefixed::Prefixed;
+use crate::accept::socket::{NewSocket, READ};
 use crate::accept::{Accepted, Acceptor, InForce};
 use crate::auth::{CertificateNameError, CertificateNames};
-use crate::config::{Config, Listener, UsernameFrom};
+use crate::config::{Config, Endpoint, Listener, UsernameFrom};
 use crate::driver::mailbox::{Arrival, LastLook, Mail, Permit};
-use crate::driver::socket::{Got, Registered};
+use crate::driver::socket::Registered;
 use crate::driver::transport::{Flow, Transport};
 use crate::listen::admission::{Admitted, Refusal};
 use crate::listen::proxy::{self, Parsed};
@@ -19,16 +20,13 @@ use crate::obs::log::ClientText;
 use mast_core::codec::{Reason, Violation};
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake, Progress, shard_of};
 use mast_core::rng::Rng;
-use std::future::poll_fn;
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Bytes read at a time before CONNACK.
-const READ: usize = 4096;
 /// A TLS handshake that makes progress may take this many times `limits.handshake_timeout`.
 const TLS_TIMEOUTS: u32 = 4;
 /// The longest wait for authentication, which queues during a connection burst.
@@ -77,7 +75,7 @@ enum Ended {
 
 /// A connection under way.
 struct Greeting {
-    socket: Registered,
+    socket: NewSocket,
     transport: Transport,
     peer: String,
     ip: Option<IpAddr>,
@@ -92,7 +90,9 @@ struct Greeting {
 impl Greeter {
     /// The listener's settings in `config`; those it was opened with where a restart is needed for a change.
     pub(super) fn listener(&self, config: &Config) -> Arc<Listener> {
-        let place = |l: &Listener| (l.name.clone(), l.endpoint.clone(), l.tls.is_some(), l.ws.is_some());
+        fn place(l: &Listener) -> (&str, &Endpoint, bool, bool) {
+            (&l.name, &l.endpoint, l.tls.is_some(), l.ws.is_some())
+        }
         let opened = place(&self.opened);
         match config.listeners.iter().find(|l| place(l) == opened) {
             Some(listener) if *listener != *self.opened => Arc::new(listener.clone()),
@@ -163,7 +163,7 @@ impl Greeter {
     ) -> Result<(), Ended> {
         let Accepted { socket, ip, peer } = accepted;
         let mut greeting = Greeting {
-            socket: socket.register()?,
+            socket: NewSocket::Unregistered(socket),
             transport: Transport::default(),
             peer,
             ip,
@@ -177,7 +177,7 @@ impl Greeter {
         let (step, connect_timeout) = (limits.handshake_timeout, limits.connect_timeout);
         let mut early = Vec::new();
         if greeting.listener.proxy.is_some() {
-            early = timed("the PROXY header", step, self.proxy(&mut greeting)).await?;
+            early = timed("the PROXY header", step, Box::pin(self.proxy(&mut greeting))).await?;
         }
         if let Some(tls) = self.tls.clone() {
             greeting =
@@ -186,7 +186,7 @@ impl Greeter {
             early = Vec::new();
         }
         if greeting.listener.ws.is_some() {
-            timed("the WebSocket upgrade", step, self.upgrade(&mut greeting, &mut early)).await?;
+            timed("the WebSocket upgrade", step, Box::pin(self.upgrade(&mut greeting, &mut early))).await?;
         }
         let connect = self.connect(&mut greeting, early, Instant::now() + connect_timeout);
         let admission = timed("authentication", connect_timeout + AUTH_TIMEOUT, connect).await?;
@@ -222,7 +222,7 @@ impl Greeter {
             if received.len() > policy.max_header() + READ {
                 return Err(Ended::Refused("PROXY header too long".into()));
             }
-            receive(&greeting.socket, &mut received).await?;
+            receive(&mut greeting.socket, &mut received).await?;
         }
     }
 
@@ -230,7 +230,7 @@ impl Greeter {
     async fn secure(&self, greeting: Greeting, tls: &TlsListener, early: Vec<u8>) -> Result<Greeting, Ended> {
         let Greeting { socket, peer, ip, mqtt, admitted, listener, in_force, certificate: proxied, .. } =
             greeting;
-        let Registered::Tcp(stream) = socket else {
+        let Registered::Tcp(stream) = socket.into_registered()? else {
             return Err(Ended::Refused("TLS on a unix socket".into()));
         };
         let now = self.acceptor.clock.now().wall;
@@ -254,7 +254,7 @@ impl Greeter {
             None => proxied,
         };
         let transport = Transport::new(Some(Box::new(session)), None);
-        let socket = Registered::Tcp(prefixed.into_stream());
+        let socket = NewSocket::Registered(Registered::Tcp(prefixed.into_stream()));
         Ok(Greeting { socket, transport, peer, ip, mqtt, certificate, admitted, listener, in_force })
     }
 
@@ -273,7 +273,7 @@ impl Greeter {
                 Upgrade::Accepted { length, response, subprotocol: _ } => {
                     let mut out = Vec::new();
                     greeting.transport.seal(&response, &mut out)?;
-                    send(&greeting.socket, &out).await?;
+                    send(&mut greeting.socket, &out).await?;
                     let max_frame = u64::from(greeting.in_force.handshake.settings.max_packet) + 64 * 1024;
                     let mut codec = WsCodec::new(max_frame);
                     let mut out = Vec::new();
@@ -285,12 +285,12 @@ impl Greeter {
                 Upgrade::Refused { response, reason } => {
                     let mut out = Vec::new();
                     greeting.transport.seal(&response, &mut out)?;
-                    send(&greeting.socket, &out).await?;
+                    send(&mut greeting.socket, &out).await?;
                     return Err(Ended::Refused(reason.into()));
                 }
             }
             let mut raw = Vec::new();
-            receive(&greeting.socket, &mut raw).await?;
+            receive(&mut greeting.socket, &mut raw).await?;
             take_in(greeting, &raw, &mut received)?;
         }
     }
@@ -311,7 +311,7 @@ impl Greeter {
         loop {
             let mut layer_out = Vec::new();
             let flow = greeting.transport.receive(&raw, &mut mqtt, &mut layer_out);
-            timed("CONNECT", left(), send(&greeting.socket, &layer_out)).await?;
+            timed("CONNECT", left(), send(&mut greeting.socket, &layer_out)).await?;
             let flow = flow?;
             if !mqtt.is_empty() {
                 let mut out = Vec::new();
@@ -323,7 +323,7 @@ impl Greeter {
                         Progress::More => break,
                         Progress::Admit(admission) => return Ok(admission),
                         Progress::Close(violation) => {
-                            self.say_goodbye(greeting).await?;
+                            Box::pin(self.say_goodbye(greeting)).await?;
                             return Err(Ended::Violation(violation));
                         }
                         Progress::Ask(question) => {
@@ -375,7 +375,7 @@ impl Greeter {
             if left().is_zero() {
                 return Err(Ended::Late("CONNECT"));
             }
-            timed("CONNECT", left(), receive(&greeting.socket, &mut raw)).await?;
+            timed("CONNECT", left(), receive(&mut greeting.socket, &mut raw)).await?;
         }
     }
 
@@ -386,7 +386,7 @@ impl Greeter {
         let mut raw = Vec::new();
         greeting.transport.send(out, &mut raw)?;
         out.clear();
-        send(&greeting.socket, &raw).await
+        send(&mut greeting.socket, &raw).await
     }
 
     /// Ends a refused connection so that the refusal arrives: goodbye of the layers, FIN, and then reads what
@@ -394,14 +394,14 @@ impl Greeter {
     async fn say_goodbye(&self, greeting: &mut Greeting) -> Result<(), Ended> {
         let mut raw = Vec::new();
         greeting.transport.close(&mut raw)?;
-        send(&greeting.socket, &raw).await?;
-        greeting.socket.finish()?;
+        send(&mut greeting.socket, &raw).await?;
+        greeting.socket.registered()?.finish()?;
         let drain = async {
             let mut waste = Vec::new();
             // Bounded by time, and by bytes against a peer that never stops.
             for _ in 0..64 {
                 waste.clear();
-                if receive(&greeting.socket, &mut waste).await.is_err() {
+                if receive(&mut greeting.socket, &mut waste).await.is_err() {
                     return;
                 }
             }
@@ -422,7 +422,7 @@ impl Greeter {
         let shard = shard_of(tenant, &admission.client_id, shards.len() as u16, spread);
         let acceptor = Arc::clone(&self.acceptor);
         let arrival = Arrival {
-            socket: socket.unregister()?,
+            socket: socket.into_unregistered()?,
             transport,
             admission,
             unwritten: Vec::new(),
@@ -465,41 +465,12 @@ async fn timed<T>(
     tokio::time::timeout(limit, step).await.unwrap_or(Err(Ended::Late(what)))
 }
 
-/// Waits for bytes and appends them.
-async fn receive(socket: &Registered, into: &mut Vec<u8>) -> Result<(), Ended> {
-    let from = into.len();
-    loop {
-        poll_fn(|cx| socket.poll_readable(cx)).await?;
-        into.resize(from + READ, 0);
-        let got = socket.read(&mut into[from..]);
-        match got {
-            Ok(Got::Bytes(n) | Got::Last(n)) => {
-                into.truncate(from + n);
-                return Ok(());
-            }
-            Ok(Got::Nothing) => into.truncate(from),
-            Ok(Got::End) => {
-                into.truncate(from);
-                return Err(Ended::Left);
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
+async fn receive(socket: &mut NewSocket, into: &mut Vec<u8>) -> Result<(), Ended> {
+    if socket.receive(into).await? { Ok(()) } else { Err(Ended::Left) }
 }
 
-/// Writes everything.
-async fn send(socket: &Registered, bytes: &[u8]) -> Result<(), Ended> {
-    let mut at = 0;
-    while at < bytes.len() {
-        match socket.write(&[IoSlice::new(&bytes[at..])]) {
-            Ok(n) => at += n,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                poll_fn(|cx| socket.poll_writable(cx)).await?;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
+async fn send(socket: &mut NewSocket, bytes: &[u8]) -> Result<(), Ended> {
+    Ok(socket.send(bytes).await?)
 }
 
 /// 64 bits from the operating system.

@@ -7,6 +7,7 @@ pub mod greet;
 pub(crate) mod local;
 mod prefixed;
 mod scram;
+mod socket;
 
 use crate::accept::authenticate::Authenticator;
 use crate::accept::failures::Failures;
@@ -22,10 +23,11 @@ use crate::obs::log::RateLimited;
 use arc_swap::ArcSwap;
 use mast_core::conn::handshake::HandshakeConfig;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::io::{Interest, unix::AsyncFd};
+use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
 /// What a reload changes.
@@ -82,7 +84,7 @@ impl Acceptor {
         match sockets {
             Bound::Tcp(sockets) => {
                 for socket in sockets {
-                    let socket = TcpListener::from_std(socket)?;
+                    let socket = register(socket)?;
                     loops.push(tokio::spawn(Acceptor::tcp_loop(
                         Arc::clone(self),
                         Arc::clone(&greeter),
@@ -112,24 +114,12 @@ impl Acceptor {
         Ok(loops)
     }
 
-    async fn tcp_loop(self: Arc<Self>, greeter: Arc<Greeter>, socket: TcpListener) {
+    async fn tcp_loop(self: Arc<Self>, greeter: Arc<Greeter>, socket: AsyncFd<TcpListener>) {
         loop {
-            match socket.accept().await {
+            match socket.async_io(Interest::READABLE, accept).await {
                 Ok((stream, address)) => {
-                    // Small packets must not wait for acknowledgements of earlier ones.
-                    let set = stream.set_nodelay(true).and_then(|()| stream.into_std());
-                    match set {
-                        Ok(stream) => {
-                            let ip = canonical(address.ip());
-                            let accepted = Accepted {
-                                socket: Socket::Tcp(stream),
-                                ip: Some(ip),
-                                peer: address.to_string(),
-                            };
-                            self.admit(&greeter, accepted);
-                        }
-                        Err(error) => tracing::debug!(%error, "connection closed before the handshake"),
-                    }
+                    let (ip, peer) = (Some(canonical(address.ip())), address.to_string());
+                    self.admit(&greeter, Accepted { socket: Socket::Tcp(stream), ip, peer });
                 }
                 Err(error) => self.accept_failed(&greeter.name, &error).await,
             }
@@ -188,6 +178,21 @@ impl Acceptor {
         }
         tokio::time::sleep(EXHAUSTED_PAUSE).await;
     }
+}
+
+#[expect(unsafe_code, reason = "tokio cannot check that a descriptor stays open")]
+fn register(listener: TcpListener) -> io::Result<AsyncFd<TcpListener>> {
+    // Small packets must not wait for acknowledgements of earlier ones. Accepted sockets inherit this.
+    socket2::SockRef::from(&listener).set_tcp_nodelay(true)?;
+    // SAFETY: the listener owns its descriptor, and is never replaced.
+    Ok(unsafe { AsyncFd::register_with_interest(listener, Interest::READABLE) }?)
+}
+
+/// Accepts a non-blocking socket. Unlike tokio's, it is not registered with the runtime.
+fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    use rustix::net::{SocketFlags, acceptfrom_with};
+    let (socket, address) = acceptfrom_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?;
+    Ok((socket.into(), address.ok_or(io::ErrorKind::NotConnected)?.try_into()?))
 }
 
 fn unix_peer(listener: &Listener) -> String {

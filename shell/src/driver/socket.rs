@@ -4,6 +4,7 @@
 use rustix::io::Errno;
 use std::io::{self, IoSlice};
 use std::net::Shutdown;
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream as StdUnix;
 use std::task::{Context, Poll};
 use tokio::io::Interest;
@@ -69,6 +70,14 @@ impl Socket {
         }
     }
 
+    /// Reads input that has already arrived, without a runtime. `None` if there is none.
+    pub(crate) fn read_pending(&self, room: &mut [u8]) -> Option<usize> {
+        match self {
+            Socket::Tcp(s) => recv(s, room).ok().filter(|read| *read > 0),
+            Socket::Unix(_) | Socket::Other(_) => None,
+        }
+    }
+
     /// Registers with the runtime of the calling thread.
     ///
     /// # Errors
@@ -103,6 +112,17 @@ impl Registered {
             Registered::Unix(s) => s.into_std().map(Socket::Unix),
             Registered::Other(s) => Ok(Socket::Other(s)),
         }
+    }
+
+    /// Moves the registration to the calling thread's runtime. After an error it is unchanged.
+    pub(super) fn register_here(&mut self) -> io::Result<()> {
+        *self = match self {
+            Registered::Tcp(s) => Socket::Tcp(s.as_fd().try_clone_to_owned()?.into()),
+            Registered::Unix(s) => Socket::Unix(s.as_fd().try_clone_to_owned()?.into()),
+            Registered::Other(_) => return Ok(()),
+        }
+        .register()?;
+        Ok(())
     }
 
     /// Whether a read is worth trying; arms the waker otherwise.
@@ -178,6 +198,12 @@ impl Registered {
     /// # Errors
     /// The socket's; `WouldBlock` when it takes nothing now.
     pub fn write(&self, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
+        // A new socket is writable before the runtime has reported that.
+        if let (Registered::Tcp(s), [one]) = (self, chunks)
+            && let Ok(written) = rustix::net::send(s, one, rustix::net::SendFlags::NOSIGNAL)
+        {
+            return Ok(written);
+        }
         match (self, chunks) {
             (Registered::Tcp(s), [one]) => s.try_write(one),
             (Registered::Tcp(s), _) => s.try_write_vectored(chunks),
