@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::driver::TenantLogins;
 use crate::driver::clock::Clock;
 use crate::driver::mailbox::{Mail, Mailbox, StoreSink};
-use crate::driver::{ShardHandle, ShardSetup, spawn};
+use crate::driver::{ShardHandle, ShardSetup, Threads, spawn_among};
 use crate::listen::admission::Admission;
 use crate::nats::NatsOptions;
 use crate::nats::bus::Bus;
@@ -106,6 +106,7 @@ struct Common<'a> {
     runtime: tokio::runtime::Handle,
     bus: Option<Arc<Bus>>,
     cluster: Option<ClusterConfig>,
+    threads: Option<Arc<Threads>>,
 }
 
 impl AllInOne {
@@ -182,7 +183,14 @@ impl AllInOne {
             runtime: tokio::runtime::Handle::current(),
             bus: bus.clone(),
             cluster,
+            threads: (config.node.share_threads && platform.has_threads())
+                .then(|| Arc::new(Threads::new(shards.into()))),
         };
+        let threads = common.threads.clone();
+        metrics.register(move |out| {
+            let active = threads.as_ref().map_or(shards.into(), |threads| threads.active() as u64);
+            out.gauge("mast_shard_threads", "Threads that run shards at the current load.", &[], active);
+        });
         client.set_log_limits(&registry, &limits_of(&registry, &config));
         let recordings = Shelf::new(&config);
         let tapes = tapes(&config, &recordings, shards)?;
@@ -383,8 +391,15 @@ fn start_shards(
             tenancy: tenancy(registry, auth, config),
         };
         let setup = shard_setup(index, common);
-        spawn(platform, shard_config, setup, store.clone(), Arc::clone(&restored), tapes.next())
-            .map_err(|e| format!("cannot start a shard thread: {e}"))
+        spawn_among(
+            (platform, common.threads.clone()),
+            shard_config,
+            setup,
+            store.clone(),
+            Arc::clone(&restored),
+            tapes.next(),
+        )
+        .map_err(|e| format!("cannot start a shard thread: {e}"))
     };
     (0..shards).map(start).collect()
 }

@@ -28,6 +28,11 @@ pub trait Platform {
     /// The operating system refuses the thread.
     fn run_shard(&self, name: String, life: Life) -> io::Result<Option<JoinHandle<()>>>;
 
+    /// Whether [`Platform::run_shard`] gives each shard a thread of the operating system, as [`on_thread`] does.
+    fn has_threads(&self) -> bool {
+        false
+    }
+
     /// Opens the embedded store of a directory; see [`Store::open_with`].
     ///
     /// # Errors
@@ -75,6 +80,10 @@ impl Platform for Machine {
 
     fn run_shard(&self, name: String, life: Life) -> io::Result<Option<JoinHandle<()>>> {
         on_thread(name, life).map(Some)
+    }
+
+    fn has_threads(&self) -> bool {
+        true
     }
 
     fn open_store(

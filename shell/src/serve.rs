@@ -365,6 +365,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
     let changed = [
         ("listener.*", places(old) != places(new)),
         ("node.shards", old.node.shards != new.node.shards),
+        ("node.share_threads", old.node.share_threads != new.node.share_threads),
         ("node.data_dir", old.data_dir != new.data_dir),
         (
             "admin",

@@ -61,6 +61,9 @@ section! {
         data_dir: Option<PathBuf> = "", Kind::Text;
         /// Number of shard threads; 0 means one per CPU core.
         shards: usize = "0", Kind::Int { min: 0, max: 1024 };
+        /// Run the shards on fewer threads while the load is low, which saves CPU time. Threads are added when one is 85 %
+        /// busy for 20 ms. Changes require a restart.
+        share_threads: bool = "true", Kind::Bool;
         /// Minimum log level.
         log_level: LogLevel = "info", Kind::Choice(LogLevel::WORDS);
         /// Log format; `auto` is text on a terminal and JSON otherwise.

@@ -129,9 +129,12 @@ impl Driver {
         self.block = block;
     }
 
-    /// The connection's poll. Ready when it is over.
-    pub(super) fn poll_conn(&mut self, id: ConnId, cx: &mut Context<'_>) -> Poll<()> {
+    /// The connection's poll. Ready when it is over. `moved` is true for the first poll on another thread.
+    pub(super) fn poll_conn(&mut self, id: ConnId, cx: &mut Context<'_>, moved: bool) -> Poll<()> {
         let Some(io) = self.slot(id) else { return Poll::Ready(()) };
+        if moved && let Err(error) = io.socket.register_here() {
+            tracing::debug!(%error, "failed to move a socket; its previous thread keeps reporting its events");
+        }
         if io.waker.as_ref().is_none_or(|w| !w.will_wake(cx.waker())) {
             io.waker = Some(cx.waker().clone());
         }
@@ -380,8 +383,10 @@ impl Driver {
         }
     }
 
-    pub(super) fn wake_flusher(&self) {
-        if let Some(flusher) = &self.flusher {
+    pub(super) fn wake_flusher(&mut self) {
+        if !std::mem::replace(&mut self.flush_due, true)
+            && let Some(flusher) = &self.flusher
+        {
             flusher.wake_by_ref();
         }
     }

@@ -14,7 +14,6 @@ impl Driver {
         while let Some(id) = self.outbox.dirty.pop() {
             self.mark(id);
         }
-        self.drained |= self.outbox.drained;
         while let Some((tenant, shapes)) = self.outbox.interest.pop() {
             self.store.set_interest(self.setup.shard, tenant, shapes);
         }

@@ -16,6 +16,7 @@ impl Driver {
         if self.flusher.as_ref().is_none_or(|w| !w.will_wake(cx.waker())) {
             self.flusher = Some(cx.waker().clone());
         }
+        self.now();
         // First, so that the other shards work while this one writes.
         self.post();
         let mut batch = std::mem::take(&mut self.dirty);
@@ -27,6 +28,7 @@ impl Driver {
         }
         // Writing made room, and room may have made mail.
         self.post();
+        self.flush_due = !self.dirty.is_empty();
         if self.dirty.is_empty() {
             self.dirty = batch;
         } else {
@@ -55,7 +57,7 @@ impl Driver {
                 match sealed {
                     Ok(0) => {}
                     Ok(n) => {
-                        let now = self.clock.now();
+                        let now = self.now;
                         self.trace_output(id, n);
                         self.shard.wrote(now, id, n);
                         self.run(now);
@@ -95,7 +97,7 @@ impl Driver {
             match result {
                 Ok(0) => {}
                 Ok(n) => {
-                    let now = self.clock.now();
+                    let now = self.now;
                     self.trace_output(id, n);
                     self.shard.wrote(now, id, n);
                     self.run(now);

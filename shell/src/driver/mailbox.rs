@@ -5,6 +5,7 @@ use crate::driver::socket::Socket;
 use crate::driver::transport::Transport;
 use crate::recording::tape::Tape;
 use crate::store::{Event, Room, Sink};
+use futures_util::task::AtomicWaker;
 use mast_core::ask::Ask;
 use mast_core::cluster::cast::Cast;
 use mast_core::cluster::mail::Letter;
@@ -15,7 +16,7 @@ use mast_core::ids::{NodeId, OpId, ShardIx};
 use mast_core::settings::Settings;
 use mast_core::shard::peer::PeerMsg;
 use mast_core::tenant::Tenancy;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 
@@ -123,6 +124,9 @@ pub struct Mailbox {
     /// By weight.
     len: AtomicUsize,
     bell: Notify,
+    /// The task that [`Mailbox::take_and_listen`] last ran on. It is woken instead of `bell`.
+    listener: AtomicWaker,
+    has_listener: AtomicBool,
     /// Rung when a backlog was taken out.
     relief: Notify,
 }
@@ -143,7 +147,9 @@ impl Mailbox {
             self.len.store(weight, Ordering::Relaxed);
             was_empty
         };
-        if was_empty {
+        if was_empty && self.has_listener.load(Ordering::Relaxed) {
+            self.listener.wake();
+        } else if was_empty {
             self.bell.notify_one();
         }
     }
@@ -184,6 +190,14 @@ impl Mailbox {
         if taken > BACKLOG {
             self.relief.notify_waiters();
         }
+    }
+
+    /// Like [`Mailbox::take`], and wakes `waker` when more arrives.
+    pub(super) fn take_and_listen(&self, into: &mut Vec<Mail>, waker: &std::task::Waker) {
+        // The queue's lock orders this before any push that the take misses.
+        self.has_listener.store(true, Ordering::Relaxed);
+        self.listener.register(waker);
+        self.take(into);
     }
 
     /// Waits for mail.

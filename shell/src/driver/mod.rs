@@ -1,4 +1,4 @@
-//! Shard threads: each owns a [`Shard`], the sockets of its connections, and a current-thread runtime.
+//! Drives shards: each has the sockets of its connections, and runs on one thread's runtime at a time.
 //! Reading, handling and writing happen in one turn, without a channel in between.
 //!
 //! The pattern was measured: one hand-written poll per connection over a shared read block, and one
@@ -16,8 +16,10 @@ mod effects;
 mod flush;
 mod tasks;
 mod thread;
+mod threads;
 
 pub use thread::{Life, ShardHandle, ShardSetup, TenantLogins, on_thread, spawn};
+pub(crate) use {thread::spawn_among, threads::Threads};
 
 use crate::driver::clock::Clock;
 use crate::driver::conn::ConnIo;
@@ -28,10 +30,8 @@ use mast_core::ids::ConnId;
 use mast_core::recording::{End, Recorded};
 use mast_core::shard::input::{Input, Outbox, Step};
 use mast_core::time::{Mono, Now};
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 /// Bytes of the read block that all connections of a thread share.
@@ -49,12 +49,14 @@ struct Slot {
     io: Option<ConnIo>,
 }
 
-/// One shard thread's state. Borrowed for the length of a poll, never across an await.
+/// One shard's state. Locked for the length of a poll, never across an await.
 pub(crate) struct Driver {
     shard: Recorded,
     /// Where it is recorded, if it is.
     tape: Option<Tape>,
     clock: Clock,
+    /// When the clock was last read.
+    now: Now,
     slots: Vec<Slot>,
     free: Vec<u32>,
     block: Vec<u8>,
@@ -63,6 +65,8 @@ pub(crate) struct Driver {
     /// Where in `dirty` the next look for large output begins.
     look_at: usize,
     flusher: Option<Waker>,
+    /// The flusher is running or has been woken.
+    flush_due: bool,
     /// Woken when the shard has more to do than one turn allows.
     worker: Option<Waker>,
     /// Woken when the next wake-up moved forward.
@@ -82,14 +86,25 @@ pub(crate) struct Driver {
     setup: Arc<ShardSetup>,
     /// An effect fed the shard again.
     again: bool,
-    drained: bool,
+    /// Reports the end of a drain.
+    drained: Option<tokio::sync::oneshot::Sender<()>>,
 }
 
-pub(crate) type Shared = Rc<RefCell<Driver>>;
+/// The lock is contended only while the shard's tasks move to another thread.
+#[derive(Clone)]
+struct Shared(Arc<Mutex<Driver>>);
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Driver> {
+        // After a panic, `Tasks` polls nothing.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Driver {
-    fn now(&self) -> Now {
-        self.clock.now()
+    fn now(&mut self) -> Now {
+        self.now = self.clock.now();
+        self.now
     }
 
     /// Gives the shard one input and runs it until it is idle, or has used up its turn.
@@ -117,6 +132,13 @@ impl Driver {
                 Step::Idle { wake } => {
                     if let Some(tape) = &mut self.tape {
                         tape.write_down(now, &mut self.shard);
+                    }
+                    if self.outbox.drained
+                        && let Some(drained) = self.drained.take()
+                    {
+                        self.end_tape(Some(End::Drained));
+                        // The caller may have given up.
+                        drained.send(()).unwrap_or_default();
                     }
                     if wake != self.wake_at {
                         let earlier = match (wake, self.wake_at) {
@@ -160,10 +182,10 @@ impl Driver {
         self.tape = tape;
     }
 
-    /// Ends the recording, and waits for the disk: no client is left.
-    fn end_tape(&mut self) {
+    /// Ends the recording, and waits for the disk. `end` is `None` after a panic.
+    fn end_tape(&mut self, end: Option<End>) {
         if let Some(mut tape) = self.tape.take() {
-            tape.finish(&mut self.shard, Some(End::Drained));
+            tape.finish(&mut self.shard, end);
         }
     }
 
@@ -216,11 +238,8 @@ impl Driver {
     }
 }
 
-/// A shard that panicked ends here: what led to it is written.
 impl Drop for Driver {
     fn drop(&mut self) {
-        if let Some(tape) = &mut self.tape {
-            tape.finish(&mut self.shard, None);
-        }
+        self.end_tape(None);
     }
 }

@@ -3,7 +3,7 @@
 use crate::driver::clock::Clock;
 use crate::driver::mailbox::{Mail, Mailbox};
 use crate::driver::tasks::Tasks;
-use crate::driver::{Driver, Shared};
+use crate::driver::{Driver, Shared, Threads};
 use crate::nats::bus::Bus;
 use crate::obs::memory::{self, Pressure};
 use crate::platform::Platform;
@@ -19,11 +19,9 @@ use mast_core::store::port::Restored;
 use mast_core::sys::drops::DropTotals;
 use mast_core::sys::{Counters, TenantCounters, TenantUsage};
 use mast_core::time::Now;
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
@@ -116,11 +114,23 @@ pub fn spawn(
     restored: Arc<Vec<Restored>>,
     tape: Option<Tape>,
 ) -> std::io::Result<ShardHandle> {
+    spawn_among((platform, None), config, setup, store, restored, tape)
+}
+
+/// Like [`spawn`]. With `threads`, the shard shares a thread with others while the load is low.
+pub(crate) fn spawn_among(
+    (platform, threads): (&dyn Platform, Option<Arc<Threads>>),
+    config: ShardConfig,
+    setup: Arc<ShardSetup>,
+    store: StoreHandle,
+    restored: Arc<Vec<Restored>>,
+    tape: Option<Tape>,
+) -> std::io::Result<ShardHandle> {
     let (drained_tx, drained) = oneshot::channel();
     let (restored_tx, restored_rx) = oneshot::channel();
     let for_life = Arc::clone(&setup);
     let name = format!("mast-shard-{}", config.shard.0);
-    let life = move || live(config, for_life, store, restored, tape, (restored_tx, drained_tx));
+    let life = move || live(config, for_life, store, restored, tape, threads, (restored_tx, drained_tx));
     let thread = platform.run_shard(name, Box::new(move || Box::pin(life())))?;
     Ok(ShardHandle { setup, drained, restored: restored_rx, thread })
 }
@@ -149,6 +159,7 @@ async fn live(
     store: StoreHandle,
     restored: Arc<Vec<Restored>>,
     tape: Option<Tape>,
+    threads: Option<Arc<Threads>>,
     (restored_tx, drained_tx): (oneshot::Sender<()>, oneshot::Sender<()>),
 ) {
     let clock = setup.clock;
@@ -163,6 +174,7 @@ async fn live(
         shard: Recorded::new(config, clock.now(), tape.as_ref().map(|tape| tape.payloads)),
         tape,
         clock,
+        now: clock.now(),
         slots: Vec::new(),
         free: Vec::new(),
         block: Vec::new(),
@@ -170,6 +182,7 @@ async fn live(
         dirty: Vec::new(),
         look_at: 0,
         flusher: None,
+        flush_due: true,
         worker: None,
         timer: None,
         wake_at: None,
@@ -182,7 +195,7 @@ async fn live(
         store,
         setup: Arc::clone(&setup),
         again: false,
-        drained: false,
+        drained: Some(drained_tx),
     };
     for record in restored.iter() {
         driver.feed(Input::Restore(record.clone()));
@@ -190,39 +203,48 @@ async fn live(
     drop(restored);
     // The acceptor may be gone already, when the start was called off.
     restored_tx.send(()).unwrap_or_default();
-    let driver: Shared = Rc::new(RefCell::new(driver));
-    let tasks = Rc::new(Tasks::default());
-    tasks.spawn(Box::pin(flush_task(Rc::clone(&driver))));
-    tasks.spawn(Box::pin(work_task(Rc::clone(&driver))));
-    tasks.spawn(Box::pin(timer_task(Rc::clone(&driver))));
-    tasks.spawn(Box::pin(publish_task(Rc::clone(&driver), Arc::clone(&setup))));
-    let mailbox = Arc::clone(&setup.mailboxes[setup.shard.0 as usize]);
-    tasks.supervise(mail_task(driver, &tasks, mailbox, drained_tx)).await;
+    let driver = Shared(Arc::new(Mutex::new(driver)));
+    let tasks = Tasks::new(usize::from(setup.shard.0), threads);
+    spawn_flusher(&tasks, driver.clone());
+    spawn_worker(&tasks, driver.clone());
+    tasks.spawn_future(timer_task(driver.clone()));
+    spawn_publisher(&tasks, driver.clone(), Arc::clone(&setup));
+    spawn_mail_reader(&tasks, driver.clone(), Arc::clone(&setup.mailboxes[usize::from(setup.shard.0)]));
+    let panic = tasks.panicked().await;
+    driver.lock().end_tape(None);
+    std::panic::resume_unwind(panic);
 }
 
-async fn flush_task(driver: Shared) {
-    poll_fn(move |cx| driver.borrow_mut().poll_flush(cx)).await;
+fn spawn_flusher(tasks: &Arc<Tasks>, driver: Shared) {
+    let own = Arc::clone(tasks);
+    tasks.spawn(tasks.home(), move |cx, place| {
+        let mut driver = driver.lock();
+        let polled = driver.poll_flush(cx);
+        own.measure(place, driver.now.mono);
+        polled
+    });
 }
 
-/// Goes on with work that did not fit into one turn.
-async fn work_task(driver: Shared) {
-    poll_fn(move |cx| -> Poll<()> {
-        let mut driver = driver.borrow_mut();
+/// Continues work that did not fit into one turn.
+fn spawn_worker(tasks: &Arc<Tasks>, driver: Shared) {
+    let own = Arc::clone(tasks);
+    tasks.spawn(tasks.home(), move |cx, place| {
+        let mut driver = driver.lock();
         if driver.worker.as_ref().is_none_or(|w| !w.will_wake(cx.waker())) {
             driver.worker = Some(cx.waker().clone());
         }
         let now = driver.now();
         driver.run(now);
+        own.measure(place, now.mono);
         Poll::Pending
-    })
-    .await;
+    });
 }
 
 /// Wakes the shard for its timers, lingering connections for their end, parked ones for another try.
 async fn timer_task(driver: Shared) {
     loop {
         let (due, short) = {
-            let driver = driver.borrow();
+            let driver = driver.lock();
             let close_by = driver.closing.front().map(|(by, _)| *by);
             let due = [driver.wake_at, close_by].into_iter().flatten().min();
             (due.map(|at| driver.clock.instant(at)), !driver.parked.is_empty())
@@ -242,7 +264,7 @@ async fn timer_task(driver: Shared) {
         };
         let mut first = true;
         let moved = poll_fn(|cx| {
-            let mut driver = driver.borrow_mut();
+            let mut driver = driver.lock();
             driver.timer = Some(cx.waker().clone());
             // Woken again: something moved forward.
             if std::mem::take(&mut first) { Poll::Pending } else { Poll::Ready(()) }
@@ -252,7 +274,7 @@ async fn timer_task(driver: Shared) {
             () = park => {}
             () = moved => {}
         }
-        let mut driver = driver.borrow_mut();
+        let mut driver = driver.lock();
         driver.reap();
         driver.unpark();
         let now = driver.now();
@@ -263,12 +285,21 @@ async fn timer_task(driver: Shared) {
     }
 }
 
+/// The periodic task also measures an idle thread, so that it can be released.
+fn spawn_publisher(tasks: &Arc<Tasks>, driver: Shared, setup: Arc<ShardSetup>) {
+    let (own, clock, mut task) = (Arc::clone(tasks), setup.clock, Box::pin(publish_task(driver, setup)));
+    tasks.spawn(tasks.home(), move |cx, place| {
+        own.measure(place, clock.mono());
+        task.as_mut().poll(cx)
+    });
+}
+
 /// Publishes counters for metrics.
 async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
     loop {
         setup.beat.store(setup.clock.mono().0, Ordering::Relaxed);
         {
-            let mut driver = driver.borrow_mut();
+            let mut driver = driver.lock();
             driver.end_dead();
             driver.keep_tape();
             let tenants = driver.shard.tenant_counters().map(|(n, c)| (n.to_owned(), c.clone())).collect();
@@ -283,50 +314,27 @@ async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
     }
 }
 
-/// Takes mail in until a drain is complete.
-async fn mail_task(
-    driver: Shared,
-    tasks: &Rc<Tasks>,
-    mailbox: Arc<Mailbox>,
-    drained_tx: oneshot::Sender<()>,
-) {
-    let mut mail = Vec::new();
-    let mut drained_tx = Some(drained_tx);
-    loop {
-        while driver.borrow().shard.is_behind() {
+/// Handles the shard's mailbox, and starts a task for each connection that arrives.
+fn spawn_mail_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) {
+    let (own, mut mail) = (Arc::clone(tasks), Vec::new());
+    tasks.spawn(tasks.home(), move |cx, place| {
+        let mut locked = driver.lock();
+        if locked.shard.is_behind() {
             // Others see by the mailbox that they have to wait.
-            tokio::task::yield_now().await;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
-        mailbox.take(&mut mail);
-        let arrived = take_all(&mut driver.borrow_mut(), &mut mail);
-        for id in arrived {
-            let driver = Rc::clone(&driver);
-            tasks.spawn(poll_fn(move |cx| driver.borrow_mut().poll_conn(id, cx)));
+        mailbox.take_and_listen(&mut mail, cx.waker());
+        for id in take_all(&mut locked, &mut mail) {
+            let driver = driver.clone();
+            own.spawn(place, move |cx, place| driver.lock().poll_conn(id, cx, place.moved));
         }
-        {
-            let mut driver = driver.borrow_mut();
-            if !driver.dirty.is_empty() {
-                driver.wake_flusher();
-            }
-            if driver.drained {
-                driver.drained = false;
-                if let Some(tx) = drained_tx.take() {
-                    driver.end_tape();
-                    // Whoever asked for the drain may have given up.
-                    tx.send(()).unwrap_or_default();
-                }
-            }
+        if !locked.dirty.is_empty() {
+            locked.wake_flusher();
         }
-        if mailbox.is_empty() {
-            // A drain may complete without mail.
-            tokio::select! {
-                () = mailbox.wait() => {}
-                () = tokio::time::sleep(Duration::from_millis(500)) => {}
-            }
-        } else {
-            tokio::task::yield_now().await;
-        }
-    }
+        own.measure(place, locked.now.mono);
+        Poll::Pending
+    });
 }
 
 /// Takes mail in, in turns of bounded length; returns the connections that arrived.
