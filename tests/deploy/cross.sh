@@ -1,0 +1,36 @@
+#!/usr/bin/env bash
+# Builds a static mast for aarch64 and prints its path. The compiler's own aarch64 standard library is not needed: it is
+# built from conda-forge's rust-src. Tools are installed into <target directory>/deploy-tools.
+#
+#   bash tests/deploy/cross.sh
+set -euo pipefail
+shopt -s inherit_errexit
+
+TARGET=aarch64-unknown-linux-musl
+
+cd "$(dirname "$0")/../.."
+target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
+tools="$target/deploy-tools/cross"
+version="$(rustc --version | cut -d ' ' -f 2)"
+
+if [[ ! -f "$tools/installed-$version" ]]; then
+  command -v micromamba >/dev/null || {
+    echo "cross build: micromamba is missing; it is needed to install rust-src from conda-forge" >&2
+    exit 1
+  }
+  rm -rf "$tools"
+  micromamba create --quiet --yes --no-deps --prefix "$tools/source" --override-channels -c conda-forge \
+    "rust-src=$version" >&2
+  python3 -m venv "$tools/zig"
+  "$tools/zig/bin/pip" install --quiet --disable-pip-version-check ziglang==0.14.1 cargo-zigbuild >&2
+  # Cargo looks for the source inside the toolchain, and the installed toolchain must stay as it is.
+  cp -a "$(rustc --print sysroot)" "$tools/toolchain"
+  rm -rf "$tools/toolchain/lib/rustlib/src"
+  ln -s "$tools/source/lib/rustlib/src" "$tools/toolchain/lib/rustlib/src"
+  touch "$tools/installed-$version"
+fi
+
+PATH="$tools/toolchain/bin:$tools/zig/bin:$PATH" RUSTC_BOOTSTRAP=1 RUSTFLAGS="-C link-self-contained=no" \
+  CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 \
+  cargo zigbuild -Zbuild-std --locked --package mast --bin mast --target "$TARGET" --target-dir "$target/cross" >&2
+echo "$target/cross/$TARGET/debug/mast"
