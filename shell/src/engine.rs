@@ -49,7 +49,9 @@ use tokio::task::JoinHandle;
 pub(crate) mod core_role;
 pub mod edge_role;
 mod logins;
+pub(crate) mod offline;
 mod opening;
+pub(crate) mod restore;
 
 pub use crate::config::core_settings::{limits_of, settings_of};
 pub use crate::entropy::entropy;

@@ -4,6 +4,7 @@
 pub mod accept;
 pub mod admin;
 pub mod auth;
+pub(crate) mod backup;
 pub mod banner;
 pub mod bench;
 pub mod cli;

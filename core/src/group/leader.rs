@@ -167,7 +167,9 @@ impl Groups {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
         let mut feed = Feed::default();
         let mut finished = Finished::default();
+        let mut uid = SessionUid(cx.rng.next_u64() | 1);
         if let Some(record) = self.restored.remove(&key) {
+            uid = if record.owner.0 == 0 { uid } else { record.owner };
             // Everything that was handed out and not acknowledged is handed out again.
             let mut at = record.base.clone();
             for entry in &record.inflight {
@@ -185,7 +187,7 @@ impl Groups {
             tenant: join.tenant,
             name: join.group.clone(),
             filter: join.filter.clone(),
-            uid: SessionUid(cx.rng.next_u64() | 1),
+            uid,
             members: Vec::new(),
             feed,
             outstanding: Deliveries::default(),

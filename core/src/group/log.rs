@@ -190,7 +190,8 @@ impl Groups {
                 })
                 .collect();
             let base = group.feed.floor(&head);
-            let record = CursorRecord { owner: SessionUid(0), base, inflight, ..CursorRecord::default() };
+            let owner = if group.uid.0.is_multiple_of(2) { group.uid } else { SessionUid(0) };
+            let record = CursorRecord { owner, base, inflight, ..CursorRecord::default() };
             if cx.is_clustered() {
                 self.flush_led(cx, id, record);
                 continue;

@@ -20,6 +20,7 @@ pub(crate) mod replays;
 pub(crate) mod restore;
 pub(crate) mod rights;
 pub(crate) mod sharing;
+pub mod transfer;
 pub(crate) mod will;
 
 use crate::authz::Principal;

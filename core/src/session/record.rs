@@ -99,7 +99,7 @@ pub(crate) struct StoredReplay {
 /// together with the cursor that covers it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct CursorRecord {
-    /// The session that it belongs to; 0 for a group.
+    /// The session that it belongs to. A group has 0, or the even ID under which a restore stored messages for it.
     pub owner: SessionUid,
     pub base: Position,
     /// The session was at the live edge with nothing unsent: a watermark of the same run of the shard may

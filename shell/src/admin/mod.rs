@@ -9,6 +9,7 @@ pub mod api;
 pub mod audit;
 pub mod authenticators;
 mod backlogs;
+pub(crate) mod backup;
 pub mod bans;
 pub(crate) mod connectors;
 pub mod control;

@@ -8,8 +8,8 @@ use super::drops::DropsObject;
 use super::problem::Problem;
 use super::reconcile::{Cause, Resource};
 use super::records::{
-    AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, UserObject, decode, kind_of,
-    parts_of,
+    AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, UserObject, decode, encode, key,
+    kind_of, parts_of,
 };
 use super::rules::RulesObject;
 use super::{Admin, Batch};
@@ -27,6 +27,18 @@ pub struct Kept<T> {
     /// Sequence of its last write.
     pub revision: u64,
 }
+
+/// An object's record, and the tenant that owns it.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredObject {
+    pub kind: &'static str,
+    pub key: Key,
+    pub value: bytes::Bytes,
+    pub tenant: Option<String>,
+}
+
+/// The kind of the record that keeps a broker from starting on a partly restored store.
+pub(crate) const UNFINISHED_RESTORE: &str = "restore";
 
 /// Objects of one kind by name.
 pub type Table<T> = BTreeMap<Vec<String>, Kept<T>>;
@@ -88,10 +100,23 @@ macro_rules! kinds {
                 state.$table.insert(value.name(), Kept { value, revision: record.revision.0 });
                 return Ok(());
             })*
+            if kind == UNFINISHED_RESTORE {
+                return Err("a restore is running or was interrupted; repeat `mast restore` with --force".to_owned());
+            }
             Err(format!("unknown record kind \"{kind}\"; use the version that wrote it"))
         }
 
         impl State {
+            /// Every object as it is stored.
+            pub(crate) fn stored(&self) -> Result<Vec<StoredObject>, serde_json::Error> {
+                let mut all = Vec::new();
+                $(for Kept { value, .. } in self.$table.values() {
+                    let tenant = value.tenant().map(str::to_owned);
+                    all.push(StoredObject { kind: <$kind>::KIND, key: key(value), value: encode(value)?, tenant });
+                })*
+                Ok(all)
+            }
+
             fn remove(&mut self, key: &Key) {
                 let Some((kind, name)) = parts_of(key) else { return };
                 $(if kind == <$kind>::KIND {

@@ -2,6 +2,7 @@
 
 mod admin;
 mod authz;
+mod backup;
 mod client;
 mod config;
 mod doctor;
@@ -78,6 +79,10 @@ enum Command {
     Bench(Box<crate::bench::BenchArgs>),
     /// Check for problems that would keep the broker from starting or serving; exit code 1 if any are found.
     Doctor(ConfigArgs),
+    /// Back up a running node or cluster, or one tenant, to a file.
+    Backup(backup::BackupArgs),
+    /// Restore a backup into a stopped single node, or into a cluster whose edges are stopped.
+    Restore(backup::RestoreArgs),
     /// Copy the intact data from a damaged store to a new data directory.
     Salvage(salvage::SalvageArgs),
     /// Convert another broker's configuration and stored data.
@@ -284,7 +289,10 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
     let Some(command) = cli.command else {
         return serve(&before.sources());
     };
-    let takes_config = matches!(command, Command::Config { .. } | Command::Authz { .. } | Command::Doctor(_));
+    let takes_config = matches!(
+        command,
+        Command::Config { .. } | Command::Authz { .. } | Command::Doctor(_) | Command::Restore(_)
+    );
     if !takes_config && before != ConfigArgs::default() {
         return Err(Failure::usage(
             "this command reads no configuration: the flags before it have no effect; put its own flags after it",
@@ -299,6 +307,8 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Pub(args) => client::publish(*args),
         Command::Bench(args) => client::bench(*args),
         Command::Doctor(args) => doctor::run(args.behind(before)),
+        Command::Backup(args) => backup::backup(&args),
+        Command::Restore(args) => backup::restore(args, before),
         Command::Salvage(args) => salvage::run(args),
         Command::Import { command } => import::run(command),
         Command::Replay(args) => replay::run(&args),

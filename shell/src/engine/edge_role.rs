@@ -1,7 +1,7 @@
 //! The role edge, alone or with a core in the same process: the broker on the cluster's store.
 
 use crate::cluster::conf::server_name;
-use crate::cluster::{Guard, start_link};
+use crate::cluster::{Guard, link::Link, start_link};
 use crate::config::{Cluster, Config, kind::Value, table::is_default};
 use crate::driver::clock::Clock;
 use crate::engine::{AllInOne, Clustered};
@@ -29,6 +29,33 @@ fn fit_packets(config: &Arc<Config>, max_packet: u32) -> Arc<Config> {
     config
 }
 
+/// How the edge `name` opens the cluster's store.
+pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<NatsOptions, String> {
+    let mut stream = NatsOptions::new(&[], name, Arc::new(Clock::wall));
+    stream.servers = link.servers;
+    stream.login = link.login;
+    if config.cluster.nats.is_some() {
+        stream.external = Some(crate::nats::external::access(&config.cluster).map_err(|e| e.to_string())?);
+    }
+    stream.domain = link.domain;
+    // Several clusters may share a NATS.
+    stream.root.clone_from(&config.cluster.name);
+    stream.replicas = link.replicas;
+    stream.max_bytes = link.max_bytes;
+    stream.resize = match config.cluster.nats {
+        None => Resize::Set,
+        Some(_) if !is_default(Cluster::KEYS, "max_bytes", Value::Size(link.max_bytes)) => Resize::Raise,
+        Some(_) => Resize::Keep,
+    };
+    stream.max_subject = link.max_subject;
+    if config.limits.max_offline_bytes_per_tenant > 0 {
+        stream.tenant_bytes = config.limits.max_offline_bytes_per_tenant;
+    }
+    stream.max_age = config.offline.max_age;
+    stream.ring_bytes = usize::try_from(config.store.tail_ring).unwrap_or(usize::MAX);
+    Ok(stream)
+}
+
 impl Edge {
     /// Starts the link, waits for the cluster, and joins those who share its store. It blocks until then.
     ///
@@ -38,33 +65,10 @@ impl Edge {
         let config = Arc::clone(&context.config);
         let started = start_link(&config, &context.metrics, &context.health);
         let (link, guard) = Handle::current().block_on(started)?;
-        let name = server_name(&config);
-        let mut stream = NatsOptions::new(&[], &name, Arc::new(Clock::wall));
-        stream.servers = link.servers;
-        stream.login = link.login;
-        if config.cluster.nats.is_some() {
-            stream.external =
-                Some(crate::nats::external::access(&config.cluster).map_err(|e| e.to_string())?);
-        }
-        stream.domain = link.domain;
-        // Several clusters may share a NATS.
-        stream.root.clone_from(&config.cluster.name);
-        stream.replicas = link.replicas;
-        stream.max_bytes = link.max_bytes;
-        stream.resize = match config.cluster.nats {
-            None => Resize::Set,
-            Some(_) if !is_default(Cluster::KEYS, "max_bytes", Value::Size(link.max_bytes)) => Resize::Raise,
-            Some(_) => Resize::Keep,
-        };
         let max_packet =
             u32::try_from(plan::max_packet(link.max_payload, link.max_subject).max(128)).unwrap_or(u32::MAX);
         context.config = fit_packets(&config, max_packet);
-        stream.max_subject = link.max_subject;
-        if config.limits.max_offline_bytes_per_tenant > 0 {
-            stream.tenant_bytes = config.limits.max_offline_bytes_per_tenant;
-        }
-        stream.max_age = config.offline.max_age;
-        stream.ring_bytes = usize::try_from(config.store.tail_ring).unwrap_or(usize::MAX);
+        let stream = stream_options(&config, &server_name(&config), link)?;
         let (lease, grace) = (config.cluster.lease, config.cluster.grace);
         let broker = AllInOne::start_edge(context, Clustered { stream, lease, grace })?;
         Ok(Edge { broker, link: guard, max_packet })

@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::driver::clock::Clock;
 use crate::nats::NatsStore;
 use crate::platform::{Platform, RunningStore};
-use crate::store::{AdminRecord, Sink, StoreHandle, StoreOptions};
+use crate::store::{AdminRecord, Sink, StoreHandle, StoreOptions, TenantsOf};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use std::sync::Arc;
@@ -66,6 +66,24 @@ pub(super) fn open_store(
     clock: Clock,
     sinks: Vec<Box<dyn Sink>>,
 ) -> Result<Opened, String> {
+    let (mut state, mut registry) = (State::default(), Registry::default());
+    let mut tenants = |records: &[AdminRecord]| {
+        state = State::read(records)?;
+        registry = registry_of(config, &state).map_err(|(name, e)| format!("tenant {name:?}: {e:?}"))?;
+        Ok(registry.clone())
+    };
+    let (store, restored) = open_directory(config, platform, clock, &mut tenants, sinks)?;
+    Ok((store, restored, state, registry))
+}
+
+/// Opens the store in the data directory.
+pub(super) fn open_directory(
+    config: &Config,
+    platform: &dyn Platform,
+    clock: Clock,
+    tenants: TenantsOf<'_>,
+    sinks: Vec<Box<dyn Sink>>,
+) -> Result<(OpenStore, Vec<Restored>), String> {
     let entropy = platform.entropy().map_err(|e| e.to_string())?;
     let mut options = StoreOptions::new(Arc::new(move || clock.now().wall), entropy);
     options.shards = sinks.len() - 1;
@@ -84,13 +102,7 @@ pub(super) fn open_store(
         options.trim.tenant_bytes = config.limits.max_offline_bytes_per_tenant;
     }
     let dir = config.data_dir.join("store");
-    let (mut state, mut registry) = (State::default(), Registry::default());
-    let mut tenants = |records: &[AdminRecord]| {
-        state = State::read(records)?;
-        registry = registry_of(config, &state).map_err(|(name, e)| format!("tenant {name:?}: {e:?}"))?;
-        Ok(registry.clone())
-    };
-    let opened = platform.open_store(&dir, options, &mut tenants, sinks);
+    let opened = platform.open_store(&dir, options, tenants, sinks);
     let (store, restored) = opened.map_err(|e| format!("store {}: {e}", dir.display()))?;
-    Ok((OpenStore::Own(store), restored, state, registry))
+    Ok((OpenStore::Own(store), restored))
 }

@@ -12,10 +12,15 @@ const MAX_BYTES_KEY: &str = "mast.max_bytes";
 pub(crate) const SINGLE_STREAM: u64 = 1;
 /// The format level of KV buckets with a partitioned log.
 pub(crate) const PARTITIONED: u64 = 2;
+/// The format level at which a message can be stored for some sessions only.
+pub(crate) const RESTRICTED_MESSAGES: u64 = 3;
+pub(crate) const NEWEST: u64 = RESTRICTED_MESSAGES;
 
 /// The stream was written by a newer version.
 #[derive(Debug, thiserror::Error)]
-#[error("it has format level {0}, but this version supports up to {1}; upgrade mast on this node")]
+#[error(
+    "it has format level {0}, but this version supports up to {1}; upgrade mast on this node, or raise cluster.max_format_level"
+)]
 pub(crate) struct NewerFormat(u64, u64);
 
 fn number(config: &Value, key: &str) -> Option<u64> {
@@ -26,16 +31,24 @@ pub(crate) fn level(config: &Value) -> u64 {
     number(config, FORMAT_KEY).unwrap_or(SINGLE_STREAM)
 }
 
+/// The level of a stream, unless it is above `highest`.
+pub(crate) fn supported(config: &Value, highest: u64) -> Result<u64, NewerFormat> {
+    Some(level(config)).filter(|level| *level <= highest).ok_or_else(|| NewerFormat(level(config), highest))
+}
+
+pub(crate) fn set_level(metadata: &mut Value, level: u64) {
+    metadata[FORMAT_KEY] = json!(level.to_string());
+}
+
 /// The size limit in a stream configuration. Streams without a record have it in `max_bytes`.
 pub(crate) fn max_bytes(config: &Value) -> Option<u64> {
     number(config, MAX_BYTES_KEY).or_else(|| config["max_bytes"].as_u64())
 }
 
-/// The metadata that a stream with `config` should have once this edge has joined.
+/// The metadata that a stream with `config` should have once this edge has joined. Joining never raises the level of
+/// a partitioned store.
 pub(crate) fn metadata(config: &Value, options: &NatsOptions, format: u64) -> Result<Value, NewerFormat> {
-    if level(config) > format {
-        return Err(NewerFormat(level(config), format));
-    }
+    let level = Some(supported(config, format)?).filter(|level| *level >= PARTITIONED).unwrap_or(format);
     let limit = match (max_bytes(config), options.resize) {
         (None, _) | (_, Resize::Set) => options.max_bytes,
         (Some(limit), Resize::Keep) => limit,
@@ -51,7 +64,7 @@ pub(crate) fn metadata(config: &Value, options: &NatsOptions, format: u64) -> Re
         }
     };
     let mut metadata = config["metadata"].clone();
-    metadata[FORMAT_KEY] = json!(format.to_string());
+    set_level(&mut metadata, level);
     metadata[MAX_BYTES_KEY] = json!(limit.to_string());
     Ok(metadata)
 }

@@ -43,6 +43,10 @@ pub(crate) type Secure = Box<
     dyn Fn(TcpStream) -> futures_util::future::BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync,
 >;
 
+/// Marks a response whose body may take longer than a connection's lifetime, for as long as its producer is alive.
+#[derive(Clone, Default)]
+pub(crate) struct Streaming(pub std::sync::Weak<()>);
+
 /// One open connection.
 struct Slot {
     /// It is at a request, so it is not cut to make room.
@@ -159,7 +163,13 @@ impl HttpDoor {
                 }
             },
         };
-        let service = Bounded { inner: TowerToHyperService::new(router), busy, peer };
+        let streaming = Arc::new(Mutex::new(Streaming::default()));
+        let service = Bounded {
+            inner: TowerToHyperService::new(router),
+            busy,
+            peer,
+            streaming: Arc::clone(&streaming),
+        };
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.head_timeout)
@@ -170,11 +180,15 @@ impl HttpDoor {
             ended = connection.as_mut() => ended,
             () = tokio::time::sleep(LIFETIME) => {
                 connection.as_mut().graceful_shutdown();
-                match tokio::time::timeout(ANSWER, connection).await {
-                    Ok(ended) => ended,
-                    Err(_) => {
-                        self.cut_late.fetch_add(1, Ordering::Relaxed);
-                        return;
+                loop {
+                    let producing = streaming.lock().unwrap_or_else(PoisonError::into_inner).0.strong_count() > 0;
+                    match tokio::time::timeout(ANSWER, connection.as_mut()).await {
+                        Ok(ended) => break ended,
+                        Err(_) if producing => {}
+                        Err(_) => {
+                            self.cut_late.fetch_add(1, Ordering::Relaxed);
+                            return;
+                        }
                     }
                 }
             }
@@ -195,6 +209,7 @@ struct Bounded {
     inner: TowerToHyperService<Router>,
     peer: std::net::SocketAddr,
     busy: Arc<AtomicBool>,
+    streaming: Arc<Mutex<Streaming>>,
 }
 
 impl Service<Request<Incoming>> for Bounded {
@@ -210,9 +225,13 @@ impl Service<Request<Incoming>> for Bounded {
         request.extensions_mut().insert(ConnectInfo(self.peer));
         self.busy.store(true, Ordering::Relaxed);
         let (answer, busy) = (self.inner.call(request), Arc::clone(&self.busy));
+        let streaming = Arc::clone(&self.streaming);
         Box::pin(async move {
             let answer = tokio::time::timeout(ANSWER, answer).await;
-            busy.store(false, Ordering::Relaxed);
+            match answer.iter().flatten().find_map(|answer| answer.extensions().get::<Streaming>()) {
+                Some(body) => streaming.lock().unwrap_or_else(PoisonError::into_inner).clone_from(body),
+                None => busy.store(false, Ordering::Relaxed),
+            }
             answer.unwrap_or_else(|_| {
                 let close = [(CONNECTION, "close")];
                 Ok((StatusCode::REQUEST_TIMEOUT, close, "the request timed out\n").into_response())

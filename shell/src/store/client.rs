@@ -30,10 +30,10 @@ pub struct LogUse {
 /// The shards' handle to a store. No call blocks on the disk.
 #[derive(Clone)]
 pub struct StoreClient {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
 }
 
-pub(super) fn bytes_of(writes: &[Write]) -> usize {
+pub(crate) fn bytes_of(writes: &[Write]) -> usize {
     let each = writes.iter().map(|write| match write {
         Write::Append(append) => append.message.size(),
         Write::Put { key, value, .. } => key.as_bytes().len() + value.len(),

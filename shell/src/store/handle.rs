@@ -144,6 +144,13 @@ impl StoreHandle {
         }
     }
 
+    pub(crate) fn export(&self) -> &dyn super::export::Export {
+        match self {
+            StoreHandle::Own(store) => store,
+            StoreHandle::Shared(store) => store,
+        }
+    }
+
     /// Counters of the embedded store; a shared one has its own, in the servers.
     #[must_use]
     pub fn stats(&self) -> Option<StoreStats> {

@@ -114,9 +114,15 @@ impl Keeper {
         }
         self.keep_spare();
         let pressed = self.shared.dirty_full.load(Ordering::Relaxed) || self.held.is_some();
-        if pressed || due(now, self.last_checkpoint, self.shared.options.checkpoint_interval) {
+        let request = self.shared.checkpoints_requested.load(Ordering::Acquire);
+        let requested = request > self.shared.checkpoints_served.load(Ordering::Relaxed);
+        if pressed || requested || due(now, self.last_checkpoint, self.shared.options.checkpoint_interval) {
             self.last_checkpoint = now;
-            self.checkpoint(desk);
+            // Changes that were held back are older than the request, and a broken journal hands over none.
+            let current = self.held.is_none();
+            if self.checkpoint(desk) && current && !self.shared.broken.load(Ordering::Relaxed) {
+                self.shared.checkpoints_served.store(request, Ordering::Release);
+            }
         }
         self.index_sealed();
         if due(now, self.last_trim, self.shared.options.trim_interval) {

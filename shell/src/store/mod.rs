@@ -11,10 +11,12 @@
 //! `Memory` is treated as `Stored`: the write costs microseconds and keeps one order for all.
 
 pub mod check;
+mod checkpoint;
 pub mod client;
 mod damage;
 pub mod engine;
 pub mod error;
+pub(crate) mod export;
 pub mod files;
 pub mod handle;
 pub mod index;

@@ -1,15 +1,17 @@
 //! Answers reads of the log. Choosing happens under the index's lock in short slices, bodies are read from
 //! the segments without it: however long a read, commits wait for less than a millisecond.
 
+use super::export::Logged;
 use super::files::File;
 use super::index::select::{Pick, Slice, Wanted};
 use super::record::{RECORD_HEADER, Record, body_of, claimed_len, decode};
 use super::shared::{Event, ReadRequest, Shared};
 use super::stats::add;
-use mast_core::ids::TenantId;
+use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
 use mast_core::store::position::Seq;
+use mast_core::time::Wall;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -87,6 +89,35 @@ fn log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Re
     Ok(ReadResult::Page(LogPage { entries, lost, upto, first: Seq(first) }))
 }
 
+/// A page of all that a tenant has in the log, whoever it is for, and the sequence at which the page ends.
+pub(super) fn everything(
+    shared: &Shared,
+    tenant: TenantId,
+    after: Seq,
+    upto: Seq,
+) -> Result<(Vec<Logged>, Seq), Refusal> {
+    let (mut picks, mut bytes, index) = (Vec::new(), 0, shared.index());
+    let mut wanted = Wanted::everything(&index, index.tenants.slot_of(tenant).ok_or(Refusal::Unavailable)?);
+    let mut take = |seq, place: &super::index::blocks::Place| {
+        // The ring does not know a message's readers.
+        picks.push(Pick { seq, place: *place, message: None });
+        bytes += place.size as usize + MARGIN;
+        bytes < 2 * RUN_BYTES
+    };
+    let end = match wanted.slice(&index, after.0, upto.0, Wall(0), SLICE, &mut take) {
+        Slice::Exhausted => upto,
+        Slice::Enough(seq) | Slice::Budget(seq) => Seq(seq),
+    };
+    drop(index);
+    let Fetched { found, lost, mut readers } = fetch_all(shared, picks, Some(tenant))?;
+    let messages = found.into_values().filter_map(|LogEntry { seq, message, spilled }| {
+        // An overflow has no readers: it ends with its session's connection.
+        let only = if spilled { Some(readers.remove(&seq.0)?) } else { None };
+        Some(Logged::Message(seq, message, only))
+    });
+    Ok((messages.chain((!lost.is_empty()).then_some(Logged::Lost(lost.len() as u64))).collect(), end))
+}
+
 fn at(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
     let mut picks = Vec::with_capacity(seqs.len());
     for some in seqs.chunks(SLICE as usize) {
@@ -137,7 +168,11 @@ fn bound(
 struct Fetched {
     found: BTreeMap<u64, LogEntry>,
     lost: Vec<Seq>,
+    /// The readers of the messages from disk that belong to imported queues.
+    readers: BTreeMap<u64, Readers>,
 }
+
+type Readers = Arc<[SessionUid]>;
 
 /// Loads the bodies of what was chosen, in its order. What was trimmed meanwhile is left out.
 fn fetch(
@@ -145,6 +180,10 @@ fn fetch(
     picks: Vec<Pick>,
     tenant: Option<TenantId>,
 ) -> Result<(Vec<LogEntry>, Vec<Seq>), Refusal> {
+    fetch_all(shared, picks, tenant).map(|fetched| (fetched.found.into_values().collect(), fetched.lost))
+}
+
+fn fetch_all(shared: &Shared, picks: Vec<Pick>, tenant: Option<TenantId>) -> Result<Fetched, Refusal> {
     let mut fetched = Fetched::default();
     let mut by_place: Vec<Pick> = Vec::new();
     for pick in picks {
@@ -166,7 +205,7 @@ fn fetch(
     }
     add(&shared.counters.read_entries, fetched.found.len() as u64);
     fetched.lost.sort_unstable();
-    Ok((fetched.found.into_values().collect(), fetched.lost))
+    Ok(fetched)
 }
 
 /// How many of the picks, sorted by place, lie close enough together to be read at once.
@@ -211,7 +250,8 @@ fn fetch_run(
         let offset = u64::from(pick.place.offset);
         let part = raw.get((offset - start) as usize..).unwrap_or_default();
         match read_record(&*file, part, salt, offset, shared, tenant) {
-            Ok(Some(message)) => {
+            Ok(Some((message, readers))) => {
+                fetched.readers.extend(readers.map(|readers| (pick.seq, readers)));
                 let spilled = pick.place.spilled;
                 fetched.found.insert(pick.seq, LogEntry { seq: Seq(pick.seq), message, spilled });
             }
@@ -282,7 +322,7 @@ fn read_record(
     offset: u64,
     shared: &Shared,
     tenant: Option<TenantId>,
-) -> io::Result<Option<Arc<Message>>> {
+) -> io::Result<Option<(Arc<Message>, Option<Readers>)>> {
     let Some(len) = claimed_len(part) else { return Ok(None) };
     let more;
     let raw = if len <= part.len() {
@@ -300,7 +340,7 @@ fn read_record(
     if tenant.is_some_and(|t| t != id) {
         return Ok(None);
     }
-    Ok(Some(view.to_message(id)))
+    Ok(Some((view.to_message(id), view.spill.filter(|_| !view.log).map(|_| view.spill_uids().collect()))))
 }
 
 /// The reading thread's life.

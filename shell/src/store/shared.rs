@@ -374,6 +374,10 @@ pub struct Shared {
     /// Last sequence that was announced to all shards, or that the store was opened with.
     pub(super) head: AtomicU64,
     pub(super) counters: Arc<Counters>,
+    pub(super) checkpoint: super::checkpoint::Checkpoint,
+    /// How often a checkpoint was requested, and the last request that one has served.
+    pub(super) checkpoints_requested: AtomicU64,
+    pub(super) checkpoints_served: AtomicU64,
 }
 
 impl Shared {

@@ -4,6 +4,7 @@
 //! A checkpoint is one transaction that holds all changes and the sequence up to which it covers the
 //! journal. Every value carries a checksum of its own, because redb checks its pages only on repair.
 
+use super::checkpoint::Checkpoint;
 use super::error::StoreError;
 use super::files::{File, Files};
 use super::record::{self, GROUP_HEADER, GroupWriter, Record};
@@ -25,9 +26,9 @@ pub const FILE: &str = "state.redb";
 /// Its successor while it is written.
 pub const NEW_FILE: &str = "state.new";
 
-const KEYS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("keys");
-const RETAINED: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("retained");
-const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
+pub(super) const KEYS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("keys");
+pub(super) const RETAINED: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("retained");
+pub(super) const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 /// Segments that must be there, as of the checkpoint that `META["segments_at"]` names.
 const SEGMENTS: TableDefinition<'_, u64, ()> = TableDefinition::new("segments");
 const TRIMMED: TableDefinition<'_, &str, u64> = TableDefinition::new("trimmed");
@@ -138,8 +139,7 @@ pub struct State {
     files: Arc<dyn Files>,
     counters: Arc<Counters>,
     cache: usize,
-    /// `None` after a failure, until it could be opened again.
-    db: Option<Database>,
+    db: Checkpoint,
     /// A write to the file failed: what its pages hold on disk is unknown, so it must be replaced.
     suspect: bool,
 }
@@ -178,7 +178,7 @@ impl State {
         cache: usize,
         fresh: bool,
     ) -> Result<State, StoreError> {
-        let mut state = State { files, counters, cache, db: None, suspect: false };
+        let state = State { files, counters, cache, db: Checkpoint::default(), suspect: false };
         if fresh {
             let db = state.open_file(NEW_FILE, true)?;
             let empty = Changes::new(0);
@@ -196,7 +196,7 @@ impl State {
                 known: FORMAT as u32,
             });
         }
-        state.db = Some(db);
+        state.db.set(Some(db));
         Ok(state)
     }
 
@@ -211,8 +211,19 @@ impl State {
     /// # Errors
     /// A value is damaged, or the file cannot be read.
     pub fn load(&self) -> Result<Loaded, StoreError> {
-        let Some(db) = &self.db else { return Err(self.state_error(FILE, "not open")) };
-        unharmed(|| load(db)).and_then(|loaded| loaded).map_err(|e| self.state_error(FILE, e))
+        let mut retained = Vec::new();
+        let loaded = self.load_with(&mut |message| retained.push(message))?;
+        Ok(Loaded { retained, ..loaded })
+    }
+
+    /// Like [`State::load`], but passes the retained messages to `each` in key order instead of collecting them.
+    pub(super) fn load_with(&self, each: &mut dyn FnMut(StoredRetained)) -> Result<Loaded, StoreError> {
+        self.db.with(|db| read_all(db, each)).flatten().map_err(|e| self.state_error(FILE, e))
+    }
+
+    /// A handle for readers on other threads.
+    pub(super) fn checkpoint(&self) -> Checkpoint {
+        self.db.clone()
     }
 
     /// Writes a checkpoint. After a failure the file is replaced by a copy before anything is written again.
@@ -223,8 +234,7 @@ impl State {
         if self.suspect {
             self.replace()?;
         }
-        let Some(db) = &self.db else { return Err(self.state_error(FILE, "not open")) };
-        let written = unharmed(|| write(db, changes));
+        let written = self.db.with(|db| write(db, changes));
         self.judge(written)
     }
 
@@ -236,42 +246,37 @@ impl State {
         if self.suspect {
             self.replace()?;
         }
-        let Some(db) = &self.db else { return Err(self.state_error(FILE, "not open")) };
-        let write = || {
+        let write = |db: &Database| {
             let tx = begin(db)?;
             let covers = tx.open_table(META)?.get("covers")?.map_or(0, |v| v.value());
             write_segments(&tx, segments, covers)?;
             Ok(tx.commit()?)
         };
-        let written = unharmed(write);
+        let written = self.db.with(write);
         self.judge(written)
     }
 
     /// After a write that failed the file is used no more.
-    fn judge(&mut self, written: Result<Result<(), redb::Error>, String>) -> Result<(), StoreError> {
-        let failed = match written {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) => error.to_string(),
-            Err(damage) => damage,
-        };
+    fn judge(&mut self, written: Result<(), String>) -> Result<(), StoreError> {
+        let Err(failed) = written else { return Ok(()) };
         self.suspect = true;
-        self.db = None;
+        self.db.set(None);
         Err(self.state_error(FILE, failed))
     }
 
     /// Copies the file's content to a new one, syncs that and takes it instead. The page cache may show pages that
     /// never reached the disk: so each value's checksum is verified on the way, and the old file never used again.
     fn replace(&mut self) -> Result<(), StoreError> {
-        self.db = None;
-        let old = self.open_file(FILE, false)?;
-        let loaded = unharmed(|| load(&old)).and_then(|loaded| loaded);
-        let loaded = loaded.map_err(|e| self.state_error(FILE, e))?;
+        self.db.set(None);
+        // Retained messages stay readable while there is no room for the copy.
+        self.db.set(Some(self.open_file(FILE, false)?));
+        let loaded = self.load()?;
         let new = self.open_file(NEW_FILE, true)?;
         write_loaded(&new, &loaded).map_err(|e| self.state_error(NEW_FILE, e))?;
         drop(new);
-        drop(old);
+        self.db.set(None);
         self.adopt_new()?;
-        self.db = Some(self.open_file(FILE, false)?);
+        self.db.set(Some(self.open_file(FILE, false)?));
         self.suspect = false;
         Ok(())
     }
@@ -384,7 +389,7 @@ fn write_loaded(db: &Database, loaded: &Loaded) -> Result<(), redb::Error> {
 }
 
 /// redb checks no sums of what it reads, also to write beside it, and panics at a page that cannot be one.
-fn unharmed<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+pub(super) fn unharmed<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
         .map_err(|_| "a page of it is damaged".to_owned())
 }
@@ -394,12 +399,11 @@ fn read_format(db: &Database) -> Result<u64, redb::Error> {
     Ok(meta.get("format")?.map_or(0, |v| v.value()))
 }
 
-fn load(db: &Database) -> Result<Loaded, String> {
-    read_all(db).map_err(|e| e.to_string())?
-}
-
 /// The outer error is redb's, the inner one tells what is damaged.
-fn read_all(db: &Database) -> Result<Result<Loaded, String>, redb::Error> {
+fn read_all(
+    db: &Database,
+    each: &mut dyn FnMut(StoredRetained),
+) -> Result<Result<Loaded, String>, redb::Error> {
     let tx = db.begin_read()?;
     let covers = tx.open_table(META)?.get("covers")?.map_or(0, |v| v.value());
     let mut loaded = Loaded { covers, ..Loaded::default() };
@@ -414,17 +418,18 @@ fn read_all(db: &Database) -> Result<Result<Loaded, String>, redb::Error> {
         };
         loaded.keys.push((Bytes::copy_from_slice(key.value()), value, revision));
     }
-    let retained = tx.open_table(RETAINED)?;
+    let (retained, mut count) = (tx.open_table(RETAINED)?, 0);
     for item in retained.iter()? {
         let (key, value) = item?;
         let Some(message) = decode_retained(key.value(), value.value()) else {
             let key = key.value().escape_ascii().to_string();
             return Ok(Err(format!("the retained message {key:?} is damaged")));
         };
-        loaded.retained.push(message);
+        each(message);
+        count += 1;
     }
     let counts = (keys.len()?, retained.len()?);
-    if counts != (loaded.keys.len() as u64, loaded.retained.len() as u64) {
+    if counts != (loaded.keys.len() as u64, count) {
         return Ok(Err("entries are missing".to_owned()));
     }
     loaded.segments = read_segments(&tx, covers)?;
@@ -464,12 +469,12 @@ fn encode_value(key: &[u8], value: &[u8], revision: u64) -> Vec<u8> {
     seal(key, raw)
 }
 
-fn decode_value(key: &[u8], raw: &[u8]) -> Option<(u64, Bytes)> {
+pub(super) fn decode_value(key: &[u8], raw: &[u8]) -> Option<(u64, Bytes)> {
     let (revision, value) = unseal(key, raw)?;
     Some((revision, Bytes::copy_from_slice(value)))
 }
 
-fn retained_key(tenant: &str, topic: &str) -> Vec<u8> {
+pub(super) fn retained_key(tenant: &str, topic: &str) -> Vec<u8> {
     let mut key = vec![tenant.len() as u8];
     key.extend_from_slice(tenant.as_bytes());
     key.extend_from_slice(topic.as_bytes());
@@ -492,7 +497,7 @@ fn encode_retained(tenant: &str, seq: u64, message: &Message) -> Vec<u8> {
     seal(&retained_key(tenant, message.topic()), raw)
 }
 
-fn decode_retained(key: &[u8], raw: &[u8]) -> Option<StoredRetained> {
+pub(super) fn decode_retained(key: &[u8], raw: &[u8]) -> Option<StoredRetained> {
     let (seq, body) = unseal(key, raw)?;
     let Record::Append(view) = record::decode(body)? else { return None };
     Some(StoredRetained {
@@ -520,7 +525,7 @@ mod tests {
         state.list_segments(&[2, 4]).expect("written");
         assert_eq!(state.load().expect("read").segments, [2, 4]);
         // A version that knows no list writes a checkpoint, after which it may free what it likes.
-        let tx = begin(state.db.as_ref().expect("open")).expect("a transaction");
+        let tx = state.db.with(begin).expect("a transaction");
         tx.open_table(META).and_then(|mut t| Ok(t.insert("covers", 6).map(|_| ())?)).expect("written");
         tx.commit().expect("committed");
         assert_eq!(state.load().expect("read").segments, Vec::<u64>::new());

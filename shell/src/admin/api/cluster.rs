@@ -7,7 +7,7 @@ use crate::admin::edge::Edge;
 use crate::admin::problem::Problem;
 use crate::cluster::members::{Members, Part, Question, Whom};
 use crate::nats::NatsClient;
-use crate::nats::log::{GrowError, Log};
+use crate::nats::log::{GrowError, Log, UpgradeError};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -38,6 +38,10 @@ pub struct ClusterView {
     pub streams: Vec<StreamView>,
     /// The number of open log partitions.
     pub partitions: u16,
+    /// The format level of the stored data.
+    pub format_level: u64,
+    /// The highest format level that all edges support. `POST /api/v1/cluster/upgrade` switches to it.
+    pub supported_format_level: u64,
     /// What is wrong, in words.
     pub problems: Vec<String>,
 }
@@ -163,6 +167,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(remove))
         .routes(routes!(set_partitions))
         .routes(routes!(rebalance))
+        .routes(routes!(upgrade))
         .routes(routes!(drain, undo_drain))
 }
 
@@ -205,7 +210,18 @@ pub(super) async fn cluster_view(caller: &Caller) -> Result<ClusterView, Problem
         let of = if node.role == Part::Core { "core" } else { "edge" };
         problems.extend(node.problems.iter().map(|problem| format!("{of} {}: {problem}", node.name)));
     }
-    Ok(ClusterView { nodes, stream, streams, partitions: log.partitions(), problems })
+    let format_level = log.level();
+    let supported_format_level =
+        log.edge_levels().into_iter().map(|(_, level)| level).min().unwrap_or(format_level);
+    Ok(ClusterView {
+        nodes,
+        stream,
+        streams,
+        partitions: log.partitions(),
+        format_level,
+        supported_format_level,
+        problems,
+    })
 }
 
 fn log_of(caller: &Caller) -> Result<&Log, Problem> {
@@ -241,6 +257,27 @@ async fn set_partitions(
     })?;
     caller.note("set partitions", format!("partitions/{count}")).await?;
     Ok(done())
+}
+
+/// The cluster's format level.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+pub(crate) struct Upgraded {
+    format_level: u64,
+}
+
+/// Raises the format level to the newest, if every edge supports it. Older edges cannot join afterwards.
+#[utoipa::path(post, path = "/api/v1/cluster/upgrade", tag = "cluster",
+    responses((status = 200, body = Upgraded), (status = "4XX", body = Problem)))]
+async fn upgrade(caller: Caller) -> Result<Response, Problem> {
+    caller.is_global()?;
+    let format_level = log_of(&caller)?.upgrade().await.map_err(|error| match error {
+        UpgradeError::Unsupported { .. } => {
+            Problem::new(409, "old_edges", error.to_string(), "upgrade or stop them, and try again")
+        }
+        UpgradeError::Store(_) => cores_failed(&error),
+    })?;
+    caller.note("upgrade", format!("format/{format_level}")).await?;
+    Ok(answer(200, &Upgraded { format_level }))
 }
 
 fn cores_failed(error: &impl std::fmt::Display) -> Problem {

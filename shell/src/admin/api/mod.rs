@@ -4,6 +4,7 @@
 mod access;
 pub mod audit;
 pub mod authenticators;
+mod backup;
 pub mod bans;
 mod branding;
 pub mod change;
@@ -76,6 +77,7 @@ fn routes(handle: &AdminHandle) -> Routes {
     Routes::with_openapi(Document::openapi())
         .merge(audit::routes())
         .merge(authenticators::routes())
+        .merge(backup::routes())
         .merge(bans::routes())
         .merge(cluster::routes())
         .merge(drops::routes())

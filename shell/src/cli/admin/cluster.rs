@@ -31,6 +31,8 @@ enum ClusterCommand {
     },
     /// Spread replicas and leaders evenly over the cores, for example after adding one, and wait until they are current.
     Rebalance,
+    /// Switch to the newest format level once all edges are upgraded. Older versions cannot join afterwards.
+    Upgrade,
     /// Remove a permanently lost or renamed core, so that it no longer counts towards the quorum.
     Remove {
         /// Name of the core, as `mast cluster status` shows it.
@@ -69,6 +71,11 @@ pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
             if job.json { Ok(()) } else { print(format!("the log has {count} partitions\n").as_bytes()) }
         }
         ClusterCommand::Rebalance => rebalance(&job),
+        ClusterCommand::Upgrade => {
+            let done = job.client.send("POST", "/api/v1/cluster/upgrade", None)?;
+            let text = format!("the cluster is at format level {}\n", done["format_level"]);
+            if job.json { job.show(&done) } else { print(text.as_bytes()) }
+        }
         ClusterCommand::Status => {
             let status = job.client.send("GET", "/api/v1/cluster", None)?;
             if job.json { job.show(&status) } else { print(text(&status).as_bytes()) }
@@ -101,6 +108,11 @@ fn text(status: &Value) -> String {
             stream["bytes"],
             stream["max_bytes"]
         );
+    }
+    if let Some(level) = status["format_level"].as_u64() {
+        let raisable = status["supported_format_level"].as_u64() > Some(level);
+        let hint = if raisable { "; `mast cluster upgrade` can raise it" } else { "" };
+        out += &format!("format level: {level}{hint}\n");
     }
     let mut streams = list(&status["streams"]);
     // An edge of format 1 reports only its one stream.

@@ -4,12 +4,17 @@ pub use crate::admin::api::wire::escape;
 use crate::auth::http::client::HttpClient;
 use crate::cli::Failure;
 use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use serde_json::Value;
+use std::io;
 use std::time::Duration;
+use tokio::runtime::Runtime;
 
 /// How long an answer may take.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The longest pause within a download.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The largest answer that is read, bytes.
 const LARGEST: usize = 256 << 20;
 
@@ -43,11 +48,41 @@ impl Client {
                 std::thread::sleep(Duration::from_millis(pause));
                 continue;
             }
-            let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
-            if value["code"].is_null() {
-                return Err(Failure::new(format!("{} returned status {status}", self.address)));
+            return Err(self.refusal(status, &value));
+        }
+    }
+
+    fn refusal(&self, status: u16, problem: &Value) -> Failure {
+        let text = |key: &str| problem[key].as_str().unwrap_or_default().to_owned();
+        if problem["code"].is_null() {
+            return Failure::new(format!("{} returned status {status}", self.address));
+        }
+        Failure::new(format!("{}; {} ({})", text("what"), text("way_out"), text("code")))
+    }
+
+    fn unreachable(&self, error: &dyn std::fmt::Display) -> Failure {
+        Failure::new(format!(
+            "{}: {error}; is the broker running there? Set the address with --address, MAST_ADMIN or admin.bind",
+            self.address
+        ))
+    }
+
+    /// Sends a POST request whose response may be larger than memory.
+    pub(super) fn download(&self, path: &str, body: &Value) -> Result<Download, Failure> {
+        let start = || -> Result<_, Box<dyn std::error::Error>> {
+            let (runtime, client, request) = self.prepare("POST", path, body.to_string())?;
+            let response = runtime
+                .block_on(async { tokio::time::timeout(PATIENCE, client.request(request)).await })??;
+            Ok((
+                response.status().as_u16(),
+                Download { runtime, body: response.into_body(), chunk: Bytes::new() },
+            ))
+        };
+        match start().map_err(|error| self.unreachable(&error))? {
+            (200, download) => Ok(download),
+            (status, problem) => {
+                Err(self.refusal(status, &serde_json::from_reader(problem).unwrap_or_default()))
             }
-            return Err(Failure::new(format!("{}; {} ({})", text("what"), text("way_out"), text("code"))));
         }
     }
 
@@ -72,12 +107,7 @@ impl Client {
     /// Sends a request once; the status and body of the answer.
     fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value), Failure> {
         let body = body.map(Value::to_string).unwrap_or_default();
-        let (status, body) = self.exchange(method, path, body).map_err(|error| {
-            Failure::new(format!(
-                "{}: {error}; is the broker running there? Set the address with --address, MAST_ADMIN or admin.bind",
-                self.address
-            ))
-        })?;
+        let (status, body) = self.exchange(method, path, body).map_err(|error| self.unreachable(&error))?;
         let value = if body.is_empty() { Ok(Value::Null) } else { serde_json::from_slice(&body) };
         // Errors may come from something between here and there, and are told by their status.
         value.map(|value| (status, value)).or_else(|_| {
@@ -96,6 +126,17 @@ impl Client {
         path: &str,
         body: String,
     ) -> Result<(u16, Bytes), Box<dyn std::error::Error>> {
+        let (runtime, client, request) = self.prepare(method, path, body)?;
+        let (status, body) = runtime.block_on(client.send(request))?;
+        Ok((status.as_u16(), body))
+    }
+
+    fn prepare(
+        &self,
+        method: &str,
+        path: &str,
+        body: String,
+    ) -> Result<Prepared, Box<dyn std::error::Error>> {
         let scheme = if self.address.contains("://") { "" } else { "http://" };
         let url = format!("{scheme}{}{path}", self.address.trim_end_matches('/').trim_end_matches("/api/v1"));
         let ca_file = std::env::var_os("MAST_ADMIN_CA").map(std::path::PathBuf::from);
@@ -105,10 +146,31 @@ impl Client {
             .header(AUTHORIZATION, format!("Bearer {}", self.token))
             .header(CONTENT_TYPE, "application/json")
             .body(body.into())?;
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let (status, body) =
-                HttpClient::new(&url, ca_file.as_deref(), PATIENCE, LARGEST)?.send(request).await?;
-            Ok((status.as_u16(), body))
-        })
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok((runtime, HttpClient::new(&url, ca_file.as_deref(), PATIENCE, LARGEST)?, request))
+    }
+}
+
+type Prepared = (Runtime, HttpClient, hyper::Request<Full<Bytes>>);
+
+/// The body of a response.
+pub(super) struct Download {
+    runtime: Runtime,
+    body: hyper::body::Incoming,
+    chunk: Bytes,
+}
+
+impl io::Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            let frame = self
+                .runtime
+                .block_on(async { tokio::time::timeout(STALL_TIMEOUT, self.body.frame()).await })?;
+            let Some(frame) = frame else { return Ok(0) };
+            self.chunk = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
+        }
+        let read = self.chunk.split_to(buffer.len().min(self.chunk.len()));
+        buffer[..read.len()].copy_from_slice(&read);
+        Ok(read.len())
     }
 }

@@ -90,6 +90,11 @@ impl Access {
     }
 }
 
+/// Sends a POST request, and returns the response's body as it arrives.
+pub(super) fn download(access: &Access, path: &str, body: &Value) -> Result<impl Read + use<>, Failure> {
+    access.job()?.client.download(path, body)
+}
+
 impl Of {
     fn base(&self, job: &Job) -> Result<String, Failure> {
         let tenant = job.tenant(self.tenant.clone())?;

@@ -39,6 +39,8 @@ const PAUSED_TIME: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Found {
     pub entry: Option<LogEntry>,
+    /// Its readers, if it is stored for them alone.
+    pub only: Option<Arc<[mast_core::ids::SessionUid]>>,
     /// Messages up to here that a limit has deleted.
     pub trimmed: u64,
 }
@@ -116,14 +118,18 @@ impl Reader {
         queues::list(log, &self.token, self.position.partition(), &filters).await
     }
 
+    /// A read that names no session also gets the messages that are stored for some only.
     pub fn wanted(&self, entry: &CommittedEntry) -> Option<LogEntry> {
-        Held::new(entry.seq.0, &entry.append).filter(|_| entry.seq > self.covered)?.wanted(&self.read)
+        let mut held = Held::new(entry.seq.0, &entry.append).filter(|_| entry.seq > self.covered)?;
+        held.spill.take_if(|_| self.read.spill_of.is_none());
+        held.wanted(&self.read)
     }
 
     fn add(&mut self, entries: Vec<CommittedEntry>) {
         for entry in entries {
             if let Some(wanted) = self.wanted(&entry) {
-                self.found.entry(entry.seq).or_default().entry = Some(wanted);
+                let found = self.found.entry(entry.seq).or_default();
+                (found.entry, found.only) = (Some(wanted), entry.append.spill);
             }
         }
     }
@@ -135,10 +141,13 @@ impl Reader {
         // Limits apply to the queues, so memory serves only the untrimmed log.
         let is_trimmed = self.covered < log.trimmed().get(partition);
         if !is_trimmed
+            && self.read.spill_of.is_some()
             && let Some((entries, covered)) = log.feeds.recent(&self.token, &self.read, self.covered, upto)
         {
             self.found.extend(
-                entries.into_iter().map(|entry| (entry.seq, Found { entry: Some(entry), trimmed: 0 })),
+                entries
+                    .into_iter()
+                    .map(|entry| (entry.seq, Found { entry: Some(entry), ..Found::default() })),
             );
             self.covered = covered;
             return Ok(());
@@ -309,6 +318,7 @@ pub(super) async fn page(
 /// Responds to [`Query::At`].
 pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<LogEntry>, ApiError> {
     let (token, mut entries) = (&log.token(read.tenant)?, Vec::new());
+    let read = &LogRead { spill_of: None, ..read.clone() };
     let stored: BTreeSet<_> = seqs
         .iter()
         .filter(|seq| !log.trimmed().covers(seq.partition(), **seq) && seq.partition().0 > 0)

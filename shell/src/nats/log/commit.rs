@@ -45,9 +45,9 @@ impl Log {
             );
             return self.state.push(Request { asker, writes });
         };
-        // A cluster logs every message that could be spilled.
+        // A cluster logs every message that could be spilled, so only a restore names readers.
         if appends.next().is_some()
-            || append.spill.is_some()
+            || append.spill.is_some() && self.level() < crate::nats::cluster_record::RESTRICTED_MESSAGES
             || lock(&self.state.deletions).contains(append.message.tenant)
         {
             return Err(Refusal::Unavailable);
@@ -77,14 +77,16 @@ impl Log {
     }
 
     /// Whether a message can be stored in every form that it may take.
-    fn fits(&self, token: &str, Append { message, retain, .. }: &Append) -> bool {
+    fn fits(&self, token: &str, Append { message, retain, spill, .. }: &Append) -> bool {
         let (names, topic, max_subject) = (self.names(), message.topic(), self.state.options.max_subject);
         let short = 3 * topic.len() + self.state.options.root.len() + 128 < max_subject;
         let named = short
             || names.messages(Partition::LAST, None, token, topic).is_some()
                 && (!retain || names.retained(token, topic).is_some());
         // Properties in a header grow by a third.
-        let headers = message.props().len().min(crate::nats::wire::HEADER_PROPS_MAX) / 3 + 1024;
+        let headers = message.props().len().min(crate::nats::wire::HEADER_PROPS_MAX) / 3
+            + 1024
+            + 17 * spill.as_ref().map_or(0, |readers| readers.len());
         named && message.size() + headers + pack::OVERHEAD <= self.state.api.client.max_payload()
     }
 

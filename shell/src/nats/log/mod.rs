@@ -34,11 +34,13 @@ mod backlog;
 mod batch;
 mod bound;
 mod commit;
+mod export;
 mod feed;
 mod feed_filter;
 mod generations;
 mod interest;
 mod janitor;
+mod level;
 mod migrate;
 mod names;
 mod outbox;
@@ -58,8 +60,8 @@ mod tenants;
 mod writer;
 
 use arc_swap::ArcSwap;
-pub(crate) use generations::GrowError;
 use tokio::sync::watch;
+pub(crate) use {generations::GrowError, level::UpgradeError};
 
 /// Settings of the partitioned log.
 #[derive(Clone, Debug, Default)]
@@ -76,6 +78,8 @@ pub struct LogSettings {
     pub telemetry: BTreeMap<String, Vec<String>>,
     /// Client ID patterns of APPLICATION clients.
     pub applications: Vec<Box<str>>,
+    /// The highest format level that the edge offers; 0 for the newest.
+    pub max_format_level: u64,
 }
 
 impl LogSettings {
@@ -95,6 +99,7 @@ impl LogSettings {
             trim_interval: config.cluster.trim_interval,
             telemetry,
             applications,
+            max_format_level: config.cluster.max_format_level,
         }
     }
 }
@@ -117,6 +122,7 @@ pub(crate) struct Log {
     copier: retained::Copier,
     paused: backlog::Paused,
     space: space::Accounts,
+    level: std::sync::atomic::AtomicU64,
 }
 
 impl Log {
@@ -143,6 +149,7 @@ impl Log {
             copier: retained::Copier::default(),
             paused: backlog::Paused::default(),
             space: space::Accounts::default(),
+            level: 0.into(),
             state,
         });
         log.state.log.get_or_init(|| Arc::downgrade(&log));

@@ -25,6 +25,8 @@ const RETAIN_FLAG: u8 = 1 << 2;
 const QOS_SHIFT: u32 = 3;
 const EXPIRES: u8 = 1 << 5;
 const NUMBERED: u8 = 1 << 6;
+/// From format level 3.
+const RESTRICTED: u8 = 1 << 7;
 /// The most bytes that a message takes besides its own.
 pub(super) const OVERHEAD: usize = 36;
 /// The tenant ID of messages that are only copied.
@@ -47,6 +49,7 @@ pub(super) fn push(pack: &mut Vec<u8>, seq: Option<Seq>, append: &Append) {
         (message.retain, RETAIN_FLAG),
         (message.expires.is_some(), EXPIRES),
         (seq.is_some(), NUMBERED),
+        (append.spill.is_some(), RESTRICTED),
     ];
     pack.put_u8(
         flags
@@ -57,6 +60,10 @@ pub(super) fn push(pack: &mut Vec<u8>, seq: Option<Seq>, append: &Append) {
         .into_iter()
         .flatten()
         .for_each(|number| pack.put_u64(number));
+    if let Some(readers) = &append.spill {
+        pack.put_u32(readers.len() as u32);
+        readers.iter().for_each(|reader| pack.put_u64(reader.0));
+    }
     pack.put_u16(message.topic().len() as u16);
     pack.put_u32(message.props().len() as u32);
     pack.put_u32(message.payload().len() as u32);
@@ -70,6 +77,11 @@ fn take(rest: &mut &[u8], tenant: TenantId, seq: Seq) -> Option<CommittedEntry> 
     let seq = if flags & NUMBERED == 0 { seq } else { Seq(rest.try_get_u64().ok()?) };
     let expires = if flags & EXPIRES == 0 { None } else { Some(Wall(rest.try_get_u64().ok()?)) };
     let publisher = SessionUid(rest.try_get_u64().ok()?);
+    let mut spill = None;
+    if flags & RESTRICTED != 0 {
+        let readers = (0..rest.try_get_u32().ok()?).map(|_| rest.try_get_u64().ok().map(SessionUid));
+        spill = Some(readers.collect::<Option<Vec<_>>>()?.into());
+    }
     let lengths = [rest.try_get_u16().ok()?.into(), rest.try_get_u32().ok()?, rest.try_get_u32().ok()?];
     let [topic, props, payload] = lengths.map(|length| rest.split_off(..length as usize));
     let (qos, topic) = (QoS::from_bits(flags >> QOS_SHIFT & 3)?, std::str::from_utf8(topic?).ok()?);
@@ -90,7 +102,7 @@ fn take(rest: &mut &[u8], tenant: TenantId, seq: Seq) -> Option<CommittedEntry> 
             partition: seq.partition(),
             log: flags & LOG != 0,
             retain: flags & RETAIN != 0,
-            spill: None,
+            spill,
         },
     })
 }
@@ -151,15 +163,17 @@ mod tests {
             partition: Partition(0),
             log: true,
             retain: false,
-            spill: None,
+            spill: Some([SessionUid(5), SessionUid(6)].into()),
         };
         let mut pack = Vec::new();
         [Some(Seq(3)), None].into_iter().for_each(|seq| push(&mut pack, seq, &append));
         assert_eq!(Vec::from_iter(unpack(&pack, TenantId(1), Seq(10)).map(|entry| entry.seq.0)), [3, 11]);
         assert!(
-            (0..=pack.len())
-                .flat_map(|end| unpack(&pack[..end], TenantId(1), Seq(0)))
-                .all(|entry| entry.append.message == append.message)
+            (0..=pack.len()).flat_map(|end| unpack(&pack[..end], TenantId(1), Seq(0))).all(|entry| entry
+                .append
+                .message
+                == append.message
+                && entry.append.spill == append.spill)
         );
     }
 }

@@ -355,7 +355,8 @@ impl Queues {
                 matching.retain(|at| append.log && seq > copy.range.0 && filters[*at].1.includes(seq, seq));
                 for at in matching {
                     let size = append.message.size();
-                    if open.get(&at).is_some_and(|(_, body)| body.len() + size > copy.chunk_bytes)
+                    let readers = 8 * append.spill.as_ref().map_or(0, |readers| readers.len());
+                    if open.get(&at).is_some_and(|(_, body)| body.len() + size + readers > copy.chunk_bytes)
                         && let Some(full) = open.remove(&at)
                     {
                         self.write(copy.token, filters[at], full).await?;

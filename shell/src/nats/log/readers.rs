@@ -175,7 +175,12 @@ async fn enter(log: &Log) -> Result<u64, ApiError> {
 pub(super) async fn register(log: &Log) -> Result<u64, ApiError> {
     let written =
         log.readers.all().get(log.node()).map(|seen| seen.report.written.clone()).unwrap_or_default();
-    *lock(&log.readers.own) = Report { run: log.state.life.clone(), written, ..Report::default() };
+    *lock(&log.readers.own) = Report {
+        run: log.state.life.clone(),
+        written,
+        level: log.settings.load().supported_level(),
+        ..Report::default()
+    };
     log.readers.valid_until.send_replace(Some(Instant::now() + VALIDITY));
     enter(log).await
 }

@@ -196,6 +196,9 @@ pub(super) struct Report {
     /// Identifies the process.
     pub run: String,
     pub stopped: bool,
+    /// The highest format level that it supports. Edges of level 2 omit it.
+    #[serde(default)]
+    pub level: u64,
     /// The [`Trim`] revision that the edge has applied, after reading everything written before it.
     pub acknowledged: u64,
     /// What lagging readers still need, by tenant token. For a shared group, a space and its filter follow the token.

@@ -57,7 +57,7 @@ fn checkpoint(value: &Value) -> Position {
     position(&Vec::deserialize(value).unwrap_or_default())
 }
 
-fn entry(tenant: TenantId, stored: &Stored) -> Option<LogEntry> {
+pub(super) fn entry(tenant: TenantId, stored: &Stored) -> Option<LogEntry> {
     let append =
         append_of(stored.head.as_deref()?, tenant, &Names::retained_topic(&stored.subject)?, &stored.body)?;
     Some(LogEntry { seq: Seq(stored.offset), message: append.message, spilled: false })

@@ -15,7 +15,7 @@ use crate::nats::NatsOptions;
 use crate::nats::api::Api;
 use crate::nats::api::ApiError;
 use crate::nats::api::Pause;
-use crate::nats::cluster_record::{self, PARTITIONED};
+use crate::nats::cluster_record;
 use serde_json::Value;
 use serde_json::json;
 use tokio::time::Instant;
@@ -91,15 +91,19 @@ pub(super) async fn create_partitions(streams: &Streams, generation: Generation)
 }
 
 /// Creates the buckets. Revisions start after `migrated`, because partition 0 continues the stream of format 1.
-async fn create_buckets(streams: &Streams, options: &NatsOptions, migrated: u64) -> Result<(), ApiError> {
+async fn create_buckets(
+    streams: &Streams,
+    options: &NatsOptions,
+    level: u64,
+    migrated: u64,
+) -> Result<(), ApiError> {
     let found = info(&streams.state).await?;
     let previous = match found {
         Some(_) => found,
         None => info(&streams.state.for_stream(options.stream())).await?.filter(|_| migrated > 0),
     };
-    let metadata =
-        cluster_record::metadata(&previous.as_ref().unwrap_or_default()["config"], options, PARTITIONED)
-            .map_err(|error| ApiError::Refused { code: 0, text: error.to_string() })?;
+    let metadata = cluster_record::metadata(&previous.as_ref().unwrap_or_default()["config"], options, level)
+        .map_err(|error| ApiError::Refused { code: 0, text: error.to_string() })?;
     let replicas = json!(
         previous.and_then(|info| info["config"]["num_replicas"].as_u64()).max(Some(options.replicas.into()))
     );
@@ -145,12 +149,12 @@ async fn prepare_once(
 ) -> Result<(), ApiError> {
     let old = migrate::OldStream::new(streams, options);
     if let Some(layout) = layout(streams).await? {
-        create_buckets(streams, options, 0).await?;
+        create_buckets(streams, options, settings.supported_level(), 0).await?;
         create_partitions(streams, layout.newest()).await?;
         return old.retire().await;
     }
     let migrated = unless_complete(streams, old.seal(settings.lease)).await?;
-    create_buckets(streams, options, migrated.unwrap_or(0)).await?;
+    create_buckets(streams, options, settings.supported_level(), migrated.unwrap_or(0)).await?;
     let layout = Layout { generations: vec![Generation { first: 1, count: settings.partitions.max(1) }] };
     create_partitions(streams, layout.newest()).await?;
     // The layout record marks the cluster as complete.

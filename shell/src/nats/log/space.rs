@@ -121,6 +121,7 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     // Streams have limits of their own only if the NATS account requires that.
     let own_limit = |info: &Value| info["config"]["max_bytes"].as_u64().unwrap_or(u64::MAX);
     let [state, retained, queues, partitions @ ..] = &infos[..] else { return Err(ApiError::Nobody) };
+    log.level_seen(&state["config"])?;
     let limit = cluster_record::max_bytes(&state["config"]).unwrap_or(log.state.options.max_bytes);
     let (percent, logged) = (limit / 100, partitions.iter().map(bytes).sum::<u64>());
     // A partition that reached its own limit could not take the writes that trim it.

@@ -8,6 +8,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use mast_core::ids::SessionUid;
 use mast_core::message::Message;
+use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::LogRead;
 use mast_core::time::Wall;
 use mast_core::topic::matches;
@@ -28,6 +29,8 @@ pub struct Wanted {
     /// Filters that match too many topics to list.
     wide: Vec<(Box<str>, u64)>,
     spill_of: Option<SessionUid>,
+    /// The spilled messages of all sessions.
+    all_spills: bool,
     /// Start by topic while walking the log; `None` = not wanted.
     memo: HashMap<u32, (u32, Option<u64>), FixedState>,
 }
@@ -73,8 +76,22 @@ impl Wanted {
             narrow: Vec::new(),
             wide: Vec::new(),
             spill_of: read.spill_of,
+            all_spills: false,
             memo: HashMap::with_hasher(FixedState::default()),
         }
+    }
+
+    /// All messages of the tenant in `slot`.
+    pub(crate) fn everything(index: &Index, slot: u32) -> Wanted {
+        let memo = HashMap::with_hasher(FixedState::default());
+        let mut wanted =
+            Wanted { slot, narrow: Vec::new(), wide: Vec::new(), spill_of: None, all_spills: true, memo };
+        index.tenants.with_prefix(slot, "").take(RESOLVE_LIMIT).for_each(|(_, ix)| wanted.add(index, ix, 0));
+        if wanted.narrow.len() == RESOLVE_LIMIT {
+            wanted.narrow.clear();
+            wanted.wide.push((ALL_TOPICS.into(), 0));
+        }
+        wanted
     }
 
     /// Resolves filters from number `from` on, until about `budget` steps are done; returns the number
@@ -148,7 +165,7 @@ impl Wanted {
             Ok(_) | Err(_) => None,
         };
         for (filter, from) in &self.wide {
-            if start.is_none_or(|s| *from < s) && matches(filter, &topic.name) {
+            if start.is_none_or(|s| *from < s) && (**filter == *ALL_TOPICS || matches(filter, &topic.name)) {
                 start = Some(*from);
             }
         }
@@ -179,7 +196,8 @@ impl Wanted {
     }
 
     fn spills<'a>(&self, index: &'a Index) -> Option<&'a VecDeque<u64>> {
-        index.tenants.get(self.slot).spills.get(&self.spill_of?)
+        let tenant = index.tenants.get(self.slot);
+        if self.all_spills { Some(&tenant.spilled) } else { tenant.spills.get(&self.spill_of?) }
     }
 
     fn merge(

@@ -1,0 +1,546 @@
+//! Moves one tenant's stored sessions to another store. This is an interface between mast's own crates.
+//!
+//! Sequences mean nothing in the other store, so the messages that are still owed are appended again, and each subscription
+//! starts just before its first one. Cursors over several partitions need not fit into one order: one session may have
+//! received the first message but not the second, and another the reverse. Such a message is appended for its receivers only.
+
+use super::record::{
+    CursorRecord, FilterRecord, GroupRecord, SessionRecord, StoredInflight, decode_watermark, inbound_tail,
+    parse_inbound_tail,
+};
+use crate::ids::{NodeId, SessionUid, ShardIx};
+use crate::message::{Message, QoS};
+use crate::store::key::{Key, Space};
+use crate::store::partitioned::{OFFLINE, ONLINE, owner_key};
+use crate::store::position::{Partition, Position, Seq};
+use crate::topic::{self, Subscriber, TopicIndex};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// Checks the syntax of a filter, but not its size.
+const UNLIMITED: topic::Limits =
+    topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
+
+/// A record that this version cannot read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unreadable(pub Key);
+
+#[derive(Debug)]
+struct Session {
+    client: Box<str>,
+    record: SessionRecord,
+    cursor: CursorRecord,
+    /// Each with the feed that it receives from, if any.
+    filters: Vec<(Box<str>, FilterRecord, Option<usize>)>,
+    inbound: Vec<u16>,
+    /// The new sequences of its in-flight messages, by packet ID.
+    inflight: BTreeMap<u16, Seq>,
+}
+
+/// A subscription of QoS 1 or 2, or a shared group.
+#[derive(Debug, Default)]
+struct Feed {
+    filter: Box<str>,
+    /// The session or group.
+    reader: SessionUid,
+    /// Everything after this position is owed.
+    floor: Position,
+    /// The session's cursor, which alone applies to messages that are stored for it only.
+    base: Position,
+    /// Owed although `floor` covers them.
+    unfinished: BTreeSet<Seq>,
+    /// Not owed, because they are in flight.
+    held: BTreeSet<Seq>,
+    /// The session's own messages up to here are not owed.
+    own_from: Position,
+    no_local: bool,
+    /// Its first message has been planned.
+    started: bool,
+    /// The position before that message, once it is stored.
+    start: Option<Position>,
+}
+
+impl Feed {
+    fn is_owed(&self, seq: Seq, message: &Message, only: Option<&[SessionUid]>) -> bool {
+        let covered = |position: &Position| position.covers(seq.partition(), seq);
+        let unread = !covered(if only.is_some() { &self.base } else { &self.floor });
+        (unread || self.unfinished.contains(&seq))
+            && only.is_none_or(|readers| readers.contains(&self.reader))
+            && !self.held.contains(&seq)
+            && !(message.publisher == self.reader && covered(&self.own_from))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct FeedIx(usize);
+
+impl Subscriber for FeedIx {
+    type Key = usize;
+    fn key(&self) -> usize {
+        self.0
+    }
+}
+
+/// What depends on a message's new sequence. Pass it to [`Transfer::stored`].
+#[derive(Debug, Default)]
+pub struct Dependents {
+    feeds: Vec<usize>,
+    inflight: Vec<(usize, u16)>,
+}
+
+/// How to append a message.
+#[derive(Debug)]
+pub struct Planned {
+    /// The sessions and groups that may read it, or `None` for all whose subscriptions have started.
+    pub only: Option<Vec<SessionUid>>,
+    /// See [`Dependents`].
+    pub dependents: Dependents,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Transfer {
+    tenant: Box<str>,
+    sessions: Vec<Session>,
+    /// The feed of each group, by name and filter.
+    groups: BTreeMap<(Box<str>, Box<str>), usize>,
+    feeds: Vec<Feed>,
+    index: TopicIndex<FeedIx>,
+    /// Sessions and packet IDs by sequence, and by whether a retained replay sent the message.
+    inflight: BTreeMap<(Seq, bool), Vec<(usize, u16)>>,
+}
+
+fn split(rest: &[u8]) -> Option<(&str, &[u8])> {
+    let end = rest.iter().position(|byte| *byte == 0).unwrap_or(rest.len());
+    Some((core::str::from_utf8(&rest[..end]).ok()?, rest.get(end + 1..).unwrap_or_default()))
+}
+
+/// A tenant's records, decoded.
+#[derive(Default)]
+struct Records<'a> {
+    sessions: BTreeMap<&'a str, SessionRecord>,
+    cursors: BTreeMap<&'a str, CursorRecord>,
+    filters: BTreeMap<&'a str, Vec<(&'a str, FilterRecord)>>,
+    inbound: BTreeMap<&'a str, Vec<(u16, SessionUid)>>,
+    groups: BTreeMap<(&'a str, &'a [u8]), CursorRecord>,
+    /// The highest ID of a group.
+    last_group: u64,
+    watermarks: BTreeMap<u16, (u64, Position)>,
+}
+
+impl<'a> Records<'a> {
+    fn add(&mut self, tenant: &str, key: &'a Key, value: &[u8]) -> Option<()> {
+        let (space, _, rest) = key.split().filter(|(_, owner, _)| *owner == tenant)?;
+        if space == Space::Watermark {
+            self.watermarks.insert(u16::from_be_bytes(rest.try_into().ok()?), decode_watermark(value)?);
+            return Some(());
+        }
+        let (name, tail) = split(rest)?;
+        match space {
+            Space::Session => drop(self.sessions.insert(name, SessionRecord::decode(value)?)),
+            Space::Cursor => drop(self.cursors.insert(name, CursorRecord::decode(value)?)),
+            Space::Filter => {
+                let filter = core::str::from_utf8(tail).ok()?;
+                let inner = topic::split_share(filter).ok()?.map_or(filter, |shared| shared.filter);
+                topic::check_filter(inner, &UNLIMITED).ok()?;
+                self.filters.entry(name).or_default().push((filter, FilterRecord::decode(value)?));
+            }
+            Space::Inbound => self.inbound.entry(name).or_default().push(parse_inbound_tail(tail)?),
+            Space::Group => {
+                let led = GroupRecord::decode(value).map(|record| record.cursor);
+                let cursor = led.or_else(|| CursorRecord::decode(value))?;
+                self.last_group = self.last_group.max(cursor.owner.0);
+                self.groups.insert((name, tail), cursor);
+            }
+            Space::Window | Space::Watermark | Space::Admin | Space::Node | Space::Outbox | Space::Owner => {
+                return None;
+            }
+        }
+        Some(())
+    }
+}
+
+fn sequences<'a>(entries: impl Iterator<Item = &'a StoredInflight>) -> BTreeSet<Seq> {
+    entries.map(|entry| entry.pos.1).collect()
+}
+
+impl Transfer {
+    /// The key spaces of the records that [`Transfer::new`] takes.
+    pub const SPACES: [Space; 6] =
+        [Space::Session, Space::Filter, Space::Cursor, Space::Inbound, Space::Group, Space::Watermark];
+
+    /// Reads a tenant's records. `seed` keys a hash table.
+    ///
+    /// # Errors
+    /// A record is malformed, or belongs to another tenant.
+    pub fn new(tenant: &str, stored: &[(Key, Bytes)], seed: u64) -> Result<Transfer, Unreadable> {
+        let mut records = Records::default();
+        for (key, value) in stored {
+            records.add(tenant, key, value).ok_or_else(|| Unreadable(key.clone()))?;
+        }
+        let mut transfer = Transfer {
+            tenant: tenant.into(),
+            sessions: Vec::new(),
+            groups: BTreeMap::new(),
+            feeds: Vec::new(),
+            index: TopicIndex::new(seed),
+            inflight: BTreeMap::new(),
+        };
+        for (client, record) in core::mem::take(&mut records.sessions) {
+            transfer.add_session(client, record, &mut records);
+        }
+        Ok(transfer)
+    }
+
+    fn add_session(&mut self, client: &str, record: SessionRecord, records: &mut Records<'_>) {
+        let (uid, online) = (record.uid, record.away_since.is_none());
+        let mut cursor =
+            records.cursors.remove(client).filter(|cursor| cursor.owner == uid).unwrap_or_default();
+        if let Some((_, watermark)) =
+            records.watermarks.get(&record.owner).filter(|(run, _)| online && *run == cursor.live)
+        {
+            cursor.base.raise_to(watermark);
+        }
+        for entry in cursor.inflight.iter().filter(|entry| !entry.released && entry.pos.1 > Seq(0)) {
+            let holders = self.inflight.entry((entry.pos.1, entry.name.is_some())).or_default();
+            holders.push((self.sessions.len(), entry.packet_id));
+        }
+        let mut filters = Vec::new();
+        for (filter, stored) in
+            records.filters.remove(client).into_iter().flatten().filter(|f| f.1.owner == uid)
+        {
+            let durable = record.persistent && stored.options.qos > QoS::AtMostOnce;
+            let feed = durable.then(|| match topic::split_share(filter) {
+                Ok(Some(shared)) => self.join(shared, &stored.start, &cursor, records),
+                _ => {
+                    let mut floor = stored.start.clone();
+                    floor.raise_to(&cursor.base);
+                    self.add_feed(Feed {
+                        filter: filter.into(),
+                        reader: uid,
+                        floor,
+                        base: cursor.base.clone(),
+                        held: sequences(cursor.inflight.iter().filter(|entry| !entry.apart)),
+                        own_from: stored.own_from.as_deref().cloned().unwrap_or_default(),
+                        no_local: stored.options.no_local,
+                        ..Feed::default()
+                    })
+                }
+            });
+            filters.push((filter.into(), stored, feed));
+        }
+        // A connected client releases its packet IDs after the backup. Restored, they would swallow its next messages.
+        let inbound = records.inbound.remove(client).into_iter().flatten();
+        let inbound = inbound.filter(|(_, owner)| !online && *owner == uid).map(|(id, _)| id).collect();
+        let inflight = BTreeMap::new();
+        self.sessions.push(Session { client: client.into(), record, cursor, filters, inbound, inflight });
+    }
+
+    fn add_feed(&mut self, feed: Feed) -> usize {
+        self.index.insert(&feed.filter, FeedIx(self.feeds.len()));
+        self.feeds.push(feed);
+        self.feeds.len() - 1
+    }
+
+    /// Adds a persistent member to a group, and returns the group's feed.
+    fn join(
+        &mut self,
+        shared: topic::Shared<'_>,
+        start: &Position,
+        member: &CursorRecord,
+        records: &Records<'_>,
+    ) -> usize {
+        let cursor = records.groups.get(&(shared.group, shared.filter.as_bytes()));
+        let cursor = cursor.filter(|cursor| **cursor != CursorRecord::default());
+        let name = (Box::from(shared.group), Box::from(shared.filter));
+        let at = self.groups.get(&name).copied().unwrap_or_else(|| {
+            // Sessions have odd IDs, and a group of an earlier transfer has a lower one.
+            let unused = SessionUid((records.last_group | 1).wrapping_add(1 + 2 * self.feeds.len() as u64));
+            self.add_feed(Feed {
+                filter: shared.filter.into(),
+                reader: cursor.map(|cursor| cursor.owner).filter(|owner| owner.0 != 0).unwrap_or(unused),
+                floor: cursor.map_or(start, |cursor| &cursor.base).clone(),
+                unfinished: sequences(cursor.iter().flat_map(|cursor| &cursor.inflight)),
+                ..Feed::default()
+            })
+        });
+        self.groups.insert(name, at);
+        let feed = &mut self.feeds[at];
+        if cursor.is_none() {
+            feed.floor.lower_to(start);
+        }
+        feed.base.clone_from(&feed.floor);
+        // A QoS 2 delivery that has begun stays with its member.
+        feed.held.extend(sequences(member.inflight.iter().filter(|e| e.apart && e.qos == QoS::ExactlyOnce)));
+        at
+    }
+
+    /// The number of sessions that outlive their connection.
+    pub fn persistent_sessions(&self) -> usize {
+        self.sessions.iter().filter(|session| session.record.persistent).count()
+    }
+
+    /// Each filter with the position after which a subscriber is owed its messages.
+    pub fn floors(&self) -> BTreeMap<&str, Position> {
+        let mut floors = BTreeMap::<&str, Position>::new();
+        for feed in &self.feeds {
+            floors.entry(&feed.filter).or_insert_with(|| feed.floor.clone()).lower_to(&feed.floor);
+        }
+        floors
+    }
+
+    /// The logged messages that are in flight, each with the filters through which it may have been received.
+    pub fn in_flight(&self) -> BTreeMap<Seq, BTreeSet<&str>> {
+        let mut all = BTreeMap::<Seq, BTreeSet<&str>>::new();
+        for ((seq, _), holders) in self.inflight.iter().filter(|((_, retained), _)| !retained) {
+            let filters = holders.iter().flat_map(|(session, _)| &self.sessions[*session].filters);
+            all.entry(*seq).or_default().extend(filters.filter_map(|f| Some(&*self.feeds[f.2?].filter)));
+        }
+        for feed in &self.feeds {
+            feed.unfinished.iter().for_each(|seq| _ = all.entry(*seq).or_default().insert(&feed.filter));
+        }
+        all
+    }
+
+    /// With a single partition: no message up to this sequence is needed.
+    pub fn oldest(&self) -> Option<Seq> {
+        let floors = self.feeds.iter().map(|feed| feed.base.get(Partition(0)));
+        floors.chain(self.in_flight().keys().next().map(|seq| Seq(seq.0.saturating_sub(1)))).min()
+    }
+
+    fn matching(&self, message: &Message) -> Vec<usize> {
+        let mut lists = Vec::new();
+        self.index.matches(message.topic(), &mut lists);
+        let feeds = lists.iter().flat_map(|list| self.index.list(*list)).map(|at| at.0);
+        feeds
+            .filter(|at| !(self.feeds[*at].no_local && self.feeds[*at].reader == message.publisher))
+            .collect()
+    }
+
+    /// Whether a logged message is owed or in flight. `only` lists its readers if it is stored for them alone.
+    pub fn needs(&self, seq: Seq, message: &Message, only: Option<&[SessionUid]>) -> bool {
+        self.inflight.contains_key(&(seq, false))
+            || self.matching(message).into_iter().any(|at| self.feeds[at].is_owed(seq, message, only))
+    }
+
+    /// Decides how to append a logged message, if it is needed. The messages of a topic must come in order.
+    pub fn plan(&mut self, seq: Seq, message: &Message, only: Option<&[SessionUid]>) -> Option<Planned> {
+        let inflight = self.inflight.get(&(seq, false)).cloned().unwrap_or_default();
+        let (mut dependents, mut owed) = (Dependents { feeds: Vec::new(), inflight }, BTreeSet::new());
+        let matching = self.matching(message);
+        for at in &matching {
+            let feed = &mut self.feeds[*at];
+            if feed.is_owed(seq, message, only) {
+                owed.insert(feed.reader);
+                dependents.feeds.extend((!core::mem::replace(&mut feed.started, true)).then_some(*at));
+            }
+        }
+        if owed.is_empty() && dependents.inflight.is_empty() {
+            return None;
+        }
+        let conflict =
+            matching.iter().map(|at| &self.feeds[*at]).any(|f| f.started && !owed.contains(&f.reader));
+        Some(Planned { only: conflict.then(|| owed.into_iter().collect()), dependents })
+    }
+
+    /// What depends on the new sequence of a retained message.
+    pub fn plan_retained(&self, seq: Seq) -> Dependents {
+        Dependents {
+            feeds: Vec::new(),
+            inflight: self.inflight.get(&(seq, true)).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// A message was stored as `seq`. `before` covers exactly the messages that were planned before it.
+    pub fn stored(&mut self, dependents: Dependents, before: &Position, seq: Seq) {
+        for at in dependents.feeds {
+            self.feeds[at].start = Some(before.clone());
+        }
+        for (session, packet_id) in dependents.inflight {
+            self.sessions[session].inflight.insert(packet_id, seq);
+        }
+    }
+
+    /// The records for the new store, whose log ends at `head`. In a cluster, `node` owns the sessions until an edge takes
+    /// them over. Before any message is stored, the records keep everything after `head` from being trimmed.
+    pub fn records(&self, head: &Position, node: Option<NodeId>) -> impl Iterator<Item = (Key, Bytes)> {
+        let groups = self.groups.iter().map(move |((name, filter), at)| {
+            let feed = &self.feeds[*at];
+            let base = feed.start.as_ref().unwrap_or(head).clone();
+            let cursor = CursorRecord { owner: feed.reader, base, ..CursorRecord::default() };
+            let value = match node {
+                Some(leader) => GroupRecord { leader, shard: ShardIx(0), cursor }.encode(),
+                None => cursor.encode(),
+            };
+            (Key::new(Space::Group, &self.tenant, &[name.as_bytes(), filter.as_bytes()]), value)
+        });
+        groups.chain(self.sessions.iter().flat_map(move |session| self.records_of(session, head, node)))
+    }
+
+    fn records_of(&self, session: &Session, head: &Position, node: Option<NodeId>) -> Vec<(Key, Bytes)> {
+        let (client, uid) = (session.client.as_bytes(), session.record.uid);
+        let key = |space, parts: &[&[u8]]| Key::new(space, &self.tenant, parts);
+        let record = SessionRecord {
+            owner: 0,
+            node: node.unwrap_or_default(),
+            moved: false,
+            ..session.record.clone()
+        };
+        let mut records = alloc::vec![(key(Space::Session, &[client]), record.encode())];
+        let state = Bytes::from_static(if record.away_since.is_some() { OFFLINE } else { ONLINE });
+        records.extend(node.map(|node| (owner_key(&self.tenant, node, client), state)));
+        let mut cursor = CursorRecord { owner: uid, base: head.clone(), live: 0, ..session.cursor.clone() };
+        for (filter, stored, feed) in &session.filters {
+            let feed = feed.map(|at| &self.feeds[at]);
+            let start = feed.and_then(|feed| feed.start.as_ref()).unwrap_or(head).clone();
+            if feed.is_some_and(|feed| feed.reader == uid) {
+                cursor.base.lower_to(&start);
+            }
+            let written = node.map(|_| head.clone());
+            let value = FilterRecord { start, own_from: None, written, ..stored.clone() }.encode();
+            records.push((key(Space::Filter, &[client, filter.as_bytes()]), value));
+        }
+        cursor.inflight.retain_mut(|entry| {
+            let seq = session.inflight.get(&entry.packet_id).copied();
+            entry.pos = seq.unwrap_or_default().located();
+            entry.name = entry.name.take().filter(|_| seq.is_some());
+            // The client may know the packet ID of a QoS 2 message whose body is gone.
+            seq.is_some() || entry.qos == QoS::ExactlyOnce
+        });
+        cursor.replays.iter_mut().for_each(|replay| replay.fence = Some(head.clone()));
+        records.push((key(Space::Cursor, &[client]), cursor.encode()));
+        let inbound =
+            session.inbound.iter().map(|id| key(Space::Inbound, &[client, &inbound_tail(uid, *id)]));
+        records.extend(inbound.map(|key| (key, Bytes::from_static(&[1]))));
+        records
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::SubOptions;
+    use crate::ids::TenantId;
+    use crate::message::MessageParts;
+    use crate::rng::Rng;
+    use crate::session::import::{ImportedSession, Owner};
+    use crate::store::port::Write;
+    use crate::time::Wall;
+    use alloc::format;
+    use alloc::sync::Arc;
+
+    const TOPICS: [&str; 4] = ["a/1", "a/2", "b/1", "b/2"];
+    const FILTERS: [&str; 6] = ["#", "a/+", "+/2", "b/1", "$share/g/#", "$share/h/a/#"];
+
+    /// A sequence, a message whose payload identifies it, and its readers.
+    type Log = Vec<(Seq, Arc<Message>, Option<Vec<SessionUid>>)>;
+
+    fn position(rng: &mut Rng) -> Position {
+        (1..=2).map(|partition| Seq::packed(Partition(partition), rng.next_u64() % 14, 0)).collect()
+    }
+
+    /// Sessions and groups with random cursors on a log of two partitions.
+    fn source(rng: &mut Rng) -> (Vec<(Key, Bytes)>, Log) {
+        let mut log = Log::new();
+        for (partition, number) in
+            (1..=2).flat_map(|partition| (1..=12).map(move |number| (partition, number)))
+        {
+            let message = Message::new(&MessageParts {
+                tenant: TenantId(0),
+                qos: QoS::ExactlyOnce,
+                retain: false,
+                expires: None,
+                publisher: SessionUid(0),
+                topic: TOPICS[(2 * (partition - 1) + rng.next_u64() % 2) as usize],
+                props: &[],
+                payload: &[partition as u8, number as u8],
+            });
+            log.push((Seq::packed(Partition(partition as u16), number, 0), message, None));
+        }
+        let mut records = BTreeMap::new();
+        for uid in [1, 3, 5, 7].map(SessionUid) {
+            let options = SubOptions { qos: QoS::ExactlyOnce, ..SubOptions::default() };
+            let filters = FILTERS.into_iter().filter(|_| rng.next_u64().is_multiple_of(3));
+            let session = ImportedSession {
+                uid,
+                client_id: format!("c{}", uid.0).into(),
+                owner: Owner::Unknown,
+                away_since: Wall(1),
+                expiry_secs: 60,
+                subscriptions: filters.map(|filter| (filter.into(), options, 0)).collect(),
+                unfinished: Vec::new(),
+                unreleased: Vec::new(),
+            };
+            for write in session.writes("t") {
+                let Write::Put { key, mut value, .. } = write else { continue };
+                if key.space() == Some(Space::Cursor) {
+                    value =
+                        CursorRecord { owner: uid, base: position(rng), ..CursorRecord::default() }.encode();
+                } else if let Some(filter) =
+                    FilterRecord::decode(&value).filter(|_| key.space() == Some(Space::Filter))
+                {
+                    value = FilterRecord { start: position(rng), ..filter }.encode();
+                }
+                records.insert(key, value);
+            }
+        }
+        let group = CursorRecord { base: position(rng), ..CursorRecord::default() };
+        records.insert(Key::new(Space::Group, "t", &[b"g", b"#"]), group.encode());
+        (records.into_iter().collect(), log)
+    }
+
+    /// The payloads that each session and group is owed, in order.
+    fn owed(records: &[(Key, Bytes)], log: &Log) -> BTreeMap<Box<str>, Vec<Vec<u8>>> {
+        let transfer = Transfer::new("t", records, 1).unwrap();
+        let sessions = transfer.sessions.iter().map(|session| (session.client.clone(), session.record.uid));
+        let groups = transfer.groups.iter().map(|((name, _), at)| (name.clone(), transfer.feeds[*at].reader));
+        let owed = |reader| {
+            let feeds = || transfer.feeds.iter().filter(move |feed| feed.reader == reader);
+            let messages = log.iter().filter(|(seq, message, only)| {
+                feeds().any(|f| {
+                    topic::matches(&f.filter, message.topic()) && f.is_owed(*seq, message, only.as_deref())
+                })
+            });
+            messages.map(|(_, message, _)| message.payload().to_vec()).collect()
+        };
+        sessions.chain(groups).map(|(name, reader)| (name, owed(reader))).collect()
+    }
+
+    fn moved(records: &[(Key, Bytes)], log: &Log) -> (Vec<(Key, Bytes)>, Log) {
+        let (mut transfer, mut new) = (Transfer::new("t", records, 1).unwrap(), Log::new());
+        let mut head = Position::from_iter([Seq(100)]);
+        for (seq, message, only) in log {
+            let needed = transfer.needs(*seq, message, only.as_deref());
+            let planned = transfer.plan(*seq, message, only.as_deref());
+            assert_eq!(needed, planned.is_some());
+            let Some(Planned { only, dependents }) = planned else { continue };
+            let seq = Seq(101 + new.len() as u64);
+            transfer.stored(dependents, &head, seq);
+            head.raise(Partition(0), seq);
+            new.push((seq, Arc::clone(message), only));
+        }
+        (transfer.records(&head, None).collect(), new)
+    }
+
+    #[test]
+    fn every_reader_is_owed_the_same_messages_after_two_transfers() {
+        let mut restricted = 0;
+        for seed in 0..300 {
+            let (records, log) = source(&mut Rng::new(seed));
+            let once = moved(&records, &log);
+            let twice = moved(&once.0, &once.1);
+            assert_eq!(owed(&once.0, &once.1), owed(&records, &log), "seed {seed}");
+            assert_eq!(owed(&twice.0, &twice.1), owed(&records, &log), "seed {seed}");
+            restricted += once.1.iter().filter(|(.., only)| only.is_some()).count();
+        }
+        assert!(restricted > 100, "{restricted}");
+    }
+
+    #[test]
+    fn a_record_of_another_tenant_is_refused() {
+        let (records, _) = source(&mut Rng::new(1));
+        assert_eq!(Transfer::new("other", &records, 1).unwrap_err(), Unreadable(records[0].0.clone()));
+    }
+}

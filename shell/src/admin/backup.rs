@@ -1,0 +1,39 @@
+//! Selects what a backup contains.
+
+use super::doors::DoorObject;
+use super::drops::DropsObject;
+use super::records::Object;
+use super::state::{State, StoredObject};
+use crate::backup::Contents;
+use crate::model::operators::LoginObject;
+use mast_core::ids::TenantId;
+use std::io;
+
+/// Whether an object belongs in a backup of everything, or of the tenant `only`. Console logins and drop statistics end with
+/// their broker. A listener opens a port on the machine, so it does not travel with a tenant.
+pub(crate) fn includes(object: &StoredObject, only: Option<&str>) -> bool {
+    ![LoginObject::KIND, DropsObject::KIND].contains(&object.kind)
+        && only
+            .is_none_or(|tenant| object.tenant.as_deref() == Some(tenant) && object.kind != DoorObject::KIND)
+}
+
+/// Leaves out the tenants that are being deleted.
+pub(crate) fn contents(
+    state: &State,
+    tenants: impl Iterator<Item = (TenantId, String)>,
+    only: Option<String>,
+) -> io::Result<Contents> {
+    let deleting =
+        |name: &str| state.tenants.get(&[name.to_owned()][..]).is_some_and(|kept| kept.value.ending);
+    let mut objects = state.stored()?;
+    objects.retain(|object| {
+        includes(object, only.as_deref()) && !object.tenant.as_deref().is_some_and(deleting)
+    });
+    Ok(Contents {
+        objects: objects.into_iter().map(|object| (object.key, object.value)).collect(),
+        tenants: tenants
+            .filter(|(_, name)| !deleting(name) && only.as_ref().is_none_or(|only| only == name))
+            .collect(),
+        only,
+    })
+}

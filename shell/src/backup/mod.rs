@@ -1,0 +1,66 @@
+//! Backups: one file format for a single node and a cluster. See docs/backup.md.
+//!
+//! [`write`] reads a running store, [`file`] frames what it finds, and [`load`] commits it to another store.
+
+pub(crate) mod file;
+pub(crate) mod load;
+
+use crate::driver::clock::Clock;
+use crate::store::StoreHandle;
+use crate::store::export::Logged;
+use bytes::Bytes;
+use file::{Frame, Manifest, Writer};
+use mast_core::ids::TenantId;
+use mast_core::store::key::Key;
+use mast_core::transfer::{Transfer, Unreadable};
+use std::io;
+
+/// What to back up.
+pub(crate) struct Contents {
+    /// Set for the backup of one tenant.
+    pub only: Option<String>,
+    /// Users, rules, tokens and the other admin objects.
+    pub objects: Vec<(Key, Bytes)>,
+    pub tenants: Vec<(TenantId, String)>,
+}
+
+pub(crate) fn read_sessions(tenant: &str, records: &[(Key, Bytes)]) -> io::Result<Transfer> {
+    Transfer::new(tenant, records, crate::entropy::entropy()?).map_err(|Unreadable(key)| {
+        io::Error::other(format!(
+            "tenant {tenant} has an unreadable record: {}",
+            key.as_bytes().escape_ascii()
+        ))
+    })
+}
+
+/// Writes a backup. A failure is also written, so that a reader at the other end of a connection can report it.
+pub(crate) fn write(store: &StoreHandle, contents: Contents, out: impl io::Write) -> io::Result<()> {
+    let mut out = Writer::new(out)?;
+    match write_frames(store, contents, &mut out) {
+        Ok(()) => out.finish(),
+        Err(error) => out.fail(&error).and(Err(error)),
+    }
+}
+
+fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl io::Write>) -> io::Result<()> {
+    let (store, now) = (store.export(), Clock::wall());
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    out.write(&Frame::Manifest(Manifest { created_ms: now.0, version, tenant: contents.only }))?;
+    store.begin()?;
+    contents.objects.into_iter().try_for_each(|(key, value)| out.write(&Frame::Object(key, value)))?;
+    for (tenant, name) in contents.tenants {
+        let (records, head) = store.sessions(tenant)?;
+        let sessions = read_sessions(&name, &records)?;
+        out.write(&Frame::Tenant(name))?;
+        records.into_iter().try_for_each(|(key, value)| out.write(&Frame::Record(key, value)))?;
+        // Before the retained messages, which can be many: owed messages leave the log as they are delivered.
+        store.logged(tenant, &sessions, &head, &mut |logged| match &logged {
+            Logged::Message(seq, message, only) if !sessions.needs(*seq, message, only.as_deref()) => Ok(()),
+            _ => out.write(&Frame::Logged(logged)),
+        })?;
+        store.retained(tenant, &mut |(seq, message)| {
+            if message.is_expired(now) { Ok(()) } else { out.write(&Frame::Retained(seq, message)) }
+        })?;
+    }
+    Ok(())
+}

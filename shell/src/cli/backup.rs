@@ -1,0 +1,175 @@
+//! `mast backup` and `mast restore`.
+
+use super::admin::{Access, download};
+use super::{ConfigArgs, Failure, print};
+use crate::backup::file::{FileError, Reader, Totals};
+use crate::config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
+use crate::driver::clock::Clock;
+use crate::engine::{offline, restore::Backup};
+use clap::Args;
+use mast_core::ids::TenantId;
+use std::fs::{DirBuilder, File};
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Shorter runs print no progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    /// The file to create, or - for standard output.
+    file: PathBuf,
+    /// Back up only this tenant.
+    #[arg(short, long)]
+    tenant: Option<String>,
+    /// Replace the file if it exists.
+    #[arg(long)]
+    force: bool,
+    /// Read the data directory of a stopped single node, instead of asking a running broker.
+    #[arg(id = "backup_data_dir", long = "data-dir", value_name = "DIR", conflicts_with = "address")]
+    data_dir: Option<String>,
+    #[command(flatten)]
+    access: Access,
+}
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The backup.
+    file: PathBuf,
+    /// Replace existing data: all of it, or that of the backup's tenant.
+    #[arg(long)]
+    force: bool,
+    /// Only check the file and show its contents.
+    #[arg(long, conflicts_with = "force")]
+    check: bool,
+    /// The broker's configuration. With the role edge, the target is that edge's cluster.
+    #[command(flatten)]
+    config: ConfigArgs,
+}
+
+fn progress(verb: &'static str) -> impl FnMut(&Totals) {
+    let clock = Clock::new();
+    let mut due = clock.mono().after(PROGRESS_INTERVAL);
+    move |totals| {
+        if clock.mono() >= due {
+            due = clock.mono().after(PROGRESS_INTERVAL);
+            eprintln!("mast: {verb}: {totals}");
+        }
+    }
+}
+
+fn load(config: ConfigArgs) -> Result<Config, Failure> {
+    config.sources().load().map_err(|error| Failure { message: error.to_string(), code: EXIT_CONFIG })
+}
+
+/// Writes what is read.
+struct Copied<R, W>(R, W);
+
+impl<R: Read, W: Write> Read for Copied<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.0.read(buffer)?;
+        self.1.write_all(&buffer[..read]).map(|()| read)
+    }
+}
+
+/// Copies a backup and checks it on the way.
+fn copy(input: impl Read, out: impl Write) -> Result<Totals, FileError> {
+    let mut reader = Reader::new(BufReader::with_capacity(1 << 16, Copied(input, out)))?;
+    let mut progress = progress("backing up");
+    while reader.next(TenantId(0))?.is_some() {
+        progress(reader.totals());
+    }
+    Ok(reader.totals().clone())
+}
+
+fn take(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
+    let failed = |error: &dyn std::fmt::Display| Failure::new(format!("backup failed: {error}"));
+    let Some(data_dir) = args.data_dir.clone() else {
+        let body = download(&args.access, "/api/v1/backup", &serde_json::json!({ "tenant": args.tenant }))?;
+        return copy(body, out).map_err(|error| failed(&error));
+    };
+    let config =
+        load(ConfigArgs { data_dir: Some(data_dir), ..ConfigArgs::of_file(args.access.config.clone()) })?;
+    let (input, pipe) = io::pipe().map_err(|error| failed(&error))?;
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| offline::back_up(&config, args.tenant.clone(), BufWriter::new(pipe)));
+        let copied = copy(input, out);
+        match writer.join() {
+            Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(failed(&error)),
+            _ => copied.map_err(|error| failed(&error)),
+        }
+    })
+}
+
+pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
+    let failed = |error: io::Error| Failure::new(format!("{}: {error}", args.file.display()));
+    if args.file == Path::new("-") {
+        let totals = take(args, io::stdout().lock())?;
+        io::stdout().flush().map_err(failed)?;
+        eprintln!("mast: backup complete: {totals}");
+        return Ok(());
+    }
+    if args.file.exists() && (!args.force || !args.file.is_file()) {
+        let hint =
+            if args.file.is_file() { "exists; pass --force to replace it" } else { "is not a regular file" };
+        return Err(Failure::new(format!("{} {hint}", args.file.display())));
+    }
+    let directory =
+        args.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // Only its owner can read it, and it gets its name once it is complete.
+    let partial = tempfile::Builder::new().prefix(".mast-backup-").tempfile_in(directory).map_err(failed)?;
+    let totals = take(args, partial.as_file())?;
+    partial.as_file().sync_all().map_err(failed)?;
+    let named = if args.force { partial.persist(&args.file) } else { partial.persist_noclobber(&args.file) };
+    named.map_err(|error| failed(error.error))?;
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
+    let text = if args.access.json {
+        serde_json::json!(totals).to_string()
+    } else {
+        format!("backup complete: {totals}")
+    };
+    print(format!("{text}\n").as_bytes())
+}
+
+pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
+    let config = (!args.check).then(|| load(args.config.behind(before))).transpose()?;
+    let checked = File::open(&args.file).and_then(|file| match file.metadata()?.is_file() {
+        true => Ok(file),
+        false => Err(io::Error::other("it is not a regular file, and a restore reads it twice")),
+    });
+    let backup =
+        checked.map_err(FileError::from).and_then(|file| Backup::check(file, &mut progress("checking")));
+    let backup = backup
+        .map_err(|error| Failure::new(format!("{}: {error}; nothing was written", args.file.display())))?;
+    let Some(config) = config else {
+        let manifest = &backup.manifest;
+        let scope =
+            manifest.tenant.as_ref().map_or("all tenants".to_owned(), |name| format!("tenant {name}"));
+        let time = time::OffsetDateTime::from_unix_timestamp((manifest.created_ms / 1000) as i64);
+        let time = time.map(|time| format!("{} {:02}:{:02} UTC", time.date(), time.hour(), time.minute()));
+        let (time, version) = (time.unwrap_or_default(), manifest.version.escape_debug());
+        return print(
+            format!("valid backup of {scope}, taken {time} by mast {version}\n{}\n", backup.totals)
+                .as_bytes(),
+        );
+    };
+    if config.cluster.role == Role::Core {
+        return Err(Failure::usage(
+            "a cluster is restored through an edge: use --role edge, or an edge's configuration",
+        ));
+    }
+    // Warnings tell what a connection to the cluster is waiting for.
+    let _log = crate::obs::log::start(LogLevel::Warn, LogFormat::Text);
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
+    created.map_err(|error| Failure::new(format!("{}: {error}", config.data_dir.display())))?;
+    backup
+        .restore(&config, args.force, &mut progress("restoring"))
+        .map_err(|error| Failure::new(error.to_string()))?;
+    let target = match config.cluster.role {
+        Role::AllInOne => config.data_dir.display().to_string(),
+        _ => format!("the cluster {}", config.cluster.name),
+    };
+    print(format!("restored into {target}: {}\n", backup.totals).as_bytes())
+}

@@ -1,0 +1,137 @@
+//! Opens a store without a broker, for a restore or the backup of a stopped node.
+
+use super::edge_role::stream_options;
+use super::opening::{OpenStore, open_directory};
+use crate::admin::control::registry_of;
+use crate::admin::handover::node_id;
+use crate::admin::records::kind_of;
+use crate::admin::state::{State, UNFINISHED_RESTORE};
+use crate::backup::load::{self, Loader};
+use crate::cluster::{Guard, start_link};
+use crate::config::{Config, Role};
+use crate::driver::clock::Clock;
+use crate::entropy::entropy;
+use crate::nats::{LogSettings, NatsStore, cluster_record};
+use crate::obs::{Health, Metrics};
+use crate::platform::Machine;
+use crate::store::{AdminRecord, StoreHandle};
+use mast_core::store::port::Restored;
+use mast_core::tenant::registry::Registry;
+use std::io;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// After this many intervals, an edge that has crashed no longer counts as running.
+const EDGE_POLLS: u32 = 100;
+
+/// The connection to a cluster. Dropping it stops the NATS server that it started.
+struct Link(Runtime, Guard);
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.0.block_on(self.1.drain());
+    }
+}
+
+pub(super) struct Offline {
+    pub store: StoreHandle,
+    pub loader: Loader,
+    pub state: State,
+    pub registry: Registry,
+    /// The tenant of an unfinished restore; empty if that was of everything.
+    pub unfinished: Option<String>,
+    // The store closes before the link.
+    _open: OpenStore,
+    _link: Option<Link>,
+}
+
+impl Offline {
+    /// Opens the data directory, or joins the cluster if the role is not all-in-one. `more` are tenants to register.
+    pub fn open(config: &Config, more: &[String]) -> io::Result<Offline> {
+        let (mut state, mut registry, mut unfinished) = (State::default(), Registry::default(), None);
+        let mut tenants = |records: &[AdminRecord]| {
+            let (marks, records): (Vec<_>, Vec<_>) =
+                records.iter().cloned().partition(|record| kind_of(&record.key) == Some(UNFINISHED_RESTORE));
+            unfinished = marks.first().map(|mark| String::from_utf8_lossy(&mark.value).into_owned());
+            state = State::read(&records)?;
+            let more = Vec::from_iter(more.iter().map(|name| (name.as_str(), false)));
+            let all = registry_of(config, &state).and_then(|registry| registry.with_all(&more));
+            registry = all.map_err(|(name, error)| format!("tenant {name:?}: {error:?}"))?;
+            Ok(registry.clone())
+        };
+        let ((sinks, results), mut link, mut node) = (load::sinks(), None, None);
+        let (open, mut restored) = if config.cluster.role == Role::AllInOne {
+            open_directory(config, &Machine, Clock::new(), &mut tenants, sinks).map_err(io::Error::other)?
+        } else {
+            let runtime =
+                tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+            let (metrics, health) = (Metrics::default(), Health::default());
+            let started = runtime.block_on(async {
+                let late = |_| format!("cannot reach the cluster: {}", health.report().trim());
+                tokio::time::timeout(CONNECT_TIMEOUT, start_link(config, &metrics, &health))
+                    .await
+                    .map_err(late)?
+            });
+            let (reached, guard) = started.map_err(io::Error::other)?;
+            link = Some(Link(runtime, guard));
+            // A name of its own, in case the configured edge is running.
+            let name = format!("restore-{:08x}", entropy()? >> 32);
+            node = Some(node_id(&name, entropy()?));
+            let options = stream_options(config, &name, reached).map_err(io::Error::other)?;
+            // Packs would change the order of sequences within a batch.
+            let settings = LogSettings { telemetry: [].into(), ..LogSettings::of(config, 0) };
+            let (store, restored) = NatsStore::open_with(options, Some(settings), &mut tenants, sinks)
+                .map_err(io::Error::other)?;
+            (OpenStore::Shared(store), restored)
+        };
+        let Some(Restored::End { head }) = restored.pop() else {
+            return Err(io::Error::other("the store has no head"));
+        };
+        let (store, loader) = (open.handle(), Loader::new(open.handle(), results, head, node));
+        Ok(Offline { store, loader, state, registry, unfinished, _open: open, _link: link })
+    }
+
+    /// Fails if a cluster has a running edge, or a format level that cannot hold a backup.
+    pub fn check_cluster(&self) -> io::Result<()> {
+        let StoreHandle::Shared(client) = &self.store else { return Ok(()) };
+        let Some(log) = client.log() else { return Ok(()) };
+        if log.level() < cluster_record::RESTRICTED_MESSAGES {
+            let text =
+                format!("the cluster is at format level {}; run `mast cluster upgrade` first", log.level());
+            return Err(io::Error::other(text));
+        }
+        for _ in 0..EDGE_POLLS {
+            if log.other_edges().is_empty() {
+                return Ok(());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Err(io::Error::other(format!("stop these edges first: {}", log.other_edges().join(", "))))
+    }
+}
+
+/// Writes the backup of a stopped single node.
+pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write) -> io::Result<()> {
+    let store = config.data_dir.join("store");
+    if config.cluster.role != Role::AllInOne || !store.join(crate::store::state::FILE).exists() {
+        return Err(io::Error::other(format!("{} is not the store of a single node", store.display())));
+    }
+    let offline = Offline::open(config, &[])?;
+    if offline.unfinished.is_some() {
+        return Err(io::Error::other("the store holds an interrupted restore"));
+    }
+    let unknown = offline.store.health().unknown_tenants.into_iter().map(|(name, _)| name);
+    let missing = match &only {
+        Some(name) => Vec::from_iter(offline.registry.id(name).is_none().then(|| name.clone())),
+        None => unknown.collect(),
+    };
+    if !missing.is_empty() {
+        let text =
+            format!("unknown tenants: {}; pass the broker's configuration with -c", missing.join(", "));
+        return Err(io::Error::other(text));
+    }
+    let tenants = offline.registry.ids().filter_map(|id| Some((id, offline.registry.name(id)?.to_owned())));
+    crate::backup::write(&offline.store, crate::admin::backup::contents(&offline.state, tenants, only)?, out)
+}

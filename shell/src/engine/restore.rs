@@ -1,0 +1,242 @@
+//! Restores a backup. The file is checked whole before the store is opened, and a marker keeps brokers from starting on the
+//! store until the last write.
+
+use super::offline::Offline;
+use crate::admin::drops::DropsObject;
+use crate::admin::records::{AuditObject, MarkObject, Object, TenantObject, encode, key, key_of};
+use crate::admin::state::{State, StoredObject, UNFINISHED_RESTORE};
+use crate::backup::file::{FileError, Frame, Manifest, Reader, Totals};
+use crate::backup::load::{delete, put};
+use crate::backup::read_sessions;
+use crate::config::Config;
+use crate::store::AdminRecord;
+use bytes::Bytes;
+use mast_core::ids::TenantId;
+use mast_core::store::key::Key;
+use mast_core::store::position::Seq;
+use mast_core::tenant::registry::check_name;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufReader, Seek};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error("{0}; nothing was written")]
+    Refused(io::Error),
+    #[error(
+        "{0}; the restore is incomplete, and no broker starts on this store until it is repeated with --force"
+    )]
+    Incomplete(FileError),
+}
+
+pub(crate) type Progress<'a> = &'a mut dyn FnMut(&Totals);
+
+/// A backup that has been checked.
+pub(crate) struct Backup {
+    file: File,
+    pub manifest: Manifest,
+    pub totals: Totals,
+    tenants: Vec<String>,
+    objects: Vec<StoredObject>,
+}
+
+/// Collects the records that follow a tenant's frame.
+#[derive(Default)]
+struct Records(Option<(String, Vec<(Key, Bytes)>)>);
+
+impl Records {
+    /// Returns the tenant's sessions at the first frame after its records. `None` is the end of the file.
+    fn follow(&mut self, frame: Option<&Frame>) -> io::Result<Option<mast_core::transfer::Transfer>> {
+        if let (Some(Frame::Record(key, value)), Some((_, records))) = (frame, &mut self.0) {
+            records.push((key.clone(), value.clone()));
+            return Ok(None);
+        }
+        let complete = self.0.take();
+        if let Some(Frame::Tenant(name)) = frame {
+            self.0 = Some((name.clone(), Vec::new()));
+        }
+        complete.map(|(name, records)| read_sessions(&name, &records)).transpose()
+    }
+}
+
+impl Backup {
+    /// Reads the whole file, and checks that a tenant's backup holds nothing else.
+    pub fn check(file: File, progress: Progress<'_>) -> Result<Backup, FileError> {
+        let mut reader = Reader::new(BufReader::new(&file))?;
+        let (mut manifest, mut tenants, mut objects) = (Manifest::default(), Vec::new(), Vec::new());
+        // Reported after the checksum, which explains most of them better.
+        let (mut records, mut unreadable) = (Records::default(), None);
+        loop {
+            let frame = reader.next(TenantId(0))?;
+            unreadable = unreadable.or(records.follow(frame.as_ref()).err());
+            match frame {
+                None => break,
+                Some(Frame::Manifest(found)) => manifest = found,
+                Some(Frame::Object(key, value)) => objects.push(AdminRecord { key, value, revision: Seq(0) }),
+                Some(Frame::Tenant(name)) => tenants.push(name),
+                Some(Frame::Record(..) | Frame::Logged(_) | Frame::Retained(..)) => progress(reader.totals()),
+            }
+        }
+        unreadable.map_or(Ok(()), |error| Err(FileError::Corrupt(error.to_string())))?;
+        // Keys are derived from the objects, so a key in the file cannot name another object.
+        let objects = State::read(&objects).map_err(FileError::Corrupt)?.stored().map_err(io::Error::from)?;
+        let only = manifest.tenant.as_deref();
+        if only.is_some_and(|only| tenants != [only]) || tenants.iter().any(|name| check_name(name).is_err())
+        {
+            return Err(FileError::Corrupt("it contains an invalid or foreign tenant".to_owned()));
+        }
+        if let Some(foreign) = objects.iter().find(|object| !crate::admin::backup::includes(object, only)) {
+            return Err(FileError::Corrupt(format!(
+                "it contains a {} that does not belong in it",
+                foreign.kind
+            )));
+        }
+        let totals = reader.totals().clone();
+        Ok(Backup { file, manifest, totals, tenants, objects })
+    }
+
+    /// Whether the restore replaces what a tenant, or the broker itself, owns.
+    fn replaces(&self, owner: Option<&str>) -> bool {
+        self.manifest.tenant.as_deref().is_none_or(|only| owner == Some(only))
+    }
+
+    fn replaced_tenants<'a>(&self, target: &'a Offline) -> Vec<(TenantId, &'a str)> {
+        let all = target.registry.ids().filter_map(|id| Some((id, target.registry.name(id)?)));
+        all.filter(|(_, name)| self.replaces(Some(name))).collect()
+    }
+
+    /// Describes some data that the restore would replace. What a first start creates does not count.
+    fn existing_data(&self, target: &Offline, objects: &[StoredObject]) -> io::Result<Option<String>> {
+        let bootstrap =
+            Vec::from_iter(target.state.tokens.values().filter(|t| t.value.bootstrap).map(|t| key(&t.value)));
+        let automatic = [MarkObject::KIND, AuditObject::KIND, DropsObject::KIND];
+        let mut replaced = objects.iter().filter(|object| self.replaces(object.tenant.as_deref()));
+        if let Some(object) = replaced.find(|o| !automatic.contains(&o.kind) && !bootstrap.contains(&o.key)) {
+            return Ok(Some(format!("the target already has a {}", object.kind)));
+        }
+        for (tenant, name) in self.replaced_tenants(target) {
+            let mut found = !target.store.export().sessions(tenant)?.0.is_empty();
+            let read = target.store.export().retained(tenant, &mut |(_, message)| {
+                found |= !message.payload().is_empty();
+                if found { Err(io::ErrorKind::AlreadyExists.into()) } else { Ok(()) }
+            });
+            if found {
+                return Ok(Some(format!(
+                    "the target's tenant {name} already has sessions or retained messages"
+                )));
+            }
+            read?;
+        }
+        Ok(None)
+    }
+
+    fn check_target(&self, target: &Offline, objects: &[StoredObject], force: bool) -> io::Result<()> {
+        let refuse = |text: String| Err(io::Error::other(text));
+        target.check_cluster()?;
+        target.store.export().begin()?;
+        if let Some(earlier) = &target.unfinished
+            && !(force && self.replaces(Some(earlier.as_str()).filter(|name| !name.is_empty())))
+        {
+            return refuse(
+                "an earlier restore is running or was interrupted; repeat that one with --force".to_owned(),
+            );
+        }
+        if let Some(kept) =
+            target.state.tenants.values().find(|t| t.value.ending && self.replaces(Some(&t.value.name)))
+        {
+            return refuse(format!(
+                "tenant {} is being deleted; start the broker to let it finish",
+                kept.value.name
+            ));
+        }
+        let others = objects.iter().filter(|object| !self.replaces(object.tenant.as_deref()));
+        let others = BTreeMap::from_iter(others.map(|object| (&object.key, object.kind)));
+        if let Some(kind) = self.objects.iter().find_map(|object| others.get(&object.key)) {
+            return refuse(format!("a {kind} in the backup has the ID of one outside its tenant"));
+        }
+        match if force { None } else { self.existing_data(target, objects)? } {
+            Some(data) => refuse(format!("{data}; pass --force to replace it")),
+            None => Ok(()),
+        }
+    }
+
+    /// Restores into the store of `config`. Without `force`, the store must have nothing that this would replace.
+    pub fn restore(&self, config: &Config, force: bool, progress: Progress<'_>) -> Result<(), RestoreError> {
+        let mut target = Offline::open(config, &self.tenants).map_err(RestoreError::Refused)?;
+        let existing = target.state.stored().map_err(|error| RestoreError::Refused(error.into()))?;
+        self.check_target(&target, &existing, force).map_err(RestoreError::Refused)?;
+        let marker = key_of(UNFINISHED_RESTORE, &[]);
+        let scope = Bytes::from(self.manifest.tenant.clone().unwrap_or_default());
+        target.loader.write_durably(put((marker.clone(), scope))).map_err(RestoreError::Refused)?;
+        let mut write = || {
+            // An edge that started just before the marker has registered by now.
+            target.check_cluster()?;
+            self.write_objects(config, &mut target, &existing)?;
+            self.write_tenants(&mut target, progress)?;
+            Ok(target.loader.write_durably(delete(marker.clone()))?)
+        };
+        write().map_err(RestoreError::Incomplete)?;
+        if self.manifest.tenant.is_none() {
+            // The backup's tokens have replaced it.
+            crate::admin::tokens::take_away(&config.data_dir);
+        }
+        Ok(())
+    }
+
+    fn write_objects(
+        &self,
+        config: &Config,
+        target: &mut Offline,
+        existing: &[StoredObject],
+    ) -> io::Result<()> {
+        for tenant in Vec::from_iter(self.replaced_tenants(target).into_iter().map(|(id, _)| id)) {
+            target.loader.clear(tenant)?;
+        }
+        let mut objects = BTreeMap::from_iter(self.objects.iter().map(|o| (o.key.clone(), o.value.clone())));
+        // A tenant from the source's configuration file has no object.
+        for name in self.tenants.iter().filter(|name| !config.tenants.contains(name)) {
+            let created = self.manifest.created_ms;
+            let tenant =
+                TenantObject { name: name.clone(), description: String::new(), created, ending: false };
+            objects.entry(key(&tenant)).or_insert(encode(&tenant)?);
+        }
+        for object in
+            existing.iter().filter(|o| self.replaces(o.tenant.as_deref()) && !objects.contains_key(&o.key))
+        {
+            // What a tenant's backup leaves out, such as its listeners, stays.
+            let only = self.manifest.tenant.as_deref();
+            let stays = only.is_some() && object.kind == crate::admin::doors::DoorObject::KIND;
+            // In a cluster, deleting a tenant's object also discards the messages that are about to be restored.
+            let restored = object.kind == TenantObject::KIND
+                && self.tenants.iter().any(|t| object.tenant.as_ref() == Some(t));
+            if !stays && !restored {
+                target.loader.write(delete(object.key.clone()))?;
+            }
+        }
+        objects.into_iter().try_for_each(|object| target.loader.write(put(object)))
+    }
+
+    fn write_tenants(&self, target: &mut Offline, progress: Progress<'_>) -> Result<(), FileError> {
+        (&self.file).rewind()?;
+        let mut reader = Reader::new(BufReader::new(&self.file))?;
+        let (mut records, mut tenant) = (Records::default(), TenantId(u32::MAX));
+        loop {
+            let frame = reader.next(tenant)?;
+            if let Some(sessions) = records.follow(frame.as_ref())? {
+                target.loader.begin_tenant(sessions)?;
+            }
+            match frame {
+                None => return Ok(target.loader.finish()?),
+                Some(Frame::Tenant(name)) => {
+                    let id = target.registry.id(&name).filter(|_| self.replaces(Some(&name)));
+                    tenant =
+                        id.ok_or_else(|| FileError::Corrupt("it changed during the restore".to_owned()))?;
+                }
+                Some(Frame::Logged(logged)) => target.loader.logged(logged)?,
+                Some(Frame::Retained(seq, message)) => target.loader.retained(seq, message)?,
+                Some(Frame::Manifest(_) | Frame::Object(..) | Frame::Record(..)) => {}
+            }
+            progress(reader.totals());
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Reads a tenant's sessions and messages for a backup. A cluster has no snapshot: each session is read as of one moment,
+//! and the log after all of them.
+
+use super::backlog::{self, Reader};
+use super::scan::Scan;
+use super::sessions::key_of;
+use super::{Log, outbox, retained};
+use crate::nats::NatsClient;
+use crate::nats::api::ApiError;
+use crate::nats::wire::Stored;
+use crate::store::export::{Each, Export, Logged, deleted_tenant};
+use bytes::Bytes;
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+use mast_core::store::key::Key;
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::port::{LogFilter, LogRead};
+use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::time::Wall;
+use mast_core::topic::{Subscriber, TopicIndex};
+use mast_core::transfer::Transfer;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest wait for one step.
+const TIMEOUT: Duration = Duration::from_secs(45);
+/// Sessions, filters or in-flight messages that are read together. Each filter may hold a chunk of its queue in memory.
+const BATCH: usize = 64;
+
+async fn step<T>(work: impl Future<Output = Result<T, ApiError>>) -> io::Result<T> {
+    let result = tokio::time::timeout(TIMEOUT, work).await.unwrap_or(Err(ApiError::Silence));
+    result.map_err(|error| io::Error::other(format!("the cores did not complete a read: {error}")))
+}
+
+/// A filter's batch and floor.
+#[derive(Clone, Copy, Debug)]
+struct Place(usize, Seq);
+
+impl Subscriber for Place {
+    type Key = ();
+    fn key(&self) {}
+}
+
+/// Of the filters that match a topic, the one with the lowest floor. Its queue has all of the topic's owed messages.
+fn first_match(index: &TopicIndex<Place>, topic: &str) -> Option<Place> {
+    let mut lists = Vec::new();
+    index.matches(topic, &mut lists);
+    lists.iter().flat_map(|list| index.list(*list)).copied().min_by_key(|place| (place.0, place.1))
+}
+
+fn read_of<'a>(tenant: TenantId, filters: impl Iterator<Item = (&'a str, Seq)>) -> LogRead {
+    let filters = filters
+        .map(|(filter, start)| LogFilter { filter: filter.into(), start: [start].into_iter().collect() });
+    LogRead {
+        tenant,
+        filters: filters.collect(),
+        spill_of: None,
+        partition: Partition(0),
+        after: Seq(0),
+        max_entries: u32::MAX,
+        max_bytes: u32::MAX,
+        now: Wall(0),
+    }
+}
+
+impl Log {
+    async fn all_keys(&self, subject: String) -> io::Result<BTreeMap<Key, Bytes>> {
+        let (mut scan, mut keys) =
+            (Scan::keys(&self.reads.state, self.names().in_state(&subject)), BTreeMap::new());
+        while let Some(page) = step(scan.next()).await? {
+            self.apply_keys(&mut keys, page);
+        }
+        Ok(keys)
+    }
+
+    fn apply_keys(&self, keys: &mut BTreeMap<Key, Bytes>, page: impl IntoIterator<Item = Stored>) {
+        for stored in page {
+            match key_of(&self.names().state, &stored) {
+                Some(key) if stored.is_removal() => drop(keys.remove(&key)),
+                Some(key) => drop(keys.insert(key, stored.body)),
+                None => {}
+            }
+        }
+    }
+
+    async fn export_sessions(&self, tenant: &str) -> io::Result<(Vec<(Key, Bytes)>, Position)> {
+        // Groups come first: a delivery leaves a group's cursor only after it has entered the member's.
+        let mut records = self.all_keys(format!("meta.{tenant}.*.group.*")).await?;
+        let sessions = Vec::from_iter(self.all_keys(format!("sessions.{tenant}.>")).await?.into_keys());
+        if sessions.is_empty() {
+            return Ok((records.into_iter().collect(), self.head()));
+        }
+        let revision = step(self.state_barrier()).await?;
+        for sessions in sessions.chunks(BATCH) {
+            let clients = sessions.iter().filter_map(|key| std::str::from_utf8(key.split()?.2).ok());
+            let subjects = Vec::from_iter(
+                clients.filter_map(|client| self.names().state.client(tenant, client)).flatten(),
+            );
+            self.apply_keys(&mut records, step(self.keys(&subjects, revision)).await?.into_values());
+        }
+        // A stored QoS 2 packet ID must not come without its message.
+        step(async { outbox::sweep(self, 0, self.state_barrier().await?).await }).await?;
+        step(self.barriers.wait()).await?;
+        Ok((records.into_iter().collect(), self.head()))
+    }
+
+    async fn export_retained(&self, tenant: TenantId, each: Each<'_, (Seq, Arc<Message>)>) -> io::Result<()> {
+        let token = self.token(tenant).map_err(|_| deleted_tenant())?;
+        let subject = self.names().retained(&token, ALL_TOPICS).ok_or_else(deleted_tenant)?;
+        let mut scan = Scan::keys(&self.reads.retained, subject);
+        while let Some(page) = step(scan.next()).await? {
+            let entries = page.iter().filter_map(|stored| retained::entry(tenant, stored));
+            entries.map(|entry| (entry.seq, entry.message)).try_for_each(&mut *each)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the partition that ends at `upto`.
+    async fn export_partition(
+        &self,
+        tenant: TenantId,
+        (floors, in_flight): (&BTreeMap<&str, Position>, &BTreeMap<Seq, BTreeSet<&str>>),
+        upto: Seq,
+        each: Each<'_, Logged>,
+    ) -> io::Result<()> {
+        let partition = upto.partition();
+        let floors =
+            floors.iter().map(|(filter, floor)| (floor.get(partition).max(partition.start()), *filter));
+        let mut filters = Vec::from_iter(floors.filter(|(floor, _)| *floor < upto));
+        filters.sort_unstable();
+        let mut index = TopicIndex::new(self.now().0);
+        for (at, (floor, filter)) in filters.iter().enumerate() {
+            index.insert(filter, Place(at / BATCH, *floor));
+        }
+        for batch in Vec::from_iter(in_flight.range(partition.start()..=upto)).chunks(BATCH) {
+            let through = BTreeSet::from_iter(batch.iter().flat_map(|(_, filters)| filters.iter().copied()));
+            let read = read_of(tenant, through.into_iter().map(|filter| (filter, Seq(0))));
+            let seqs = Vec::from_iter(batch.iter().map(|(seq, _)| **seq));
+            for entry in step(backlog::at(self, &read, &seqs)).await? {
+                // Only those below every floor, which precede the rest of their topic.
+                if first_match(&index, entry.message.topic()).is_none_or(|Place(_, floor)| entry.seq <= floor)
+                {
+                    each(Logged::Message(entry.seq, entry.message, None))?;
+                }
+            }
+        }
+        for (number, batch) in filters.chunks(BATCH).enumerate() {
+            let read = read_of(tenant, batch.iter().map(|(floor, filter)| (*filter, *floor)));
+            let mut reader = Reader::new(self, &read, batch[0].0, true).map_err(|_| deleted_tenant())?;
+            while let Some(found) = step(reader.next(self, upto)).await? {
+                if found.trimmed > 0 {
+                    each(Logged::Lost(found.trimmed))?;
+                }
+                let Some(entry) = found.entry else { continue };
+                if first_match(&index, entry.message.topic()).is_some_and(|Place(first, _)| first == number) {
+                    each(Logged::Message(entry.seq, entry.message, found.only))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl NatsClient {
+    fn run<T>(&self, work: impl AsyncFnOnce(&Log) -> io::Result<T>) -> io::Result<T> {
+        let log =
+            self.log().ok_or_else(|| io::Error::other("a store of format level 1 cannot be backed up"))?;
+        self.runtime.block_on(work(log))
+    }
+}
+
+impl Export for NatsClient {
+    fn begin(&self) -> io::Result<()> {
+        self.run(async |log| {
+            step(log.barriers.wait()).await?;
+            step(retained::copy(log)).await
+        })
+    }
+
+    fn sessions(&self, tenant: TenantId) -> io::Result<(Vec<(Key, Bytes)>, Position)> {
+        let registry = self.shared.registry.load_full();
+        let name = registry.name(tenant).ok_or_else(deleted_tenant)?;
+        self.run(async |log| log.export_sessions(name).await)
+    }
+
+    fn retained(&self, tenant: TenantId, each: Each<'_, (Seq, Arc<Message>)>) -> io::Result<()> {
+        self.run(async |log| log.export_retained(tenant, each).await)
+    }
+
+    fn logged(
+        &self,
+        tenant: TenantId,
+        sessions: &Transfer,
+        head: &Position,
+        each: Each<'_, Logged>,
+    ) -> io::Result<()> {
+        let (floors, in_flight) = (sessions.floors(), sessions.in_flight());
+        self.run(async |log| {
+            for (_, upto) in head.iter() {
+                log.export_partition(tenant, (&floors, &in_flight), upto, each).await?;
+            }
+            Ok(())
+        })
+    }
+}

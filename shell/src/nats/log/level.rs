@@ -1,0 +1,82 @@
+//! The cluster's format level. Each edge registers the highest level that it supports, and writes only what the cluster's
+//! level allows. The level rises on request, once every edge supports the next one.
+
+use super::Log;
+use super::scan::retry;
+use super::setup;
+use crate::nats::api::ApiError;
+use crate::nats::cluster_record::{self, NEWEST, PARTITIONED};
+use serde_json::Value;
+use std::sync::atomic::Ordering;
+
+/// Why the level was not raised.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpgradeError {
+    #[error("these edges do not support format level {level}: {}", edges.join(", "))]
+    Unsupported { level: u64, edges: Vec<String> },
+    #[error(transparent)]
+    Store(#[from] ApiError),
+}
+
+impl super::LogSettings {
+    /// The highest level that this edge offers.
+    pub(super) fn supported_level(&self) -> u64 {
+        if self.max_format_level == 0 { NEWEST } else { self.max_format_level.clamp(PARTITIONED, NEWEST) }
+    }
+}
+
+impl Log {
+    /// The cluster's level, as of the last measurement of its streams.
+    pub(crate) fn level(&self) -> u64 {
+        self.level.load(Ordering::Relaxed)
+    }
+
+    /// Notes the level in the state bucket's configuration. Fails if this edge does not support it.
+    pub(super) fn level_seen(&self, config: &Value) -> Result<(), ApiError> {
+        let level = cluster_record::supported(config, self.settings.load().supported_level())
+            .map_err(|error| ApiError::Refused { code: 0, text: error.to_string() })?;
+        self.level.store(level, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The highest level that each registered edge supports.
+    pub(crate) fn edge_levels(&self) -> Vec<(String, u64)> {
+        let edges = self.readers.all().into_iter().filter(|(_, seen)| !seen.report.stopped);
+        edges.map(|(name, seen)| (name, seen.report.level.max(PARTITIONED))).collect()
+    }
+
+    /// The other edges that have renewed their registration recently.
+    pub(crate) fn other_edges(&self) -> Vec<String> {
+        self.readers.running().into_iter().map(|(name, _)| name).filter(|name| name != self.node()).collect()
+    }
+
+    async fn check_edges(&self, level: u64) -> Result<(), UpgradeError> {
+        self.state_barrier().await?;
+        let older = self.edge_levels().into_iter().filter(|(_, supported)| *supported < level);
+        let edges = Vec::from_iter(older.map(|(name, _)| name));
+        if edges.is_empty() { Ok(()) } else { Err(UpgradeError::Unsupported { level, edges }) }
+    }
+
+    async fn store_level(&self, level: u64) -> Result<(), ApiError> {
+        let api = &self.writes.state;
+        let mut config = retry(|| setup::info(api)).await?.ok_or(ApiError::Nobody)?["config"].take();
+        cluster_record::set_level(&mut config["metadata"], level);
+        retry(|| api.ask_stream("STREAM.UPDATE", &config)).await.map(drop)
+    }
+
+    /// Raises the cluster to the newest level of this version, and returns it.
+    pub(crate) async fn upgrade(&self) -> Result<u64, UpgradeError> {
+        let previous = self.level();
+        if previous < NEWEST {
+            self.check_edges(NEWEST).await?;
+            self.store_level(NEWEST).await?;
+            // An edge registers before it reads the level, so either it refuses to start or it is found here.
+            if let Err(error) = self.check_edges(NEWEST).await {
+                self.store_level(previous).await?;
+                return Err(error);
+            }
+            self.level.store(NEWEST, Ordering::Relaxed);
+        }
+        Ok(NEWEST)
+    }
+}

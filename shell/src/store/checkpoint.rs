@@ -1,0 +1,83 @@
+//! Reads single tenants and topics from the checkpoint file while the store runs.
+
+use super::record::{Record, decode};
+use super::state::{KEYS, META, RETAINED, decode_retained, decode_value, retained_key, unharmed};
+use bytes::Bytes;
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+use mast_core::store::key::{Key, Space};
+use mast_core::store::position::Seq;
+use redb::{Database, ReadableDatabase};
+use std::ops::Bound;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// A page of retained messages ends at this size.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// The open checkpoint file. It is absent between a failure and the next attempt to write it.
+#[derive(Clone, Default)]
+pub(super) struct Checkpoint(Arc<RwLock<Option<Database>>>);
+
+fn damaged(key: &[u8]) -> redb::Error {
+    redb::Error::Corrupted(format!("the value of key \"{}\" is damaged", key.escape_ascii()))
+}
+
+fn message(tenant: TenantId, key: &[u8], raw: &[u8]) -> Result<(Seq, Arc<Message>), redb::Error> {
+    let stored = decode_retained(key, raw).ok_or_else(|| damaged(key))?;
+    let Some(Record::Append(view)) = decode(&stored.body) else { return Err(damaged(key)) };
+    Ok((Seq(stored.seq), view.to_message(tenant)))
+}
+
+impl Checkpoint {
+    pub fn set(&self, db: Option<Database>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = db;
+    }
+
+    pub fn with<T>(&self, work: impl FnOnce(&Database) -> Result<T, redb::Error>) -> Result<T, String> {
+        let db = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let db = db.as_ref().ok_or("not open")?;
+        unharmed(|| work(db))?.map_err(|error| error.to_string())
+    }
+
+    /// A tenant's keys in some spaces, and the sequence as of which they were read.
+    pub fn keys(&self, tenant: &str, spaces: &[Space]) -> Result<(Vec<(Key, Bytes)>, Seq), String> {
+        self.with(|db| {
+            let (tx, mut records) = (db.begin_read()?, Vec::new());
+            let table = tx.open_table(KEYS)?;
+            for prefix in spaces.iter().map(|space| Key::new(*space, tenant, &[])) {
+                for item in table.range(&prefix.as_bytes()[..]..)? {
+                    let (key, value) = item?;
+                    let key = key.value();
+                    if !key.starts_with(prefix.as_bytes()) {
+                        break;
+                    }
+                    let record =
+                        Key::from_bytes(Bytes::copy_from_slice(key)).zip(decode_value(key, value.value()));
+                    records.push(record.map(|(key, (_, value))| (key, value)).ok_or_else(|| damaged(key))?);
+                }
+            }
+            Ok((records, Seq(tx.open_table(META)?.get("covers")?.map_or(0, |covers| covers.value()))))
+        })
+    }
+
+    /// A tenant's next retained messages after a topic, in byte order. Empty at the end.
+    pub fn retained_after(
+        &self,
+        (tenant, name): (TenantId, &str),
+        topic: &str,
+    ) -> Result<Vec<(Seq, Arc<Message>)>, String> {
+        self.with(|db| {
+            let (prefix, after) = (retained_key(name, ""), retained_key(name, topic));
+            let (table, mut page, mut bytes) = (db.begin_read()?.open_table(RETAINED)?, Vec::new(), 0);
+            for item in table.range::<&[u8]>((Bound::Excluded(&after[..]), Bound::Unbounded))? {
+                let (key, value) = item?;
+                if bytes > PAGE_BYTES || !key.value().starts_with(&prefix) {
+                    break;
+                }
+                bytes += value.value().len();
+                page.push(message(tenant, key.value(), value.value())?);
+            }
+            Ok(page)
+        })
+    }
+}

@@ -1,0 +1,109 @@
+//! Reads one tenant's sessions and messages from a running store, for backups. The calls block.
+
+use super::client::StoreClient;
+use super::reader;
+use bytes::Bytes;
+use mast_core::ids::{SessionUid, TenantId};
+use mast_core::message::Message;
+use mast_core::store::key::Key;
+use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::transfer::Transfer;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How many intervals a checkpoint may take.
+const CHECKPOINT_POLLS: u32 = 6000;
+
+/// What a store finds in a tenant's log.
+#[derive(Clone, Debug)]
+pub(crate) enum Logged {
+    /// A message, and its readers if it is stored for them alone.
+    Message(Seq, Arc<Message>, Option<Arc<[SessionUid]>>),
+    /// This many messages were deleted by a limit, or are damaged.
+    Lost(u64),
+}
+
+pub(crate) type Each<'a, T> = &'a mut dyn FnMut(T) -> io::Result<()>;
+
+/// A store that can be backed up.
+pub(crate) trait Export {
+    /// Makes everything that has been acknowledged visible to the other methods.
+    fn begin(&self) -> io::Result<()>;
+
+    /// The records of a tenant's sessions and groups, and a position that covers all that they refer to.
+    fn sessions(&self, tenant: TenantId) -> io::Result<(Vec<(Key, Bytes)>, Position)>;
+
+    /// A topic can come again with a newer value, or with an empty payload if it was deleted meanwhile.
+    fn retained(&self, tenant: TenantId, each: Each<'_, (Seq, Arc<Message>)>) -> io::Result<()>;
+
+    /// At least the messages up to `head` that `sessions` need, once each and in order within a topic.
+    fn logged(
+        &self,
+        tenant: TenantId,
+        sessions: &Transfer,
+        head: &Position,
+        each: Each<'_, Logged>,
+    ) -> io::Result<()>;
+}
+
+pub(crate) fn deleted_tenant() -> io::Error {
+    io::Error::other("a tenant was deleted meanwhile")
+}
+
+impl StoreClient {
+    fn name_of(&self, tenant: TenantId) -> io::Result<String> {
+        self.shared.registry.load().name(tenant).map(str::to_owned).ok_or_else(deleted_tenant)
+    }
+}
+
+impl Export for StoreClient {
+    fn begin(&self) -> io::Result<()> {
+        let request = self.shared.checkpoints_requested.fetch_add(1, Ordering::AcqRel) + 1;
+        self.wake_keeper();
+        for _ in 0..CHECKPOINT_POLLS {
+            if self.shared.checkpoints_served.load(Ordering::Acquire) >= request {
+                return Ok(());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let reason = self.health().reason.unwrap_or_else(|| "timed out".to_owned());
+        Err(io::Error::other(format!("the store cannot write a checkpoint: {reason}")))
+    }
+
+    fn sessions(&self, tenant: TenantId) -> io::Result<(Vec<(Key, Bytes)>, Position)> {
+        let read = self.shared.checkpoint.keys(&self.name_of(tenant)?, &Transfer::SPACES);
+        read.map(|(records, covers)| (records, Position::from_iter([covers]))).map_err(io::Error::other)
+    }
+
+    fn retained(&self, tenant: TenantId, each: Each<'_, (Seq, Arc<Message>)>) -> io::Result<()> {
+        let (name, mut after) = (self.name_of(tenant)?, String::new());
+        loop {
+            let page =
+                self.shared.checkpoint.retained_after((tenant, &name), &after).map_err(io::Error::other)?;
+            let Some((_, last)) = page.last() else { return Ok(()) };
+            after = last.topic().to_owned();
+            page.into_iter().try_for_each(&mut *each)?;
+        }
+    }
+
+    fn logged(
+        &self,
+        tenant: TenantId,
+        sessions: &Transfer,
+        head: &Position,
+        each: Each<'_, Logged>,
+    ) -> io::Result<()> {
+        let (Some(mut after), upto) = (sessions.oldest(), head.get(Partition(0))) else { return Ok(()) };
+        while after < upto {
+            let page;
+            (page, after) = reader::everything(&self.shared, tenant, after, upto).map_err(|_| {
+                io::Error::other(self.health().reason.unwrap_or("the log cannot be read".into()))
+            })?;
+            page.into_iter().try_for_each(&mut *each)?;
+        }
+        Ok(())
+    }
+}
