@@ -55,6 +55,8 @@ pub struct Settings {
     pub receive_maximum: u16,
     /// Upper bound on unacknowledged deliveries to one client, whatever it announces.
     pub max_inflight_out: u16,
+    /// A higher bound for sessions that end with their connection, which keep no message in flight; 0 = none.
+    pub max_inflight_clean: u16,
     /// MQTT 3.1 and 3.1.1 are accepted.
     pub accept_v3: bool,
     /// MQTT 5 is accepted.
@@ -103,6 +105,9 @@ pub struct Settings {
     pub queue_messages: usize,
     /// Bytes that wait in memory for one connected session; beyond, the log holds them.
     pub queue_bytes: usize,
+    /// Bytes of retained messages that a single node keeps in memory, in equal shares for its tenants. Others are read from
+    /// the store when they are needed.
+    pub retained_memory: u64,
     /// How long a clean session's socket may stand still with bytes waiting, milliseconds.
     pub stall_ms: u64,
     /// Longest wait for a store operation before its outcome counts as unknown, milliseconds.
@@ -153,6 +158,8 @@ impl Default for Settings {
             max_packet: 1024 * 1024,
             receive_maximum: 64,
             max_inflight_out: 64,
+            max_inflight_clean: 0,
+            retained_memory: u64::MAX,
             accept_v3: true,
             accept_v5: true,
             assign_client_id: true,

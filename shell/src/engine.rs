@@ -22,6 +22,7 @@ use crate::listen::admission::Admission;
 use crate::nats::NatsOptions;
 use crate::nats::bus::Bus;
 use crate::obs::Health;
+use crate::obs::budget::{self, Budget};
 use crate::obs::health::Component;
 use crate::obs::log::RateLimited;
 use crate::obs::memory::{self, Pressure};
@@ -149,7 +150,8 @@ impl AllInOne {
         let Context { config, listeners, auth, metrics, health, admin: door } = context;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let shards = if config.node.shards == 0 { cores } else { config.node.shards }.min(1024) as u16;
-        let mailboxes: Vec<Arc<Mailbox>> = (0..shards).map(|_| Arc::default()).collect();
+        let mailboxes: Vec<Arc<Mailbox>> =
+            (0..shards).map(|_| Arc::new(Mailbox::within(Budget::of(&config).share(16)))).collect();
         let (store_health, shards_health) = (health.register("store"), health.register("shards"));
         let (answers, told) = (Arc::new(Waiting::default()), Arc::new(Told::default()));
         let sinks = sinks_of(&mailboxes, AnswerSink(Arc::clone(&answers), Arc::clone(&told)));
@@ -186,7 +188,7 @@ impl AllInOne {
             bus: bus.clone(),
             cluster,
             threads: (config.node.share_threads && platform.has_threads())
-                .then(|| Arc::new(Threads::new(shards.into()))),
+                .then(|| Arc::new(Threads::new(shards.into(), cores))),
         };
         let threads = common.threads.clone();
         metrics.register(move |out| {
@@ -316,7 +318,7 @@ fn in_force(config: &Arc<Config>) -> InForce {
         max_connect_packet: config.limits.max_connect_packet,
         connect_deadline_ms: u64::try_from(config.limits.connect_timeout.as_millis()).unwrap_or(u64::MAX),
         auth_methods: Authenticator::methods(),
-        settings: Arc::new(settings_of(config)),
+        settings: Arc::new(budget::settings(config)),
     };
     InForce { config: Arc::clone(config), handshake: Arc::new(handshake) }
 }
@@ -389,7 +391,7 @@ fn start_shards(
             shards,
             seed: seed.wrapping_add(u64::from(index).wrapping_mul(0x9E37_79B9_7F4A_7C15)),
             interest_seed: seed,
-            settings: settings_of(config),
+            settings: budget::settings(config),
             tenancy: tenancy(registry, auth, config),
         };
         let setup = shard_setup(index, common);

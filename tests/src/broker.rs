@@ -302,6 +302,8 @@ impl Broker {
         let config = std::fs::read_to_string(self.dir.join("mast.toml")).unwrap_or_default();
         if let Some(shards) = std::env::var_os("MAST_SHARDS").filter(|_| !config.contains("shards")) {
             command.env("MAST__NODE__SHARDS", shards);
+            // On a busy machine, shared threads would hide the races between shards. Half of the brokers have them.
+            command.env("MAST__NODE__SHARE_THREADS", self.ip.to_bits().is_multiple_of(2).to_string());
         }
         command
             .arg("-c")

@@ -346,7 +346,7 @@ impl Shard {
             }
             Ask::EndSession { tenant, client } => self.end_absent(token, tenant, &client),
             Ask::Retained { tenant, cursor, max } => {
-                Some(read::list_retained(&mut self.cx, tenant, cursor, max))
+                read::list_retained(&mut self.cx, token, tenant, cursor, max)
             }
             Ask::RemoveRetained { tenant, topic } => self.remove_retained(token, tenant, &topic),
             Ask::Limits { tenant } => Some(

@@ -14,9 +14,9 @@ use crate::shard::input::Effect;
 use crate::shard::ops::Op;
 use crate::store::partitioned::Measured;
 use crate::store::port::ReadResult;
+use crate::subscribe::payloads::{Entries, Receiver};
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{Bound, ControlFlow};
 
@@ -142,26 +142,23 @@ pub(super) fn list_subscriptions(
     Answer::Subscriptions { subscriptions, more: rest.next().is_some() }
 }
 
+/// Returns `None` if the answer is sent separately.
 pub(super) fn list_retained(
     cx: &mut Context,
+    token: u64,
     tenant: TenantId,
     mut cursor: Box<RetainedCursor>,
     max: u32,
-) -> Answer {
+) -> Option<Answer> {
     let now = cx.plane.now.wall;
-    let Some(state) = cx.tenant(tenant) else { return Answer::Missing };
-    let mut budget = NAMES_LOOKED_AT;
-    let (mut messages, mut bytes) = (Vec::new(), 0);
-    let step = state.retained.scan_with(&mut cursor, &mut budget, |_, retained| {
-        if !retained.message.is_expired(now) {
-            bytes += retained.message.size();
-            messages.push(Arc::clone(&retained.message));
+    let Some(state) = cx.tenant(tenant) else { return Some(Answer::Missing) };
+    let (mut budget, mut entries) = (NAMES_LOOKED_AT, Entries::default());
+    let step = state.retained.scan_with(&mut cursor, &mut budget, |topic, retained| {
+        if retained.expires > now {
+            entries.push(topic, retained);
         }
-        if messages.len() >= max as usize || bytes >= PAGE_BYTES {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+        if entries.is_full(max, PAGE_BYTES) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    Answer::Retained { messages, next: (step == ScanStep::More).then_some(cursor) }
+    entries.send(cx, tenant, Receiver::Admin { token, next: (step == ScanStep::More).then_some(cursor) });
+    None
 }

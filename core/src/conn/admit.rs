@@ -208,7 +208,10 @@ impl Shard {
             (connect.props.session_expiry().unwrap_or(0), u16::MAX)
         } else {
             let settings = &self.cx.plane.settings;
-            (caps.expiry(connect, admission, settings), settings.max_inflight_out)
+            let expiry = caps.expiry(connect, admission, settings);
+            let windows = [settings.max_inflight_out, settings.max_inflight_clean];
+            let clean = expiry == 0 && self.cx.plane.session(session_id).is_some_and(|s| !s.persistent);
+            (expiry, if clean { windows[0].max(windows[1]) } else { windows[0] })
         };
         let quota = connect.props.receive_maximum().unwrap_or(u16::MAX).min(settings_quota).max(1);
         let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.plane.settings)));

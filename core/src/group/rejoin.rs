@@ -248,6 +248,7 @@ impl Groups {
         let me = cx.me;
         let attached = cx.plane.is_attached(id);
         let (holds, since) = (sharing::held_of_groups(cx, id), sharing::revision_of(cx, id));
+        let window = sharing::window_of(cx, id);
         let Some(session) = cx.plane.session(id) else { return token };
         let tenant = session.mount.tenant();
         // A member that may read nothing under the filter gets no deliveries, because it would drop them.
@@ -259,7 +260,7 @@ impl Groups {
             member: MemberRef { shard: me, session: id, uid: session.uid },
             qos,
             persistent: session.persistent,
-            window: if takes { session.out.quota } else { 0 },
+            window: if takes { window } else { 0 },
             start,
             since,
             holds,

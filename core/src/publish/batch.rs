@@ -80,9 +80,15 @@ impl RouteBatch {
         self.entries.len()
     }
 
+    /// Bytes of its messages.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.bytes.len() + self.topics.len()
+    }
+
     /// It should leave now.
     pub(crate) fn is_full(&self) -> bool {
-        self.entries.len() >= FULL_MESSAGES || self.bytes.len() + self.topics.len() >= FULL_BYTES
+        self.entries.len() >= FULL_MESSAGES || self.size() >= FULL_BYTES
     }
 
     /// The messages, in order.

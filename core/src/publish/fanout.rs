@@ -12,7 +12,7 @@ use crate::session::{Session, Sub, Target};
 use crate::shard::Shard;
 use crate::shard::input::Effect;
 use crate::shard::slab::Slab;
-use crate::shard::tenants::{RemoteInterest, Retained};
+use crate::shard::tenants::RemoteInterest;
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Seq};
 use alloc::sync::Arc;
@@ -285,7 +285,7 @@ impl Shard {
             // [MQTT-3.3.1-6], [MQTT-3.3.1-7]
             tenant.remove_retained(message.topic());
         } else {
-            tenant.set_retained(message.topic(), Retained { partition, seq, message: Arc::clone(message) });
+            self.cx.set_stored_retained(partition, seq, message);
             self.quotas.unretain(&mut self.cx, message.tenant, message.topic());
         }
     }

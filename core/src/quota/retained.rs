@@ -54,23 +54,25 @@ impl TenantState {
 
     /// Puts a retained message in its place.
     pub(crate) fn set_retained(&mut self, topic: &str, retained: Retained) {
-        let size = retained.message.size() as u64;
+        let size = u64::from(retained.size);
+        self.retained_resident += retained.resident_bytes();
         let old = self.retained.set(topic, retained);
+        self.retained_resident -= old.as_ref().map_or(0, Retained::resident_bytes);
         if counts(topic) {
             self.usage.retained_messages += u64::from(old.is_none());
             self.usage.retained_bytes += size;
-            self.usage.retained_bytes -= old.map_or(0, |o| o.message.size() as u64);
+            self.usage.retained_bytes -= old.map_or(0, |o| u64::from(o.size));
         }
         self.recount_retained();
     }
 
     /// Takes a retained message away.
     pub(crate) fn remove_retained(&mut self, topic: &str) {
-        if let Some(old) = self.retained.remove(topic)
-            && counts(topic)
-        {
+        let old = self.retained.remove(topic);
+        self.retained_resident -= old.as_ref().map_or(0, Retained::resident_bytes);
+        if let Some(old) = old.filter(|_| counts(topic)) {
             self.usage.retained_messages -= 1;
-            self.usage.retained_bytes -= old.message.size() as u64;
+            self.usage.retained_bytes -= u64::from(old.size);
         }
         self.recount_retained();
     }
@@ -78,7 +80,7 @@ impl TenantState {
     /// What of a message would be new: a topic or none, and how many bytes.
     fn adds(&self, topic: &str, size: u64) -> (u64, u64) {
         match self.retained.get(topic) {
-            Some(old) => (0, size.saturating_sub(old.message.size() as u64)),
+            Some(old) => (0, size.saturating_sub(u64::from(old.size))),
             None => (1, size),
         }
     }

@@ -60,7 +60,7 @@ fields! {
     }
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
-        spread, usage, retained_totals, has_all_retained,
+        spread, usage, retained_totals, has_all_retained, retained_resident,
     }
     Now { mono, wall }
     Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, owed }
@@ -97,7 +97,7 @@ fields! {
     Gate { kind, conn, session, packet_id, codes, why, pending, scans, stored, joins }
     gate::Stored { filter, index, serial, new }
     ScanRequest { filter, qos, sub_id, replay, resumed }
-    Retained { partition, seq, message }
+    Retained { partition, seq, message, size, expires }
     RemoteInterest { live, durable }
     PendingAck { packet_id, kind, state, number }
     Verdict { allowed, layer, rule }
@@ -183,7 +183,8 @@ variants! {
         31 Retained { tenant, filter, token },
         32 LowWater { request },
         33 Inspect { token, then },
-        34 Event { message }
+        34 Event { message },
+        35 Payloads(page)
     }
     Timer {
         0 Idle(conn), 3 Sweep, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

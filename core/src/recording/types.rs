@@ -84,6 +84,7 @@ named_fields! {
         application_clients, max_will_size, will_delay_max,
         packet_timeout_ms, payload_format_check, share_strategy, share_absence_ms, max_group_members,
         step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict, client_events,
+        max_inflight_clean, retained_memory,
     }
     TopicLimits { max_bytes, max_levels, max_plus }
     TenantCounters {

@@ -23,12 +23,12 @@ use crate::shard::{EMBEDDED, Shard};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommittedRecord, Durability, Expect, Restored, Write};
 use crate::store::position::{Position, Seq};
+use crate::store::retained::Summary;
 use crate::tenant::limits::Row;
 use crate::tenant::mount::Mount;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -96,9 +96,7 @@ impl Shard {
                 if self.cx.home(message.tenant) != self.cx.me {
                     return;
                 }
-                let Some(tenant) = self.cx.tenants.get_mut(message.tenant.0 as usize) else { return };
-                let retained = Retained { partition, seq, message: Arc::clone(&message) };
-                tenant.set_retained(message.topic(), retained);
+                self.cx.set_stored_retained(partition, seq, &message);
             }
             Restored::End { head } => {
                 self.cx.plane.head = head;
@@ -117,6 +115,16 @@ impl Shard {
             // Of a tenant that this node does not serve now, or of none: left alone.
             return Some(());
         };
+        if let Some(summaries) = crate::store::retained::summaries(key, value) {
+            let at_home = self.cx.home(tenant) == self.cx.me;
+            let state = self.cx.tenant(tenant)?;
+            for Summary { topic, seq, size, expires } in summaries.take_while(|_| at_home) {
+                let expires = expires.unwrap_or(Retained::NEVER);
+                state
+                    .set_retained(topic, Retained { partition: EMBEDDED, seq, message: None, size, expires });
+            }
+            return Some(());
+        }
         match space {
             Space::Watermark => {
                 let shard = u16::from_be_bytes(rest.try_into().ok()?);

@@ -6,6 +6,7 @@ use crate::session::SessionUid;
 use crate::session::feed::{Queued, Source};
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::rights;
+use crate::settings::Settings;
 use crate::shard::context::Context;
 use crate::shard::peer::{GroupRef, MemberRef, PeerMsg, Settled};
 use crate::store::position::{Partition, Seq};
@@ -102,6 +103,14 @@ fn hand_back(cx: &mut Context, id: SessionId, outcome: Settled, which: impl Fn(&
     }
 }
 
+/// How many of a group's messages a session may hold. The larger window of a clean session would let a slow member hoard them.
+pub(crate) fn window_of(cx: &mut Context, id: SessionId) -> u16 {
+    let Settings { max_inflight_out, max_inflight_clean, .. } = *cx.plane.settings;
+    let Some(session) = cx.plane.session(id) else { return 0 };
+    let widened = !session.persistent && session.out.quota <= max_inflight_clean;
+    session.out.quota.min(if widened { max_inflight_out } else { u16::MAX })
+}
+
 /// The revision of a session's record.
 pub(crate) fn revision_of(cx: &mut Context, id: SessionId) -> Seq {
     cx.plane.session(id).and_then(|s| s.stored.revision).unwrap_or_default()
@@ -161,8 +170,8 @@ pub(crate) fn report_presence(cx: &mut Context, id: SessionId) {
     let me = cx.me;
     // A connection that is waiting for its CONNACK accepts no deliveries yet.
     let attached = cx.plane.is_attached(id);
+    let window = if attached { window_of(cx, id) } else { 0 };
     let Some(session) = cx.plane.session(id) else { return };
-    let window = if attached { session.out.quota } else { 0 };
     let member = MemberRef { shard: me, session: id, uid: session.uid };
     // A member that currently may read nothing under a group's filter must not take messages from members that may.
     let reads = |filter: &str, qos| {

@@ -135,6 +135,7 @@ impl Shard {
             Op::Owned { .. }
             | Op::Verify { .. }
             | Op::Retained { .. }
+            | Op::Payloads(_)
             | Op::Page { .. }
             | Op::Bound { .. }
             | Op::Backlog { .. }
@@ -202,6 +203,7 @@ impl Shard {
                 self.scans.cache().page_read(&mut self.cx, (tenant, filter), token, result);
                 self.serve_retained();
             }
+            Op::Payloads(page) => self.scans.payloads_read(&mut self.cx, page, result),
             Op::LowWater { .. } => {}
             // Not reads.
             Op::Connect(_)
@@ -242,6 +244,7 @@ impl Shard {
             | Op::Owned { .. }
             | Op::Verify { .. }
             | Op::Retained { .. }
+            | Op::Payloads(_)
             | Op::Fence { .. } => {
                 self.cx.plane.counters.store_failures += 1;
                 self.complete_read(id, op, ReadResult::Failed(Refusal::Unavailable));
@@ -395,7 +398,7 @@ fn name(op: &Op) -> &'static str {
         Op::Will { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",
         Op::Owned { .. } | Op::Verify { .. } => "session lookup",
-        Op::Retained { .. } => "retained messages",
+        Op::Retained { .. } | Op::Payloads(_) => "retained messages",
         Op::LowWater { .. } | Op::Watermark => "watermark",
         Op::Arrive { .. } | Op::Fence { .. } => "barrier",
         Op::Bring { .. } => "session on its way here",

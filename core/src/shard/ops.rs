@@ -125,6 +125,8 @@ pub(crate) enum Op {
     Inspect { token: u64, then: crate::ask::queue::Then },
     /// The append of a client event.
     Event { message: Arc<Message> },
+    /// Reads the retained messages of a page that are not in memory.
+    Payloads(Box<crate::subscribe::payloads::Page>),
 }
 
 /// The outstanding operations.

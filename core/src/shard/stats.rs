@@ -78,7 +78,7 @@ impl Shard {
         usage.shared_groups = self.groups.count(id) as u64;
         for (_, retained) in tenant.retained.iter().filter(|(topic, _)| !topic.starts_with("$SYS")) {
             usage.retained_messages += 1;
-            usage.retained_bytes += retained.message.size() as u64;
+            usage.retained_bytes += u64::from(retained.size);
         }
         usage
     }

@@ -16,6 +16,7 @@ use crate::sys::tree::SysTree;
 use crate::sys::{TenantCounters, Usage};
 use crate::tenant::Tenancy;
 use crate::tenant::mount::TenantTopic;
+use crate::time::Wall;
 use crate::topic::{Interest, RetainedIndex, Subscriber, TopicIndex};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -27,7 +28,25 @@ use hashbrown::HashMap;
 pub(crate) struct Retained {
     pub partition: Partition,
     pub seq: Seq,
-    pub message: Arc<Message>,
+    /// `None` if only the store has it.
+    pub message: Option<Arc<Message>>,
+    pub size: u32,
+    /// [`Retained::NEVER`] if it does not expire, which is smaller than an `Option`.
+    pub expires: Wall,
+}
+
+impl Retained {
+    pub const NEVER: Wall = Wall(u64::MAX);
+
+    pub fn new(partition: Partition, seq: Seq, message: &Arc<Message>) -> Retained {
+        let (size, expires) = (message.size() as u32, message.expires.unwrap_or(Retained::NEVER));
+        Retained { partition, seq, message: Some(Arc::clone(message)), size, expires }
+    }
+
+    /// The memory that its message takes.
+    pub fn resident_bytes(&self) -> u64 {
+        self.message.as_ref().map_or(0, |_| u64::from(self.size) + size_of::<Message>() as u64 + 32)
+    }
 }
 
 /// How many durable subscriptions share a filter.
@@ -67,6 +86,8 @@ pub(crate) struct TenantState {
     pub clients: HashMap<Box<str>, SessionId, foldhash::fast::FixedState>,
     /// On the tenant's home shard: its retained messages.
     pub retained: RetainedIndex<Retained>,
+    /// The memory of those among them that are not only in the store.
+    pub retained_resident: u64,
     pub counters: TenantCounters,
     /// What its clients were denied; made with the first.
     pub denials: Option<Box<Denials>>,
@@ -96,6 +117,7 @@ impl TenantState {
             remote: (0..shards).map(|_| RemoteInterest { live: interest(), durable: interest() }).collect(),
             clients: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
             retained: RetainedIndex::new(seed),
+            retained_resident: 0,
             counters: TenantCounters::default(),
             denials: None,
             sys: SysTree::default(),
@@ -171,6 +193,20 @@ impl Context {
             self.tenants.push(state);
         }
         self.tenancy = tenancy;
+    }
+
+    /// Sets a retained message that a single node's store has. It stays in memory if the tenant's share has room.
+    pub(crate) fn set_stored_retained(&mut self, partition: Partition, seq: Seq, message: &Arc<Message>) {
+        let share = self.plane.settings.retained_memory / self.tenants.len().max(1) as u64;
+        let Some(tenant) = self.tenant(message.tenant) else { return };
+        let mut retained = Retained::new(partition, seq, message);
+        if tenant.retained_resident + retained.resident_bytes() > share {
+            let replaced = tenant.retained.get(message.topic()).map_or(0, Retained::resident_bytes);
+            if tenant.retained_resident - replaced + retained.resident_bytes() > share {
+                retained.message = None;
+            }
+        }
+        tenant.set_retained(message.topic(), retained);
     }
 
     /// The state of a mounted topic's tenant: the only way to an index is through the topic itself.

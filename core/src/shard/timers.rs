@@ -169,7 +169,7 @@ impl Shard {
             }
             Timer::Bring => {
                 self.bring_due();
-                self.scans.cache().retry(&mut self.cx);
+                self.scans.retry(&mut self.cx);
             }
             Timer::Lease => self.lease_due(),
             Timer::Inherit => self.inherit_due(),

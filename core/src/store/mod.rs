@@ -9,6 +9,8 @@ pub mod key;
 pub mod partitioned;
 pub mod port;
 pub mod position;
+#[doc(hidden)]
+pub mod retained;
 
 // Released path.
 pub use crate::session::record::rewritten;

@@ -55,6 +55,9 @@ pub enum Query {
     Retained { tenant: TenantId, filter: Box<str>, after: Option<Seq> },
     /// The reply to [`Notice::ReportLowWater`]: the positions of lagging readers that have no stored cursor.
     LowWater { request: u64, floors: Floors },
+    /// The retained messages with these topics and sequences, as [`Response::Retained`] in the same order. One that has been
+    /// replaced is missing or newer. Only a single node's store receives this.
+    Payloads { tenant: TenantId, wanted: Vec<(Box<str>, Seq)> },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -157,7 +160,8 @@ crate::field::variants! {
         3 Session { tenant, client },
         4 Owned { node, after },
         5 Retained { tenant, filter, after },
-        6 LowWater { request, floors }
+        6 LowWater { request, floors },
+        7 Payloads { tenant, wanted }
     }
     Response {
         0 Log { entries, upto, trimmed },

@@ -87,10 +87,7 @@ impl TenantCache {
                 self.deleted.insert(topic.into(), seq);
             }
         } else {
-            tenant.set_retained(
-                topic,
-                Retained { partition: seq.partition(), seq, message: Arc::clone(message) },
-            );
+            tenant.set_retained(topic, Retained::new(seq.partition(), seq, message));
         }
     }
 

@@ -2,6 +2,7 @@
 //! receiver takes them, in bounded steps; cancelled by UNSUBSCRIBE and by the session's leaving.
 
 use super::cache::RetainedCache;
+use super::payloads::{Entries, Page, Receiver};
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::message::{Message, QoS};
 use crate::session::feed::{Queued, Source};
@@ -11,7 +12,7 @@ use crate::shard::EMBEDDED;
 use crate::shard::context::Context;
 use crate::shard::ops::Waiter;
 use crate::shard::peer::PeerMsg;
-use crate::store::port::Committed;
+use crate::store::port::{Committed, ReadResult};
 use crate::store::position::{Partition, Position, Seq};
 use crate::subscribe::updates::RacingUpdates;
 use crate::topic::{RetainedCursor, ScanStep};
@@ -88,13 +89,15 @@ pub(crate) struct Scans {
     early_gets: Vec<EarlyGet>,
     racing: RacingUpdates,
     cache: RetainedCache,
+    /// Pages whose messages the store failed to read.
+    unread: Vec<Page>,
     /// The end of the last announcement from a partition above 0. All shards receive those in the same order.
     last_announced: Option<(Partition, Seq)>,
     /// The tenant and topic at which the expiry sweep continues.
     sweep: (u32, Option<Box<RetainedCursor>>),
 }
 
-crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing, cache, last_announced, sweep } }
+crate::field::fields! { Scans { scans, ready, of, parked, early, due, early_gets, racing, cache, unread, last_announced, sweep } }
 
 impl Scans {
     pub fn has_ready(&self) -> bool {
@@ -111,6 +114,16 @@ impl Scans {
 
     pub const fn cache(&mut self) -> &mut RetainedCache {
         &mut self.cache
+    }
+
+    pub fn payloads_read(&mut self, cx: &mut Context, page: Box<Page>, result: ReadResult) {
+        self.unread.extend(page.completed(cx, result).map(|page| *page));
+    }
+
+    /// Repeats the reads that failed.
+    pub fn retry(&mut self, cx: &mut Context) {
+        self.cache.retry(cx);
+        self.unread.drain(..).for_each(|page| Box::new(page).retry(cx));
     }
 
     /// What asked too early may ask again.
@@ -187,7 +200,7 @@ impl Scans {
 
     /// Scans under way.
     pub fn len(&self) -> usize {
-        self.scans.len() + self.early.len() + self.due.len()
+        self.scans.len() + self.early.len() + self.due.len() + self.unread.len()
     }
 
     /// Begins to send retained messages of a subscription that is in effect.
@@ -309,29 +322,23 @@ impl Scans {
         }
         let now = cx.plane.now.wall;
         let Some(state) = cx.tenant(tenant) else { return };
-        let mut entries = Vec::new();
+        let (mut entries, start) = (Entries::default(), cursor.clone());
         let mut expired: Vec<Box<str>> = Vec::new();
         let mut budget = PAGE_VISITS;
-        let mut bytes = 0;
         let step = state.retained.scan_with(&mut cursor, &mut budget, |name, retained| {
-            if retained.message.is_expired(now) {
+            if retained.expires <= now {
                 expired.push(Box::from(name));
             } else if retained.partition != fence.0 || retained.seq <= fence.1 {
-                bytes += retained.message.size();
-                entries.push((retained.seq, Arc::clone(&retained.message)));
+                entries.push(name, retained);
             }
-            if entries.len() >= max as usize || bytes >= PAGE_BYTES {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
+            if entries.is_full(max, PAGE_BYTES) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         for name in expired {
             // [MQTT-3.3.2-5] for the stored copy: found dead, so buried.
             state.remove_retained(&name);
         }
         let done = step == ScanStep::Done;
-        cx.send(from, PeerMsg::RetainedPage { token, cursor, entries, done });
+        entries.send(cx, tenant, Receiver::Replay { shard: from, token, start, cursor, done });
     }
 
     /// A page arrived for one of our sessions.
@@ -390,9 +397,11 @@ impl Scans {
             }
         }
         let Some(state) = cx.tenant(tenant) else { return };
-        let found = names.iter().filter_map(|name| state.retained.get(name));
-        let entries = found.map(|r| (r.seq, Arc::clone(&r.message))).collect();
-        cx.send(from, PeerMsg::RetainedGot { session, entries });
+        let mut entries = Entries::default();
+        for name in &names {
+            state.retained.get(name).into_iter().for_each(|retained| entries.push(name, retained));
+        }
+        entries.send(cx, tenant, Receiver::Session { shard: from, session });
     }
 
     /// Forgets retained messages that have expired, of all tenants in turn and some at a time: a subscriber that finds them may
@@ -411,7 +420,7 @@ impl Scans {
             let mut cursor = cursor.unwrap_or_else(|| Box::new(RetainedCursor::new("#")));
             let mut expired: Vec<Box<str>> = Vec::new();
             let step = tenant.retained.scan_with(&mut cursor, &mut budget, |name, retained| {
-                if retained.message.is_expired(now) {
+                if retained.expires <= now {
                     expired.push(Box::from(name));
                 }
                 ControlFlow::Continue(())
@@ -500,7 +509,7 @@ mod tests {
         );
         assert!(sent(&mut cx).is_empty() && !scans.has_ready());
         for (topic, seq) in [("before", Seq(5)), ("after", Seq(6))] {
-            cx.tenants[0].set_retained(topic, Retained { partition: EMBEDDED, seq, message: message(topic) });
+            cx.tenants[0].set_retained(topic, Retained::new(EMBEDDED, seq, &message(topic)));
             cx.plane.head.raise(EMBEDDED, seq);
         }
         scans.head_moved(&cx.plane.head);

@@ -74,7 +74,11 @@ fn retain_if_changed(cx: &mut Context, id: TenantId, name: &str, value: &str) ->
     let mut topic = String::from("$SYS/broker/");
     topic.push_str(name);
     let tenant = cx.tenant(id)?;
-    let same = tenant.retained.get(&topic).is_some_and(|r| r.message.payload() == value.as_bytes());
+    let same = tenant
+        .retained
+        .get(&topic)
+        .and_then(|r| r.message.as_ref())
+        .is_some_and(|known| known.payload() == value.as_bytes());
     if same {
         return None;
     }
@@ -88,7 +92,7 @@ fn retain_if_changed(cx: &mut Context, id: TenantId, name: &str, value: &str) ->
         props: &[],
         payload: value.as_bytes(),
     });
-    let retained = Retained { partition: EMBEDDED, seq: Seq(0), message: alloc::sync::Arc::clone(&message) };
+    let retained = Retained::new(EMBEDDED, Seq(0), &message);
     tenant.set_retained(&topic, retained);
     Some(message)
 }

@@ -139,7 +139,7 @@ impl Control {
         if let Some(log) = self.shared_store().and_then(NatsClient::log) {
             log.configure(crate::nats::LogSettings::of(&config, self.mailboxes.len()));
         }
-        let mut settings = crate::config::core_settings::settings_of(&config);
+        let mut settings = crate::obs::budget::settings(&config);
         let events = self.client_events.load();
         settings.client_events =
             events.iter().filter_map(|(tenant, kinds)| Some((registry.id(tenant)?, *kinds))).collect();

@@ -24,7 +24,9 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// A message with more readers is stored again for the others, because a cluster lists them in a header.
 const MAX_READERS: usize = 512;
 
-struct Results(Sender<(OpId, CommitResult)>);
+type Done = (OpId, CommitResult);
+
+struct Results(Sender<Done>);
 
 impl Sink for Results {
     fn deliver(&mut self, events: Vec<Event>) {
@@ -39,7 +41,7 @@ impl Sink for Results {
 
 /// The sinks with which to open the store, and their results. The first sink counts as a shard, and since it never reports
 /// what it needs, a single node's log is not trimmed.
-pub(crate) fn sinks() -> (Vec<Box<dyn Sink>>, Receiver<(OpId, CommitResult)>) {
+pub(crate) fn sinks() -> (Vec<Box<dyn Sink>>, Receiver<Done>) {
     let (sender, results) = channel();
     (vec![Box::new(Results(sender.clone())), Box::new(Results(sender))], results)
 }
@@ -55,7 +57,7 @@ pub(crate) struct Loader {
     store: StoreHandle,
     /// In a cluster: the owner of the restored sessions.
     node: Option<NodeId>,
-    results: Receiver<(OpId, CommitResult)>,
+    results: Receiver<Done>,
     /// Commits in the order of their numbers, which start at `first`.
     pending: VecDeque<Pending>,
     first: u32,
@@ -85,12 +87,7 @@ pub(crate) fn delete(key: Key) -> Write {
 }
 
 impl Loader {
-    pub fn new(
-        store: StoreHandle,
-        results: Receiver<(OpId, CommitResult)>,
-        head: Position,
-        node: Option<NodeId>,
-    ) -> Loader {
+    pub fn new(store: StoreHandle, results: Receiver<Done>, head: Position, node: Option<NodeId>) -> Loader {
         Loader { store, node, results, pending: VecDeque::new(), first: 0, bytes: 0, head, sessions: None }
     }
 

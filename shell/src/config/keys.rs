@@ -62,7 +62,7 @@ section! {
         /// Number of shard threads; 0 means one per CPU core.
         shards: usize = "0", Kind::Int { min: 0, max: 1024 };
         /// Run the shards on fewer threads while the load is low, which saves CPU time. Threads are added when one is 85 %
-        /// busy for 20 ms. Changes require a restart.
+        /// busy and the machine has a free CPU. Changes require a restart.
         share_threads: bool = "true", Kind::Bool;
         /// Minimum log level.
         log_level: LogLevel = "info", Kind::Choice(LogLevel::WORDS);
@@ -188,7 +188,8 @@ section! {
         max_packet_size: u32 = "4MiB", Kind::Size { min: 128, max: 268_435_460 };
         /// Maximum unacknowledged QoS 1 and 2 messages from a client.
         receive_maximum: u16 = "64", Kind::Int { min: 1, max: 65_535 };
-        /// Maximum unacknowledged QoS 1 and 2 messages to a client; the client may request fewer.
+        /// Maximum unacknowledged QoS 1 and 2 messages to a client; the client may request fewer. Left at its default,
+        /// the maximum is 512 for a session that ends with its connection.
         max_inflight: u16 = "64", Kind::Int { min: 1, max: 65_535 };
         /// Highest QoS offered.
         max_qos: u8 = "2", Kind::Int { min: 0, max: 2 };

@@ -99,7 +99,8 @@ section! {
         admin_timeout: Duration = "10s", Kind::Time { min_ms: 100, max_ms: 300 * SECOND };
         /// Maximum characters of client-supplied text in one log line.
         max_log_text: usize = "256", Kind::Int { min: 16, max: 65_536 };
-        /// Memory budget; 0 means the control group's limit, or the machine's memory.
+        /// Limit on resident memory; 0 means the control group's limit, or the machine's memory. Caches and queues are sized
+        /// from it at startup.
         memory_budget: u64 = "0", Kind::Size { min: 0, max: u64::MAX };
         /// Percent of the budget at which CONNECT is refused with 0x89 (server busy).
         memory_refuse_percent: u8 = "80", Kind::Int { min: 1, max: 100 };

@@ -5,8 +5,9 @@ use crate::driver::Driver;
 use crate::driver::mailbox::Mail;
 use mast_core::ask::{Answer, SessionInfo};
 use mast_core::cluster::wire;
+use mast_core::ids::OpId;
 use mast_core::shard::input::{Effect, Input, LogEvent};
-use mast_core::store::port::{CommitResult, ReadResult};
+use mast_core::store::port::{CommitResult, Read, ReadResult};
 
 impl Driver {
     /// Executes one poll's output.
@@ -87,14 +88,15 @@ impl Driver {
                     self.again = true;
                 }
             }
-            Effect::Read { op, read } => {
-                if let Err(refusal) = self.store.read(self.setup.shard, op, read) {
-                    let failed = ReadResult::Failed(refusal);
-                    let now = self.now();
-                    self.shard.handle(now, Input::ReadDone { op, result: failed });
-                    self.again = true;
+            Effect::Read { op, read: Read::Log(read) } => {
+                let was_waiting = self.page_reads.is_waiting();
+                self.page_reads.push(op, read);
+                self.start_page_reads();
+                if self.page_reads.is_waiting() && !was_waiting {
+                    self.wake_timer();
                 }
             }
+            Effect::Read { op, read } => self.read(op, read),
             Effect::Auth { op, conn, question } => {
                 let tenant = self.slot(conn).map(|io| io.tenant);
                 match &self.setup.logins {
@@ -108,6 +110,22 @@ impl Driver {
                 (self.setup.answer)(token, answer, peers);
             }
             Effect::Log(event) => self.log(&event),
+        }
+    }
+
+    fn read(&mut self, op: OpId, read: Read) {
+        if let Err(refusal) = self.store.read(self.setup.shard, op, read) {
+            let failed = ReadResult::Failed(refusal);
+            let now = self.now();
+            self.page_reads.finished(op);
+            self.shard.handle(now, Input::ReadDone { op, result: failed });
+            self.again = true;
+        }
+    }
+
+    pub(super) fn start_page_reads(&mut self) {
+        while let Some((op, read)) = self.page_reads.start(self.now.mono, self.setup.pressure.pauses()) {
+            self.read(op, Read::Log(read));
         }
     }
 

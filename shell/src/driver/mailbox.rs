@@ -95,11 +95,16 @@ pub enum Mail {
 }
 
 impl Mail {
-    /// Messages in it, for the measure of a backlog.
-    fn weight(&self) -> usize {
+    /// Messages in it, for the measure of a backlog. Large ones count once for every `unit` bytes.
+    fn weight(&self, unit: usize) -> usize {
+        let by_size = |bytes: usize| bytes.checked_div(unit).unwrap_or(0);
         match self {
-            Mail::Peer(_, PeerMsg::Routes(batch)) => batch.len(),
-            Mail::Store(Event::Committed(batch)) => batch.entries.len().max(1),
+            Mail::Peer(_, PeerMsg::Routes(batch)) => batch.len().max(by_size(batch.size())),
+            Mail::Peer(_, PeerMsg::Route { message }) => by_size(message.size()).max(1),
+            Mail::Store(Event::Committed(batch)) => {
+                let bytes = batch.entries.iter().map(|entry| entry.append.message.size()).sum();
+                batch.entries.len().max(by_size(bytes)).max(1)
+            }
             Mail::Peer(..)
             | Mail::Arrival(_)
             | Mail::Store(_)
@@ -123,6 +128,8 @@ pub struct Mailbox {
     queue: Mutex<Vec<Mail>>,
     /// By weight.
     len: AtomicUsize,
+    /// See [`Mail::weight`]; 0 if size does not count.
+    unit: usize,
     bell: Notify,
     /// The task that [`Mailbox::take_and_listen`] last ran on. It is woken instead of `bell`.
     listener: AtomicWaker,
@@ -132,6 +139,11 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
+    /// A mailbox that is also congested once its messages take about `bytes`.
+    pub(crate) fn within(bytes: usize) -> Mailbox {
+        Mailbox { unit: bytes / BACKLOG, ..Mailbox::default() }
+    }
+
     /// Adds mail.
     pub fn push(&self, mail: Mail) {
         self.push_all(std::iter::once(mail));
@@ -143,7 +155,7 @@ impl Mailbox {
             let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
             let was_empty = queue.is_empty();
             let mut weight = if was_empty { 0 } else { self.len.load(Ordering::Relaxed) };
-            queue.extend(mail.into_iter().inspect(|m| weight += m.weight()));
+            queue.extend(mail.into_iter().inspect(|m| weight += m.weight(self.unit)));
             self.len.store(weight, Ordering::Relaxed);
             was_empty
         };

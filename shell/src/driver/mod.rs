@@ -14,6 +14,7 @@ pub mod transport;
 mod conn;
 mod effects;
 mod flush;
+mod reads;
 mod tasks;
 mod thread;
 mod threads;
@@ -79,6 +80,7 @@ pub(crate) struct Driver {
     /// Closing connections and their deadlines, ascending.
     closing: VecDeque<(Mono, ConnId)>,
     traces: trace::Traces,
+    page_reads: reads::PageReads,
     peers: Vec<Arc<Mailbox>>,
     /// Mail of this turn, by receiving shard.
     post: Vec<Vec<Mail>>,

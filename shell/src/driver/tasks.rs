@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_task_runs_on_the_active_thread_and_its_panic_ends_its_own() {
-        let (threads, (entered, ready)) = (Arc::new(Threads::new(2)), std::sync::mpsc::channel());
+        let (threads, (entered, ready)) = (Arc::new(Threads::new(2, 2)), std::sync::mpsc::channel());
         let first = Arc::clone(&threads);
         let host = move || async move {
             first.enter(0);

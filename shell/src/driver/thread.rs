@@ -190,6 +190,7 @@ async fn live(
         paused: 0,
         closing: VecDeque::new(),
         traces: super::trace::Traces::default(),
+        page_reads: super::reads::PageReads::default(),
         peers,
         post: setup.mailboxes.iter().map(|_| Vec::new()).collect(),
         store,
@@ -210,9 +211,20 @@ async fn live(
     tasks.spawn_future(timer_task(driver.clone()));
     spawn_publisher(&tasks, driver.clone(), Arc::clone(&setup));
     spawn_mail_reader(&tasks, driver.clone(), Arc::clone(&setup.mailboxes[usize::from(setup.shard.0)]));
-    let panic = tasks.panicked().await;
+    let panic = tokio::select! {
+        panic = tasks.panicked() => panic,
+        never = give_back_when_tight(&setup.pressure) => match never {},
+    };
     driver.lock().end_tape(None);
     std::panic::resume_unwind(panic);
+}
+
+/// Memory that a thread has allocated returns to the system only through that thread, even while its shard runs on another.
+async fn give_back_when_tight(pressure: &Pressure) -> std::convert::Infallible {
+    loop {
+        pressure.tight().await;
+        memory::give_back();
+    }
 }
 
 fn spawn_flusher(tasks: &Arc<Tasks>, driver: Shared) {
@@ -247,7 +259,10 @@ async fn timer_task(driver: Shared) {
             let driver = driver.lock();
             let close_by = driver.closing.front().map(|(by, _)| *by);
             let due = [driver.wake_at, close_by].into_iter().flatten().min();
-            (due.map(|at| driver.clock.instant(at)), !driver.parked.is_empty())
+            (
+                due.map(|at| driver.clock.instant(at)),
+                !driver.parked.is_empty() || driver.page_reads.is_waiting(),
+            )
         };
         let sleep = async {
             match due {
@@ -278,6 +293,7 @@ async fn timer_task(driver: Shared) {
         driver.reap();
         driver.unpark();
         let now = driver.now();
+        driver.start_page_reads();
         if driver.wake_at.is_some_and(|at| at <= now.mono) {
             driver.wake_at = None;
             driver.feed(Input::Tick);
@@ -360,7 +376,11 @@ fn take_mail(driver: &mut Driver, now: Now, mail: Mail) -> Option<ConnId> {
         Mail::Arrival(arrival) => return driver.arrive(*arrival),
         Mail::Store(Event::Committed(batch)) => driver.hand(now, Input::Committed(batch)),
         Mail::Store(Event::CommitDone { op, result }) => driver.hand(now, Input::CommitDone { op, result }),
-        Mail::Store(Event::ReadDone { op, result }) => driver.hand(now, Input::ReadDone { op, result }),
+        Mail::Store(Event::ReadDone { op, result }) => {
+            driver.page_reads.finished(op);
+            driver.start_page_reads();
+            driver.hand(now, Input::ReadDone { op, result });
+        }
         Mail::Peer(from, msg) => driver.hand(now, Input::Peer { from, msg }),
         Mail::Cast(from, cast) => driver.hand(now, Input::Cast { from, cast }),
         Mail::Letter(from, shard, letter) => driver.hand(now, Input::Letter { from, shard, letter }),

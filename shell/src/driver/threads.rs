@@ -12,8 +12,12 @@ const SAMPLE_MICROS: u64 = 20_000;
 /// The load of one thread, in percent, above which the number of active threads doubles.
 const GROW_PERCENT: u64 = 85;
 /// The number halves once the remaining threads would have stayed below this load for `SHRINK_MICROS`.
-const SHRINK_PERCENT: u64 = 40;
+const SHRINK_PERCENT: u64 = 55;
 const SHRINK_MICROS: u64 = 2_000_000;
+/// The kernel counts the machine's CPU time in ticks of 10 ms, so its load is measured over at least this long.
+const MACHINE_MICROS: u64 = 200_000;
+/// A CPU counts as taken if other processes use this much of it.
+const TAKEN_PERCENT: u64 = 30;
 
 /// A thread's CPU time in microseconds, and when it was read.
 #[derive(Debug, Default)]
@@ -40,15 +44,29 @@ struct Thread {
 #[derive(Debug)]
 pub(crate) struct Threads {
     threads: Vec<Thread>,
+    usable: usize,
     active: AtomicUsize,
+    /// The most threads that may be active. More than there are free CPUs would only add wakeups.
+    limit: AtomicUsize,
     /// The CPU time of all threads together.
     total: Mutex<Sample>,
+    /// The CPU time of other processes.
+    others: Sample,
+}
+
+/// Half of the usable CPUs are always claimed, so that busy neighbours cannot confine the broker to one.
+fn limit(threads: usize, usable: usize, cpus: usize, others_percent: u64) -> usize {
+    let taken = ((others_percent + 100 - TAKEN_PERCENT) / 100) as usize;
+    let usable = usable.min(threads);
+    cpus.saturating_sub(taken).clamp(usable.div_ceil(2), usable)
 }
 
 impl Threads {
-    pub fn new(count: usize) -> Threads {
+    /// `usable` is the number of CPUs that this process may use.
+    pub fn new(count: usize, usable: usize) -> Threads {
         let threads = std::iter::repeat_with(Thread::default).take(count).collect();
-        Threads { threads, active: AtomicUsize::new(1), total: Mutex::default() }
+        let (active, limit) = (AtomicUsize::new(1), AtomicUsize::new(limit(count, usable, 0, 0)));
+        Threads { threads, usable, active, limit, total: Mutex::default(), others: Sample::default() }
     }
 
     /// Makes the calling thread available as thread `index`.
@@ -73,22 +91,43 @@ impl Threads {
     pub fn measure(&self, index: usize, now: Mono) {
         if now.0.saturating_sub(self.threads[index].sample.at.load(Relaxed)) >= SAMPLE_MICROS {
             let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-            self.adjust(index, now, cpu.tv_sec as u64 * 1_000_000 + cpu.tv_nsec as u64 / 1000);
+            let load = self.threads[index]
+                .sample
+                .advance(now, cpu.tv_sec as u64 * 1_000_000 + cpu.tv_nsec as u64 / 1000);
+            if self.threads.len() > 1
+                && (load > GROW_PERCENT || self.active() > self.usable / 2 && load > SHRINK_PERCENT / 2)
+            {
+                self.measure_machine(now);
+            }
+            self.adjust(now, load);
         }
     }
 
-    fn adjust(&self, index: usize, now: Mono, cpu: u64) {
-        let load = self.threads[index].sample.advance(now, cpu);
+    fn measure_machine(&self, now: Mono) {
+        let elapsed = now.0.saturating_sub(self.others.at.load(Relaxed));
+        if elapsed < MACHINE_MICROS {
+            return;
+        }
+        let (cpus, micros) = crate::obs::process::others_cpu().unwrap_or((self.usable, 0));
+        let percent = self.others.advance(now, micros);
+        // A sample from before the load began says nothing about now.
+        if elapsed < 2 * SHRINK_MICROS {
+            self.limit.store(limit(self.threads.len(), self.usable, cpus, percent), Relaxed);
+        }
+    }
+
+    /// Reacts to the load of one thread.
+    fn adjust(&self, now: Mono, load: u64) {
         let total = self.total.lock().unwrap_or_else(PoisonError::into_inner);
         let (active, all) = (self.active(), || self.threads.iter().map(|t| t.sample.cpu.load(Relaxed)).sum());
-        if load > GROW_PERCENT {
+        let limit = self.limit.load(Relaxed);
+        if load > GROW_PERCENT && active < limit {
             total.advance(now, all());
-            self.active.store((2 * active).min(self.threads.len()), Relaxed);
+            self.active.store((2 * active).min(limit), Relaxed);
         } else if now.0.saturating_sub(total.at.load(Relaxed)) >= SHRINK_MICROS {
             let fewer = active.div_ceil(2);
-            if total.advance(now, all()) < SHRINK_PERCENT * fewer as u64 {
-                self.active.store(fewer, Relaxed);
-            }
+            let light = total.advance(now, all()) < SHRINK_PERCENT * fewer as u64;
+            self.active.store(limit.min(if light { fewer } else { active }), Relaxed);
         }
     }
 }
@@ -102,18 +141,27 @@ mod tests {
         let sample = &threads.threads[0].sample;
         for _ in 0..micros / SAMPLE_MICROS {
             let (at, cpu) = (sample.at.load(Relaxed), sample.cpu.load(Relaxed));
-            threads.adjust(0, Mono(at + SAMPLE_MICROS), cpu + SAMPLE_MICROS * percent / 100);
+            let now = Mono(at + SAMPLE_MICROS);
+            threads.adjust(now, sample.advance(now, cpu + SAMPLE_MICROS * percent / 100));
         }
         threads.active()
     }
 
     #[test]
     fn threads_are_added_at_once_and_removed_slowly() {
-        let threads = Threads::new(6);
+        let threads = Threads::new(6, 6);
+        threads.limit.store(6, Relaxed);
         assert_eq!(run(&threads, 80, 10 * SHRINK_MICROS), 1);
         assert_eq!([(); 4].map(|()| run(&threads, 100, SAMPLE_MICROS)), [2, 4, 6, 6]);
         assert_eq!(run(&threads, 10, SHRINK_MICROS - SAMPLE_MICROS), 6);
         assert_eq!(run(&threads, 60, 10 * SHRINK_MICROS), 2);
         assert_eq!(run(&threads, 10, 2 * SHRINK_MICROS), 1);
+    }
+
+    #[test]
+    fn threads_leave_taken_cpus_alone_but_claim_half() {
+        assert_eq!([0, 29, 30, 200].map(|others| limit(2, 2, 2, others)), [2, 2, 1, 1]);
+        assert_eq!([0, 250, 1600].map(|others| limit(16, 16, 16, others)), [16, 13, 8]);
+        assert_eq!((limit(8, 4, 64, 3000), limit(2, 64, 64, 3000)), (4, 2));
     }
 }

@@ -52,7 +52,9 @@ pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<
         stream.tenant_bytes = config.limits.max_offline_bytes_per_tenant;
     }
     stream.max_age = config.offline.max_age;
-    stream.ring_bytes = usize::try_from(config.store.tail_ring).unwrap_or(usize::MAX);
+    stream.ring_bytes = usize::try_from(config.store.tail_ring)
+        .unwrap_or(usize::MAX)
+        .min(crate::obs::budget::Budget::of(config).share(16));
     Ok(stream)
 }
 

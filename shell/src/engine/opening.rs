@@ -6,6 +6,7 @@ use crate::admin::state::State;
 use crate::config::Config;
 use crate::driver::clock::Clock;
 use crate::nats::NatsStore;
+use crate::obs::budget::Budget;
 use crate::platform::{Platform, RunningStore};
 use crate::store::{AdminRecord, Sink, StoreHandle, StoreOptions, TenantsOf};
 use mast_core::store::port::Restored;
@@ -88,13 +89,23 @@ pub(super) fn open_directory(
     let mut options = StoreOptions::new(Arc::new(move || clock.now().wall), entropy);
     options.shards = sinks.len() - 1;
     options.segment_bytes = config.store.segment_size;
+    let budget = Budget::of(config);
+    // A segment's index is built in memory. A commit may fill half of a segment.
+    options.segment_bytes =
+        options.segment_bytes.min((budget.share(8) as u64).max(3 * u64::from(config.mqtt.max_packet_size)));
     options.max_commit_bytes = options.max_commit_bytes.min(options.segment_bytes / 2);
     if config.store.max_bytes > 0 {
         options.max_bytes = config.store.max_bytes;
     }
-    options.ring_bytes = usize::try_from(config.store.tail_ring).unwrap_or(usize::MAX);
+    options.ring_bytes = usize::try_from(config.store.tail_ring).unwrap_or(usize::MAX).min(budget.share(32));
     options.checkpoint_interval = config.store.checkpoint_interval;
-    options.checkpoint_bytes = usize::try_from(config.store.checkpoint_bytes).unwrap_or(usize::MAX);
+    options.checkpoint_bytes =
+        usize::try_from(config.store.checkpoint_bytes).unwrap_or(usize::MAX).min(budget.share(64));
+    options.state_cache_bytes = options.state_cache_bytes.min(budget.share(32));
+    options.batch_bytes = options.batch_bytes.min(budget.share(128));
+    options.congestion_bytes = budget.share(32);
+    options.index_bytes = budget.share(16);
+    options.retained_bytes = Some(budget.retained());
     options.min_free_bytes = config.store.reserve_bytes;
     options.trim.min_retention = config.store.min_age;
     options.trim.max_age = config.offline.max_age;

@@ -3,7 +3,7 @@
 //! kernel's out-of-memory killer asks nobody.
 //!
 //! What threads have freed counts as used until their allocator gives it back, which it does only while they work. So
-//! from the first share on all are asked to.
+//! from half of the budget on all are asked to.
 
 use std::{
     sync::{
@@ -21,12 +21,19 @@ use crate::config::Limits;
 
 /// Time between two looks.
 const BEAT: Duration = Duration::from_millis(500);
+/// Above this share of the budget, or with less headroom than a burst can fill, memory is measured `FAST_BEATS` times as often.
+const TIGHT_PERCENT: u64 = 50;
+const FAST_HEADROOM: u64 = 128 << 20;
+const FAST_BEATS: u32 = 25;
+/// Threads are asked for their free memory at every so many fast beats.
+const GIVE_BACK_BEATS: u32 = 5;
 
 /// The level in force. Acceptors and shards look at it.
 #[derive(Debug, Default)]
 pub struct Pressure {
     level: AtomicU8,
     budget: AtomicU64,
+    tight: tokio::sync::Notify,
 }
 
 impl Pressure {
@@ -45,6 +52,11 @@ impl Pressure {
     /// Publishers are not to be read.
     pub fn pauses(&self) -> bool {
         self.level.load(Ordering::Relaxed) >= 2
+    }
+
+    /// Waits until threads are next asked to [`give_back`] their free memory.
+    pub(crate) async fn tight(&self) {
+        self.tight.notified().await;
     }
 
     /// Registers budget and level.
@@ -78,24 +90,33 @@ pub fn give_back() {
 /// Looks at the memory for as long as it is polled. `limits` gives those in force, `relieve` has shards give memory back,
 /// and cut connections if it is told to.
 pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve: impl Fn(bool)) {
-    let mut last = 0;
+    let (mut last, mut beat, mut settings, mut budget) = (0, 0, limits(), None);
+    let (log_limit, started) =
+        (super::log::RateLimited::new(Duration::from_secs(5), 4), tokio::time::Instant::now());
     loop {
-        let limits = limits();
-        let budget = match limits.memory_budget {
-            0 => process::memory_budget(),
-            set => Some(set),
-        };
+        if beat == 0 {
+            settings = limits();
+            budget = super::budget::bytes(&settings);
+        }
+        let mut fast = false;
         // Without /proc nothing is known, so nothing is held back.
-        if let (Some(budget @ 1..), Some(used)) = (budget, process::private_bytes()) {
+        if let (Some(budget @ 1..), Some(used)) = (budget, process::resident_bytes()) {
             pressure.budget.store(budget, Ordering::Relaxed);
             let percent = used.saturating_mul(100) / budget;
-            let (refuse, pause) = (limits.memory_refuse_percent, limits.memory_pause_percent);
-            let level = pressure.set(percent, refuse, pause, limits.memory_cut_percent);
-            if level > 0 {
+            let (refuse, pause) = (settings.memory_refuse_percent, settings.memory_pause_percent);
+            let level = pressure.set(percent, refuse, pause, settings.memory_cut_percent);
+            let tight = level > 0 || percent >= TIGHT_PERCENT;
+            fast = tight || budget.saturating_sub(used) < FAST_HEADROOM;
+            if level > 0 && beat == 0 {
                 relieve(level == 3);
+            }
+            if level > last || tight && beat % GIVE_BACK_BEATS == 0 {
+                pressure.tight.notify_waiters();
                 give_back();
             }
-            if level != last {
+            if std::mem::replace(&mut last, level) != level
+                && log_limit.permit(level, started.elapsed()).is_some()
+            {
                 let does = [
                     "all traffic is accepted",
                     "new clients are refused",
@@ -103,10 +124,10 @@ pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve
                     "large QoS 0 consumers are disconnected",
                 ];
                 tracing::warn!(percent, budget, "memory: {}", does[usize::from(level)]);
-                last = level;
             }
         }
-        tokio::time::sleep(BEAT).await;
+        beat = if fast { (beat + 1) % FAST_BEATS } else { 0 };
+        tokio::time::sleep(if fast { BEAT / FAST_BEATS } else { BEAT }).await;
     }
 }
 

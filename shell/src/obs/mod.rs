@@ -1,6 +1,7 @@
 //! Observability: logs, metrics, health, their HTTP endpoint, the service manager and signals.
 
 pub mod broker;
+pub(crate) mod budget;
 pub mod health;
 pub mod http_door;
 pub mod log;

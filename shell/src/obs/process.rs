@@ -81,6 +81,17 @@ fn cpu_seconds() -> Option<f64> {
     Some((stat_field(14)? + stat_field(15)?) as f64 / TICKS)
 }
 
+/// The machine's number of CPUs, and the time that other processes have used on them in microseconds.
+pub(crate) fn others_cpu() -> Option<(usize, u64)> {
+    let stat = std::fs::read_to_string("/proc/stat").ok()?;
+    let mut lines = stat.lines().filter(|line| line.starts_with("cpu"));
+    // User, nice and system time; then idle and waiting time; then that of interrupts.
+    let ticks =
+        lines.next()?.split_whitespace().skip(1).take(7).map(|field| field.parse::<u64>().unwrap_or(0));
+    let busy: u64 = ticks.enumerate().filter(|(at, _)| ![3, 4].contains(at)).map(|(_, ticks)| ticks).sum();
+    Some((lines.count(), busy.saturating_sub(stat_field(14)? + stat_field(15)?) * (1e6 / TICKS) as u64))
+}
+
 fn start_time() -> Option<u64> {
     let boot: u64 = std::fs::read_to_string("/proc/stat")
         .ok()?

@@ -60,6 +60,24 @@ impl Checkpoint {
         })
     }
 
+    /// Fills in the retained message of each topic that has one. Returns how many are damaged.
+    pub fn retained<'a>(
+        &self,
+        (tenant, name): (TenantId, &str),
+        topics: impl Iterator<Item = (&'a str, &'a mut Option<(Seq, Arc<Message>)>)>,
+    ) -> Result<u64, String> {
+        self.with(|db| {
+            let (table, mut damaged) = (db.begin_read()?.open_table(RETAINED)?, 0);
+            for (topic, found) in topics {
+                let key = retained_key(name, topic);
+                if let Some(value) = table.get(&key[..])? {
+                    *found = message(tenant, &key, value.value()).inspect_err(|_| damaged += 1).ok();
+                }
+            }
+            Ok(damaged)
+        })
+    }
+
     /// A tenant's next retained messages after a topic, in byte order. Empty at the end.
     pub fn retained_after(
         &self,

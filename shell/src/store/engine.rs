@@ -355,6 +355,9 @@ impl Engine {
             let Some(tenant) = registry.name(message.tenant) else { continue };
             self.changes.bytes += message.size() + message.topic().len() + DIRTY_OVERHEAD;
             let kept = (!message.payload().is_empty()).then(|| (staged.seq, message.clone()));
+            if self.shared.options.retained_bytes.is_some() && kept.is_some() {
+                self.shared.recent_retained.push(staged.seq, message);
+            }
             self.changes.retained.insert((tenant.into(), message.topic().into()), kept);
         }
         let over = self.changes.bytes > self.shared.options.checkpoint_bytes;

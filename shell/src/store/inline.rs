@@ -54,7 +54,7 @@ pub(super) fn open_parts(
     let health =
         StoreHealth { writable: true, unknown_tenants: opened.unknown.clone(), ..StoreHealth::default() };
     let shared = Arc::new(Shared {
-        queue: Queue::new(options.queue_count, options.queue_bytes),
+        queue: Queue::new(options.queue_count, options.queue_bytes).congested_at(options.congestion_bytes),
         reads: ReadQueue::default(),
         bell: Bell::default(),
         sinks,
@@ -69,6 +69,7 @@ pub(super) fn open_parts(
         head: AtomicU64::new(head),
         counters,
         checkpoint: opened.state.checkpoint(),
+        recent_retained: super::retained::Recent::of(&opened.changes),
         checkpoints_requested: AtomicU64::new(0),
         checkpoints_served: AtomicU64::new(0),
         options,

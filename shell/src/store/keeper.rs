@@ -5,9 +5,9 @@ use super::files::is_full;
 use super::index::trim::TrimRules;
 use super::journal::make_spare;
 use super::record::{Record, body_of, claimed_len, decode};
-use super::segment::{index_name, name, read_segment_header, read_whole};
+use super::segment::{index_name, name, read_segment_header};
 use super::shared::{MovedRecord, Request, Shared};
-use super::sidecar::index_segment;
+use super::sidecar::index_file;
 use super::state::{Changes, State};
 use super::stats::{Stopwatch, add};
 use mast_core::time::Wall;
@@ -125,7 +125,10 @@ impl Keeper {
             }
         }
         self.index_sealed();
-        if due(now, self.last_trim, self.shared.options.trim_interval) {
+        if self.shared.index().has_failed() {
+            let text = "a scratch file of the log's index cannot be read; restart the broker to rebuild it";
+            self.shared.health().damaged = Some(text.to_owned());
+        } else if due(now, self.last_trim, self.shared.options.trim_interval) {
             self.last_trim = now;
             self.trim(now);
             self.free_segments();
@@ -183,6 +186,7 @@ impl Keeper {
                 add(&self.shared.counters.checkpoints, 1);
                 add(&self.shared.counters.checkpoint_micros, watch.micros());
                 self.shared.covers.store(changes.covers, Ordering::Release);
+                self.shared.recent_retained.forget(changes.covers);
                 true
             }
             Err(error) => {
@@ -220,7 +224,7 @@ impl Keeper {
         let Ok(header) = read_segment_header(&*file)? else {
             return Err(io::Error::other("the segment's header is damaged"));
         };
-        let (index, walked) = index_segment(&read_whole(&*file, Some(end))?, &header, end);
+        let (index, walked) = index_file(&*file, &header, end)?;
         if walked.end != end {
             self.shared.damaged(id, walked.end, "a group does not match its checksum");
             return Ok(());
@@ -239,8 +243,10 @@ impl Keeper {
     /// Lets go of what nobody needs.
     fn trim(&self, now: Wall) {
         let rules: &TrimRules = &self.shared.options.trim;
-        let hurry =
-            self.journal_bytes() > rules.retention_bytes || self.shared.low_space.load(Ordering::Relaxed);
+        let spilled = self.shared.index().has_spilled();
+        let hurry = spilled
+            || self.journal_bytes() > rules.retention_bytes
+            || self.shared.low_space.load(Ordering::Relaxed);
         let head = self.shared.head.load(Ordering::Acquire);
         if !self.shared.index().raise_marks(rules, now, head, hurry) {
             return;

@@ -28,6 +28,7 @@ pub mod open;
 pub mod options;
 pub mod reader;
 pub mod record;
+mod retained;
 pub mod salvage;
 pub mod segment;
 pub mod shared;

@@ -7,7 +7,7 @@ use super::journal::Link;
 use super::options::StoreOptions;
 use super::record::{Group, Record, decode};
 use super::segment::{
-    self, HeaderError, SegmentHeader, Tail, index_name, name, read_segment_header, read_whole, walk,
+    self, HeaderError, SegmentHeader, Tail, index_name, name, read_segment_header, read_whole, walk_file,
 };
 use super::sidecar::{Collector, SegmentIndex};
 use super::state::{self, Changes, Loaded, SeededMap, State, StoredRetained};
@@ -102,12 +102,13 @@ pub fn open(
         return Err(StoreError::State { place: files.describe(state::FILE), reason });
     }
     let state = State::open(files.clone(), counters.clone(), options.state_cache_bytes, !has_state)?;
-    let loaded = state.load()?;
+    let loaded = state.load_keys()?;
     if let Some(lost) = loaded.segments.iter().find(|id| ids.binary_search(id).is_err()) {
         let reason = "the file is missing, though the checkpoint refers to it".to_owned();
         return Err(StoreError::Corrupt { place: files.describe(&name(*lost)), offset: 0, reason });
     }
     let mut index = Index::new(options.entropy, shards, options.ring_bytes);
+    index.limit_memory(files, options.index_bytes);
     for (tenant, seq) in &loaded.trimmed {
         let slot = index.tenants.slot(tenant);
         index.tenants.get_mut(slot).trimmed = *seq;
@@ -292,14 +293,14 @@ impl Opening<'_> {
         last: bool,
     ) -> Result<SegmentIndex, StoreError> {
         let file_name = name(header.id);
-        let raw = io_at(&**self.files, &file_name, "read", read_whole(file, end.filter(|_| !last)))?;
         let mut collector = Collector::new(self.options.entropy);
-        let walked = walk(&raw, header, end, |group| {
+        let walked = walk_file(file, header, end, |group| {
             for (offset, seq, record) in group.parts() {
                 collector.add(offset, seq, &record);
             }
             self.replay(group);
         });
+        let walked = io_at(&**self.files, &file_name, "read", walked)?;
         match walked.tail {
             Tail::Clean => {}
             // Only the last segment, or one whose successor is gone, may end so: what follows its end
@@ -361,7 +362,7 @@ impl Opening<'_> {
         }
         let mut restored = Vec::new();
         let keys = self.restore_keys(keys, &mut restored, &mut unknown);
-        self.restore_retained(loaded.retained, &mut restored, &mut unknown);
+        self.restore_retained(&state, &mut restored, &mut unknown)?;
         let head = Position::at(Partition(0), Seq(self.next - 1));
         restored.push(Restored::End { head });
         self.changes.covers = self.covers;
@@ -421,43 +422,33 @@ impl Opening<'_> {
 
     fn restore_retained(
         &mut self,
-        loaded: Vec<StoredRetained>,
+        state: &State,
         restored: &mut Vec<Restored>,
         unknown: &mut BTreeMap<String, u64>,
-    ) {
-        let now = (self.options.clock)();
-        let mut all: BTreeMap<(Box<str>, Box<str>), StoredRetained> = BTreeMap::new();
-        for message in loaded {
-            if let Some(Record::Append(view)) = decode(&message.body) {
-                all.insert((message.tenant.clone(), view.message.topic.into()), message);
-            }
+    ) -> Result<(), StoreError> {
+        let (now, replayed) = ((self.options.clock)(), std::mem::take(&mut self.retained));
+        for (name, message) in &replayed {
+            let kept = message.as_ref().and_then(|stored| Some((stored.seq, self.to_message(stored)?)));
+            self.changes.retained.insert(name.clone(), kept);
         }
-        for (name, message) in std::mem::take(&mut self.retained) {
-            match message {
-                Some(message) => {
-                    let kept = self.to_message(&message).map(|m| (message.seq, m));
-                    self.changes.retained.insert(name.clone(), kept);
-                    all.insert(name, message);
-                }
-                None => {
-                    self.changes.retained.insert(name.clone(), None);
-                    all.remove(&name);
-                }
+        let mut restoring = super::retained::Restoring::new(self.options.retained_bytes);
+        let mut add = |name, stored: &StoredRetained| match self.registry.id(&stored.tenant) {
+            _ if stored.expires.is_some_and(|at| at <= now) => drop(self.changes.retained.insert(name, None)),
+            Some(tenant) => restoring.add(tenant, stored),
+            None => *unknown.entry(stored.tenant.to_string()).or_default() += 1,
+        };
+        state.each_retained(&mut |stored| {
+            let Some(Record::Append(view)) = decode(&stored.body) else { return };
+            let name = (stored.tenant.clone(), view.message.topic.into());
+            if !replayed.contains_key(&name) {
+                add(name, &stored);
             }
+        })?;
+        for (name, stored) in replayed {
+            stored.into_iter().for_each(|stored| add(name.clone(), &stored));
         }
-        for (name, stored) in all {
-            if stored.expires.is_some_and(|at| at <= now) {
-                self.changes.retained.insert(name, None);
-                continue;
-            }
-            if self.registry.id(&stored.tenant).is_none() {
-                *unknown.entry(stored.tenant.to_string()).or_default() += 1;
-                continue;
-            }
-            if let Some(message) = self.to_message(&stored) {
-                restored.push(Restored::Retained { partition: Partition(0), seq: Seq(stored.seq), message });
-            }
-        }
+        restored.extend(restoring.finish());
+        Ok(())
     }
 
     /// The message of a stored retained one; of a tenant that is not configured, under a number that

@@ -28,6 +28,12 @@ pub struct StoreOptions {
     pub batch_bytes: usize,
     /// Bytes of the newest messages kept in memory for readers.
     pub ring_bytes: usize,
+    /// Bytes of the log's index that are kept in memory.
+    pub index_bytes: usize,
+    /// With a limit, only so many bytes of retained messages are restored, and shards read the others when they need them.
+    pub retained_bytes: Option<usize>,
+    /// The store is also congested while its waiting commits take this much memory.
+    pub congestion_bytes: usize,
     /// Keyed state goes to the checkpoint at least this often.
     pub checkpoint_interval: Duration,
     /// ... or once this many bytes of it have changed.
@@ -77,6 +83,9 @@ impl StoreOptions {
             queue_bytes: 64 << 20,
             batch_bytes: 4 << 20,
             ring_bytes: 64 << 20,
+            index_bytes: usize::MAX,
+            retained_bytes: None,
+            congestion_bytes: usize::MAX,
             checkpoint_interval: Duration::from_secs(3),
             checkpoint_bytes: 32 << 20,
             state_cache_bytes: 32 << 20,

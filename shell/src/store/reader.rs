@@ -9,6 +9,7 @@ use super::shared::{Event, ReadRequest, Shared};
 use super::stats::add;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
+use mast_core::store::partitioned::Query;
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 use mast_core::time::Wall;
@@ -34,10 +35,16 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
         Read::Log(read) => log(shared, &read, announced),
         Read::At { seqs, .. } => at(shared, &seqs),
         Read::Bound { read, max_count, max_bytes } => bound(shared, &read, announced, max_count, max_bytes),
+        Read::Partitioned(query) => match &*query {
+            Query::Payloads { tenant, wanted } => super::retained::read(shared, *tenant, wanted),
+            _ => Err(Refusal::Unavailable),
+        },
         // For stores that several nodes share.
-        Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => Err(Refusal::Unavailable),
+        Read::Client { .. } | Read::Barrier => Err(Refusal::Unavailable),
     };
-    let result = result.unwrap_or_else(ReadResult::Failed);
+    // A page could lack messages.
+    let complete = !shared.index().has_failed() || matches!(result, Ok(ReadResult::Partitioned(_)));
+    let result = if complete { result } else { Err(Refusal::Unavailable) }.unwrap_or_else(ReadResult::Failed);
     add(&shared.counters.reads, 1);
     shared.deliver(shard, vec![Event::ReadDone { op, result }]);
 }
@@ -108,6 +115,9 @@ pub(super) fn everything(
         Slice::Exhausted => upto,
         Slice::Enough(seq) | Slice::Budget(seq) => Seq(seq),
     };
+    if index.has_failed() {
+        return Err(Refusal::Unavailable);
+    }
     drop(index);
     let Fetched { found, lost, mut readers } = fetch_all(shared, picks, Some(tenant))?;
     let messages = found.into_values().filter_map(|LogEntry { seq, message, spilled }| {
@@ -139,25 +149,29 @@ fn bound(
     max_count: u64,
     max_bytes: u64,
 ) -> Result<ReadResult, Refusal> {
-    let mut sizes: Vec<(u64, u32)> = Vec::new();
-    let mut total = 0u64;
-    let mut take = |pick: Pick| {
-        total += u64::from(pick.place.size);
-        sizes.push((pick.seq, pick.place.size));
-        true
+    let trimmed = || {
+        let index = shared.index();
+        index.tenants.slot_of(read.tenant).map(|slot| index.tenants.trimmed(slot).max(read.after.0))
     };
-    choose(shared, read, announced, &mut take)?;
-    let mut left = sizes.len() as u64;
+    let before = trimmed();
+    // Two passes, so that memory does not grow with the backlog.
+    let (mut left, mut total) = (0u64, 0u64);
+    choose(shared, read, announced, &mut |pick| {
+        (left, total) = (left + 1, total + u64::from(pick.place.size));
+        true
+    })?;
     let (mut floor, mut dropped, mut dropped_bytes) = (0, 0, 0);
-    for (seq, size) in sizes {
-        if left <= max_count && total <= max_bytes {
-            break;
+    let is_over = |left, total| left > max_count || total > max_bytes;
+    if is_over(left, total) {
+        choose(shared, read, announced, &mut |Pick { seq, place, .. }| {
+            (left, total) = (left - 1, total.saturating_sub(place.size.into()));
+            (floor, dropped, dropped_bytes) = (seq, dropped + 1, dropped_bytes + u64::from(place.size));
+            is_over(left, total) && left > 0
+        })?;
+        // Trimming between the passes would move the cut beyond what the limit requires.
+        if trimmed() != before {
+            return bound(shared, read, announced, max_count, max_bytes);
         }
-        left -= 1;
-        total -= u64::from(size);
-        dropped += 1;
-        dropped_bytes += u64::from(size);
-        floor = seq;
     }
     let (kept, kept_bytes, upto) = (left, total, Seq(announced));
     Ok(ReadResult::Bound { floor: Seq(floor), dropped, dropped_bytes, kept, kept_bytes, upto })

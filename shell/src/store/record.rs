@@ -398,9 +398,14 @@ pub struct Group<'a> {
 /// Reads the group at `at` of a segment's bytes (`raw[0]` lies at offset 0 of the file) and checks every CRC in it.
 #[must_use]
 pub fn read_group(raw: &[u8], salt: u64, at: usize) -> Option<Group<'_>> {
-    let header = read_header(raw.get(at..)?, salt, at as u64)?;
+    group_at(raw.get(at..)?, salt, at)
+}
+
+/// Like [`read_group`], where `raw` starts at offset `at`.
+pub(super) fn group_at(raw: &[u8], salt: u64, at: usize) -> Option<Group<'_>> {
+    let header = read_header(raw, salt, at as u64)?;
     let start = at + GROUP_HEADER;
-    let records = raw.get(start..start.checked_add(header.len as usize)?)?;
+    let records = raw[GROUP_HEADER..].get(..header.len as usize)?;
     let mut group = Group { header, offset: at as u64, records, consumed: 0 };
     let mut pos = 0;
     while pos < records.len() {

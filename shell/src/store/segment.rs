@@ -1,7 +1,7 @@
 //! A segment file of the journal: its header, and reading it back whole.
 
 use super::files::File;
-use super::record::{GROUP_HEADER, Group, read_group, read_header};
+use super::record::{GROUP_HEADER, Group, group_at, read_header};
 use mast_core::time::Wall;
 use std::io;
 
@@ -177,21 +177,95 @@ pub struct Walked {
 /// it this is the last segment: the walk ends at the first group that is not valid, and looks behind it for
 /// proof that it had been synced. A group that does not continue the sequence is not valid.
 pub fn walk(
-    raw: &[u8],
+    mut raw: &[u8],
+    header: &SegmentHeader,
+    sealed: Option<u64>,
+    each: impl FnMut(&Group<'_>),
+) -> Walked {
+    let Ok(walked) = walk_source(&mut raw, header, sealed, each);
+    walked
+}
+
+/// Like [`walk`], with only a part of the file in memory at a time.
+pub(super) fn walk_file(
+    file: &dyn File,
+    header: &SegmentHeader,
+    sealed: Option<u64>,
+    each: impl FnMut(&Group<'_>),
+) -> io::Result<Walked> {
+    walk_source(
+        &mut Window { file, size: file.len()? as usize, start: 0, bytes: Vec::new() },
+        header,
+        sealed,
+        each,
+    )
+}
+
+/// A segment's bytes.
+trait Source {
+    type Error;
+    fn size(&self) -> usize;
+    /// The bytes from `at`: at least `len`, or all that are left.
+    fn bytes(&mut self, at: usize, len: usize) -> Result<&[u8], Self::Error>;
+}
+
+impl Source for &[u8] {
+    type Error = std::convert::Infallible;
+
+    fn size(&self) -> usize {
+        self.len()
+    }
+
+    fn bytes(&mut self, at: usize, _: usize) -> Result<&[u8], Self::Error> {
+        Ok(self.get(at..).unwrap_or_default())
+    }
+}
+
+struct Window<'a> {
+    file: &'a dyn File,
+    size: usize,
+    start: usize,
+    bytes: Vec<u8>,
+}
+
+impl Source for Window<'_> {
+    type Error = io::Error;
+
+    fn size(&self) -> usize {
+        self.size
+    }
+
+    fn bytes(&mut self, at: usize, len: usize) -> io::Result<&[u8]> {
+        const READ_AHEAD: usize = 256 << 10;
+        let left = self.size.saturating_sub(at);
+        if at < self.start || at + len.min(left) > self.start + self.bytes.len() {
+            self.bytes.resize(len.max(READ_AHEAD).min(left), 0);
+            self.file.read_at(&mut self.bytes, at as u64)?;
+            self.start = at;
+        }
+        Ok(&self.bytes[at - self.start..])
+    }
+}
+
+fn walk_source<S: Source>(
+    source: &mut S,
     header: &SegmentHeader,
     sealed: Option<u64>,
     mut each: impl FnMut(&Group<'_>),
-) -> Walked {
+) -> Result<Walked, S::Error> {
     let mut walked = Walked { end: HEADER, next: header.base, wall: header.wall, tail: Tail::Clean };
-    let limit = sealed.map_or(raw.len(), |end| (end as usize).min(raw.len()));
+    let limit = sealed.map_or(source.size(), |end| (end as usize).min(source.size()));
     while (walked.end as usize) < limit {
-        let group = read_group(&raw[..limit], header.salt, walked.end as usize);
+        let at = walked.end as usize;
+        let claimed = read_header(source.bytes(at, GROUP_HEADER)?, header.salt, walked.end);
+        let raw = source.bytes(at, GROUP_HEADER + claimed.map_or(0, |claimed| claimed.len as usize))?;
+        let group = group_at(&raw[..raw.len().min(limit - at)], header.salt, at);
         let Some(group) = group.filter(|g| g.header.first == walked.next) else {
             walked.tail = match sealed {
                 Some(_) => Tail::Corrupt,
-                None => judge_tail(raw, header.salt, walked.end as usize, walked.next),
+                None => judge_tail(source, header.salt, at, walked.next)?,
             };
-            return walked;
+            return Ok(walked);
         };
         each(&group);
         walked.next += group.consumed;
@@ -201,31 +275,34 @@ pub fn walk(
     if sealed.is_some_and(|end| walked.end != end) {
         walked.tail = Tail::Corrupt;
     }
-    walked
+    Ok(walked)
 }
 
 /// Judges a last segment's end at `at`: it is corrupt if a later group says that `next` had been
 /// synced, torn if there are traces of a group, clean otherwise.
-fn judge_tail(raw: &[u8], salt: u64, at: usize, next: u64) -> Tail {
+fn judge_tail<S: Source>(source: &mut S, salt: u64, at: usize, next: u64) -> Result<Tail, S::Error> {
     let mark = salt.to_le_bytes();
-    let mut tail = Tail::Clean;
-    let mut pos = at;
-    while let Some(head) = raw.get(pos..pos + 8) {
-        if head == mark {
-            tail = Tail::Torn;
-            if let Some(header) = read_header(&raw[pos..], salt, pos as u64)
-                && header.synced >= next
-            {
-                return Tail::Corrupt;
-            }
+    // A header whose first sector was lost in part; or the old content of a recycled file.
+    let traces =
+        source.bytes(at, GROUP_HEADER)?.get(..GROUP_HEADER).is_some_and(|g| g.iter().any(|&b| b != 0));
+    let (mut tail, mut pos) = (if traces { Tail::Torn } else { Tail::Clean }, at);
+    loop {
+        let words = source.bytes(pos, mark.len())?.as_chunks().0;
+        if words.is_empty() {
+            return Ok(tail);
         }
-        pos += 8;
+        let Some(found) = words.iter().position(|word| *word == mark) else {
+            pos += size_of_val(words);
+            continue;
+        };
+        pos += found * mark.len();
+        if read_header(source.bytes(pos, GROUP_HEADER)?, salt, pos as u64)
+            .is_some_and(|group| group.synced >= next)
+        {
+            return Ok(Tail::Corrupt);
+        }
+        (tail, pos) = (Tail::Torn, pos + mark.len());
     }
-    if tail == Tail::Clean && raw.get(at..at + GROUP_HEADER).is_some_and(|g| g.iter().any(|&b| b != 0)) {
-        // A header whose first sector was lost in part; or the old content of a recycled file.
-        tail = Tail::Torn;
-    }
-    tail
 }
 
 /// Reads `file` from its beginning to `end` (or whole).

@@ -17,6 +17,9 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+/// The memory of a commit from its request to its acknowledgement, without its bytes.
+const COMMIT_MEMORY: usize = 512;
+
 /// What the store tells a shard.
 #[derive(Clone, Debug)]
 pub enum Event {
@@ -137,6 +140,7 @@ pub struct Queue {
     bell: Condvar,
     max_count: usize,
     max_bytes: usize,
+    congestion_bytes: usize,
     congested: AtomicBool,
     crowded: AtomicBool,
 }
@@ -156,9 +160,15 @@ impl Queue {
             bell: Condvar::new(),
             max_count,
             max_bytes,
+            congestion_bytes: usize::MAX,
             congested: AtomicBool::new(false),
             crowded: AtomicBool::new(false),
         }
+    }
+
+    /// Also counts as congested while the waiting commits take `bytes` of memory.
+    pub(super) fn congested_at(self, bytes: usize) -> Queue {
+        Queue { congestion_bytes: bytes, ..self }
     }
 
     /// True above half of a bound: publishers should be read no further until it is false again.
@@ -178,7 +188,8 @@ impl Queue {
             self.max_count.saturating_sub(state.commits) < self.max_count / part
                 || self.max_bytes.saturating_sub(state.bytes) < self.max_bytes / part
         };
-        self.congested.store(left(2), Ordering::Relaxed);
+        let memory = state.bytes + state.commits * COMMIT_MEMORY;
+        self.congested.store(left(2) || memory >= self.congestion_bytes, Ordering::Relaxed);
         self.crowded.store(left(4), Ordering::Relaxed);
     }
 
@@ -375,6 +386,7 @@ pub struct Shared {
     pub(super) head: AtomicU64,
     pub(super) counters: Arc<Counters>,
     pub(super) checkpoint: super::checkpoint::Checkpoint,
+    pub(super) recent_retained: super::retained::Recent,
     /// How often a checkpoint was requested, and the last request that one has served.
     pub(super) checkpoints_requested: AtomicU64,
     pub(super) checkpoints_served: AtomicU64,

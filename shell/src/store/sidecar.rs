@@ -3,11 +3,13 @@
 //!
 //! The file is only a cache. It is made by reading the segment, and made again if it is missing or damaged.
 
+use super::files::File;
 use super::record::Record;
-use super::segment::{SegmentHeader, Walked, walk};
+use super::segment::{SegmentHeader, Walked, walk, walk_file};
 use mast_core::ids::SessionUid;
 use mast_core::time::Wall;
 use std::collections::BTreeMap;
+use std::io;
 
 const MAGIC: &[u8; 8] = b"mastsidx";
 const VERSION: u32 = 1;
@@ -121,6 +123,19 @@ pub fn index_segment(raw: &[u8], header: &SegmentHeader, end: u64) -> (SegmentIn
         }
     });
     (collector.finish(&walked), walked)
+}
+
+/// Like [`index_segment`], with only a part of the file in memory at a time.
+pub(super) fn index_file(
+    file: &dyn File,
+    header: &SegmentHeader,
+    end: u64,
+) -> io::Result<(SegmentIndex, Walked)> {
+    let mut collector = Collector::new(header.salt);
+    let walked = walk_file(file, header, Some(end), |group| {
+        group.parts().for_each(|(offset, seq, record)| collector.add(offset, seq, &record));
+    })?;
+    Ok((collector.finish(&walked), walked))
 }
 
 struct Reader<'a>(&'a [u8]);

@@ -212,13 +212,19 @@ impl State {
     /// A value is damaged, or the file cannot be read.
     pub fn load(&self) -> Result<Loaded, StoreError> {
         let mut retained = Vec::new();
-        let loaded = self.load_with(&mut |message| retained.push(message))?;
+        let loaded = self.load_keys()?;
+        self.each_retained(&mut |message| retained.push(message))?;
         Ok(Loaded { retained, ..loaded })
     }
 
-    /// Like [`State::load`], but passes the retained messages to `each` in key order instead of collecting them.
-    pub(super) fn load_with(&self, each: &mut dyn FnMut(StoredRetained)) -> Result<Loaded, StoreError> {
-        self.db.with(|db| read_all(db, each)).flatten().map_err(|e| self.state_error(FILE, e))
+    /// Like [`State::load`], without the retained messages.
+    pub(super) fn load_keys(&self) -> Result<Loaded, StoreError> {
+        self.db.with(read_keys).flatten().map_err(|e| self.state_error(FILE, e))
+    }
+
+    /// Passes the retained messages to `each`, one at a time.
+    pub(super) fn each_retained(&self, each: &mut dyn FnMut(StoredRetained)) -> Result<(), StoreError> {
+        self.db.with(|db| read_retained(db, each)).flatten().map_err(|e| self.state_error(FILE, e))
     }
 
     /// A handle for readers on other threads.
@@ -400,10 +406,7 @@ fn read_format(db: &Database) -> Result<u64, redb::Error> {
 }
 
 /// The outer error is redb's, the inner one tells what is damaged.
-fn read_all(
-    db: &Database,
-    each: &mut dyn FnMut(StoredRetained),
-) -> Result<Result<Loaded, String>, redb::Error> {
+fn read_keys(db: &Database) -> Result<Result<Loaded, String>, redb::Error> {
     let tx = db.begin_read()?;
     let covers = tx.open_table(META)?.get("covers")?.map_or(0, |v| v.value());
     let mut loaded = Loaded { covers, ..Loaded::default() };
@@ -418,6 +421,23 @@ fn read_all(
         };
         loaded.keys.push((Bytes::copy_from_slice(key.value()), value, revision));
     }
+    if keys.len()? != loaded.keys.len() as u64 {
+        return Ok(Err("entries are missing".to_owned()));
+    }
+    loaded.segments = read_segments(&tx, covers)?;
+    for item in tx.open_table(TRIMMED)?.iter()? {
+        let (tenant, seq) = item?;
+        loaded.trimmed.push((tenant.value().into(), seq.value()));
+    }
+    Ok(Ok(loaded))
+}
+
+/// The errors are as for [`read_keys`].
+fn read_retained(
+    db: &Database,
+    each: &mut dyn FnMut(StoredRetained),
+) -> Result<Result<(), String>, redb::Error> {
+    let tx = db.begin_read()?;
     let (retained, mut count) = (tx.open_table(RETAINED)?, 0);
     for item in retained.iter()? {
         let (key, value) = item?;
@@ -428,16 +448,7 @@ fn read_all(
         each(message);
         count += 1;
     }
-    let counts = (keys.len()?, retained.len()?);
-    if counts != (loaded.keys.len() as u64, count) {
-        return Ok(Err("entries are missing".to_owned()));
-    }
-    loaded.segments = read_segments(&tx, covers)?;
-    for item in tx.open_table(TRIMMED)?.iter()? {
-        let (tenant, seq) = item?;
-        loaded.trimmed.push((tenant.value().into(), seq.value()));
-    }
-    Ok(Ok(loaded))
+    Ok(if retained.len()? == count { Ok(()) } else { Err("entries are missing".to_owned()) })
 }
 
 fn checksum(key: &[u8], rest: &[u8]) -> u32 {

@@ -156,7 +156,7 @@ fn registry(topology: &Topology) -> Registry {
     Registry::placed(&names).unwrap_or_default()
 }
 
-fn settings(knobs: &Knobs) -> Settings {
+fn settings(knobs: &Knobs, topology: &Topology) -> Settings {
     Settings {
         receive_maximum: knobs.receive_maximum,
         max_inflight_out: knobs.max_inflight_out,
@@ -189,13 +189,15 @@ fn settings(knobs: &Knobs) -> Settings {
         },
         share_absence_ms: knobs.share_absence_ms,
         sys_interval_ms: knobs.sys_interval_ms,
+        // Derived from another knob, so that stored scenarios keep their form.
+        retained_memory: if knobs.cursor_flush_ms < 1000 && topology.nodes <= 1 { 400 } else { u64::MAX },
         ..Settings::default()
     }
 }
 
 impl World {
     fn with(scenario: &Scenario, probe: Probe) -> World {
-        let settings = Arc::new(settings(&scenario.knobs));
+        let settings = Arc::new(settings(&scenario.knobs, &scenario.topology));
         let handshake = HandshakeConfig {
             settings: Arc::clone(&settings),
             max_connect_packet: 64 * 1024,

@@ -285,7 +285,7 @@ impl World {
                 );
                 Response::Retained { entries, next }
             }
-            Query::Session { .. } | Query::LowWater { .. } => return None,
+            Query::Session { .. } | Query::LowWater { .. } | Query::Payloads { .. } => return None,
         };
         Some(response.into())
     }

@@ -6,7 +6,8 @@ use crate::draw::Draw;
 use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::input::Input;
 use mast_core::store::key::Space;
-use mast_core::store::port::{CommitResult, Durability, Expect, Read, ReadResult, Refusal, Write};
+use mast_core::store::partitioned::{Query, Response};
+use mast_core::store::port::{CommitResult, Durability, Expect, LogEntry, Read, ReadResult, Refusal, Write};
 use mast_core::store::position::Seq;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -252,6 +253,17 @@ impl SimStore {
             Read::Client { tenant, client, .. } if self.shared => {
                 // As the world names its tenants.
                 ReadResult::Client { records: self.state.of_client(&format!("tenant{}", tenant.0), client) }
+            }
+            Read::Partitioned(query) if let Query::Payloads { tenant, wanted } = &**query => {
+                let found = wanted
+                    .iter()
+                    .filter_map(|(topic, _)| self.state.retained.get(&(*tenant, topic.to_string())));
+                let entries = found.map(|(seq, message)| LogEntry {
+                    seq: Seq(*seq),
+                    message: message.clone(),
+                    spilled: false,
+                });
+                Response::Retained { entries: entries.collect(), next: None }.into()
             }
             // A barrier goes its own way; a store with one node is asked for no client.
             Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {

@@ -1,6 +1,7 @@
 //! Black-box tests of mast's guarantees with many shards, untidy clients and default settings.
 
 mod backlog;
+mod backups;
 mod bridges;
 mod buckets;
 mod cli;
@@ -17,6 +18,7 @@ mod credentials;
 mod external_nats;
 mod files;
 mod first_run;
+mod format_levels;
 mod import_cases;
 mod import_data;
 mod import_differential;
@@ -24,6 +26,7 @@ mod integrations;
 mod interest;
 mod layers;
 mod logins;
+mod memory_budget;
 mod one_binary;
 mod pipelining;
 mod protocol;

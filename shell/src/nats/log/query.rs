@@ -90,6 +90,7 @@ impl Log {
             }
             Query::Owned { node, after } => sessions::owned(self, node, after).await?,
             Query::Retained { tenant, filter, after } => retained::read(self, tenant, &filter, after).await?,
+            Query::Payloads { .. } => return Err(ApiError::Nobody),
             Query::LowWater { request, floors } => {
                 self.readers.low_water(shard, request, floors);
                 Response::LowWater

@@ -1,5 +1,7 @@
-//! Where each logged message lies: per segment a dense table by sequence, 12 bytes an entry.
+//! Where each logged message lies: per segment a dense table by sequence, in pages.
 
+use super::pages::{PageId, Pages};
+use bytes::{Buf, BufMut};
 use mast_core::time::Wall;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub const LIVE: u32 = 1 << 31;
 /// Set in [`Entry::size`]: it was spilled, and belongs to the sessions it was spilled for alone.
 pub const SPILLED: u32 = 1 << 30;
-/// Set in [`Entry::size`]: it expires; when, stands in the block's list.
+/// Set in [`Entry::size`]: it expires.
 const EXPIRES: u32 = 1 << 29;
 const SIZE: u32 = EXPIRES - 1;
 
@@ -17,6 +19,34 @@ struct Entry {
     offset: u32,
     size: u32,
     topic: u32,
+    expires: u64,
+}
+
+const ENTRY_BYTES: usize = 20;
+const PER_PAGE: usize = 128;
+
+pub(super) type EntryPages = Pages<{ ENTRY_BYTES * PER_PAGE }>;
+
+impl Entry {
+    fn read(mut bytes: &[u8]) -> Entry {
+        Entry {
+            offset: bytes.get_u32_le(),
+            size: bytes.get_u32_le(),
+            topic: bytes.get_u32_le(),
+            expires: bytes.get_u64_le(),
+        }
+    }
+
+    fn write(&self, mut bytes: &mut [u8]) {
+        [self.offset, self.size, self.topic].into_iter().for_each(|field| bytes.put_u32_le(field));
+        bytes.put_u64_le(self.expires);
+    }
+
+    fn of(place: &Place) -> Entry {
+        let flags = LIVE | if place.spilled { SPILLED } else { 0 } | place.expires.map_or(0, |_| EXPIRES);
+        let expires = place.expires.unwrap_or_default().0;
+        Entry { offset: place.offset, size: place.size & SIZE | flags, topic: place.topic, expires }
+    }
 }
 
 /// What is known of one live message.
@@ -40,48 +70,39 @@ pub struct Place {
 struct Block {
     base: u64,
     segment: u64,
-    entries: Vec<Entry>,
-    /// Index in `entries` and expiry, ascending.
-    expires: Vec<(u32, Wall)>,
+    /// The number of entries.
+    len: usize,
+    /// A page without a message is not allocated.
+    pages: Vec<Option<PageId>>,
 }
 
 impl Block {
     fn end(&self) -> u64 {
-        self.base + self.entries.len() as u64
+        self.base + self.len as u64
     }
 
-    fn place(&self, ix: usize) -> Option<Place> {
-        let entry = self.entries.get(ix)?;
-        if entry.size & LIVE == 0 {
-            return None;
-        }
-        let expires = if entry.size & EXPIRES == 0 {
-            None
-        } else {
-            let found = self.expires.binary_search_by_key(&(ix as u32), |e| e.0);
-            found.ok().map(|i| self.expires[i].1)
-        };
-        Some(Place {
+    fn place(&self, pages: &EntryPages, ix: usize) -> Option<Place> {
+        let page = (*self.pages.get(ix / PER_PAGE)?)?;
+        let entry = pages.read(page, |bytes| Entry::read(&bytes[ix % PER_PAGE * ENTRY_BYTES..]))?;
+        (entry.size & LIVE != 0).then(|| Place {
             segment: self.segment,
             offset: entry.offset,
             size: entry.size & SIZE,
             topic: entry.topic,
             spilled: entry.size & SPILLED != 0,
-            expires,
+            expires: (entry.size & EXPIRES != 0).then_some(Wall(entry.expires)),
         })
     }
 
-    fn set(&mut self, ix: usize, place: &Place) {
-        let mut size = place.size & SIZE | LIVE;
-        size |= if place.spilled { SPILLED } else { 0 };
-        if let Some(at) = place.expires {
-            size |= EXPIRES;
-            match self.expires.binary_search_by_key(&(ix as u32), |e| e.0) {
-                Ok(i) => self.expires[i].1 = at,
-                Err(i) => self.expires.insert(i, (ix as u32, at)),
-            }
-        }
-        self.entries[ix] = Entry { offset: place.offset, size, topic: place.topic };
+    fn set(&mut self, pages: &mut EntryPages, ix: usize, entry: &Entry) {
+        self.len = self.len.max(ix + 1);
+        self.pages.resize(self.len.div_ceil(PER_PAGE).max(self.pages.len()), None);
+        let page = *self.pages[ix / PER_PAGE].get_or_insert_with(|| pages.allocate());
+        pages.write(page, |bytes| entry.write(&mut bytes[ix % PER_PAGE * ENTRY_BYTES..]));
+    }
+
+    fn take(&mut self, pages: &mut EntryPages, ix: usize) -> Option<Place> {
+        self.place(pages, ix).inspect(|_| self.set(pages, ix, &Entry::default()))
     }
 }
 
@@ -92,26 +113,25 @@ pub struct Blocks {
     blocks: VecDeque<Block>,
     /// Messages that were moved out of a segment under cleaning; few, or cleaning would not pay.
     moved: BTreeMap<u64, Place>,
+    pub(super) pages: EntryPages,
 }
 
 impl Blocks {
     /// Begins the table of `segment`, whose first sequence is `base`. Entries of an older block from
     /// `base` on move to it with `shift` added to their offsets: they were copied there.
     pub fn begin(&mut self, segment: u64, base: u64, shift: i64) {
-        let mut block = Block { base, segment, entries: Vec::new(), expires: Vec::new() };
+        let mut block = Block { base, segment, len: 0, pages: Vec::new() };
         if let Some(last) = self.blocks.back_mut()
             && last.end() > base
         {
             let keep = base.saturating_sub(last.base) as usize;
-            block.entries = last.entries.split_off(keep);
-            for entry in &mut block.entries {
-                entry.offset = (i64::from(entry.offset) + shift) as u32;
+            for ix in keep..last.len {
+                if let Some(place) = last.take(&mut self.pages, ix) {
+                    let offset = (i64::from(place.offset) + shift) as u32;
+                    block.set(&mut self.pages, ix - keep, &Entry::of(&Place { offset, ..place }));
+                }
             }
-            let cut = last.expires.partition_point(|e| (e.0 as usize) < keep);
-            block.expires = last.expires.split_off(cut);
-            for expiry in &mut block.expires {
-                expiry.0 -= keep as u32;
-            }
+            last.len = keep;
         }
         self.blocks.push_back(block);
     }
@@ -119,23 +139,15 @@ impl Blocks {
     /// Frees spare memory of the newest block: its segment is sealed.
     pub fn seal(&mut self) {
         if let Some(block) = self.blocks.back_mut() {
-            block.entries.shrink_to_fit();
-            block.expires.shrink_to_fit();
+            block.pages.shrink_to_fit();
         }
     }
 
     /// Enters a message of the newest segment; its sequence is above all others'.
     pub fn push(&mut self, seq: u64, place: &Place) {
-        let Some(block) = self.blocks.back_mut() else { return };
-        let ix = seq.saturating_sub(block.base) as usize;
-        if ix >= block.entries.len() {
-            if ix >= block.entries.capacity() {
-                // Growth by a quarter instead of doubling keeps the memory per message low.
-                block.entries.reserve_exact((ix + 1 - block.entries.len()).max(block.entries.len() / 4 + 64));
-            }
-            block.entries.resize(ix + 1, Entry::default());
+        if let Some(block) = self.blocks.back_mut() {
+            block.set(&mut self.pages, seq.saturating_sub(block.base) as usize, &Entry::of(place));
         }
-        block.set(ix, place);
     }
 
     /// Enters a message that was moved, in place of its old entry; returns that.
@@ -155,7 +167,7 @@ impl Blocks {
     pub fn get(&self, seq: u64) -> Option<Place> {
         if let Some(i) = self.block_of(seq) {
             let block = &self.blocks[i];
-            if let Some(place) = block.place((seq - block.base) as usize) {
+            if let Some(place) = block.place(&self.pages, (seq - block.base) as usize) {
                 return Some(place);
             }
         }
@@ -166,9 +178,7 @@ impl Blocks {
     pub fn remove(&mut self, seq: u64) -> Option<Place> {
         if let Some(i) = self.block_of(seq) {
             let block = &mut self.blocks[i];
-            let ix = (seq - block.base) as usize;
-            if let Some(place) = block.place(ix) {
-                block.entries[ix].size &= !LIVE;
+            if let Some(place) = block.take(&mut self.pages, (seq - block.base) as usize) {
                 return Some(place);
             }
         }
@@ -177,6 +187,8 @@ impl Blocks {
 
     /// Forgets a removed segment's table. Its live messages must have been moved.
     pub fn drop_segment(&mut self, segment: u64) {
+        let blocks = self.blocks.iter().filter(|b| b.segment == segment);
+        blocks.flat_map(|block| block.pages.iter().flatten()).for_each(|page| self.pages.free(*page));
         self.blocks.retain(|b| b.segment != segment);
     }
 
@@ -186,8 +198,8 @@ impl Blocks {
         let mut seqs: Vec<u64> =
             self.moved.iter().filter(|(_, p)| p.segment == segment).map(|(&s, _)| s).collect();
         for block in self.blocks.iter().filter(|b| b.segment == segment) {
-            let live = block.entries.iter().enumerate().filter(|(_, e)| e.size & LIVE != 0);
-            seqs.extend(live.map(|(i, _)| block.base + i as u64));
+            let live = (0..block.len).filter(|ix| block.place(&self.pages, *ix).is_some());
+            seqs.extend(live.map(|ix| block.base + ix as u64));
         }
         seqs.sort_unstable();
         seqs
@@ -208,7 +220,7 @@ impl Blocks {
                     return Err(seq - 1);
                 }
                 *budget -= 1;
-                if let Some(place) = block.place((seq - block.base) as usize) {
+                if let Some(place) = block.place(&self.pages, (seq - block.base) as usize) {
                     return Ok(Some((seq, place)));
                 }
                 seq += 1;
@@ -224,13 +236,8 @@ impl Blocks {
     /// Bytes of memory in use, about.
     #[must_use]
     pub fn memory(&self) -> usize {
-        let dense: usize = self
-            .blocks
-            .iter()
-            .map(|b| {
-                b.entries.capacity() * size_of::<Entry>() + b.expires.capacity() * size_of::<(u32, Wall)>()
-            })
-            .sum();
-        dense + self.moved.len() * (size_of::<Place>() + 16)
+        let tables: usize =
+            self.blocks.iter().map(|b| b.pages.capacity() * size_of::<Option<PageId>>()).sum();
+        tables + self.pages.memory() + self.moved.len() * (size_of::<Place>() + 16)
     }
 }

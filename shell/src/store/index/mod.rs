@@ -1,13 +1,15 @@
-//! The index of the log, in memory: logged messages by tenant and topic, where each lies, and which
+//! The index of the log: logged messages by tenant and topic, where each lies, and which
 //! segments still hold something that is needed.
 
 pub mod blocks;
+mod pages;
 pub mod ring;
 pub mod select;
+mod seqs;
 pub mod tenants;
 pub mod trim;
 
-use super::files::File;
+use super::files::{File, Files};
 use super::sidecar::SegmentIndex;
 use blocks::{Blocks, Place};
 use mast_core::ids::SessionUid;
@@ -93,6 +95,23 @@ impl Index {
             ages: VecDeque::new(),
             latest: (Wall(0), 0),
         }
+    }
+
+    /// Keeps about `bytes` of the entries in memory, and the rest in scratch files. Every version removes files with these
+    /// names when it opens the store.
+    pub(crate) fn limit_memory(&mut self, files: &Arc<dyn Files>, bytes: usize) {
+        self.blocks.pages.limit(Arc::clone(files), "spare-index-places", bytes / 4 * 3);
+        self.tenants.pages.limit(Arc::clone(files), "spare-index-topics", bytes / 4);
+    }
+
+    /// Whether some entries are only on disk.
+    pub(crate) fn has_spilled(&self) -> bool {
+        self.blocks.pages.has_spilled()
+    }
+
+    /// Whether entries were lost with a scratch file. Nothing may be read from the log or removed from it until a restart.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.blocks.pages.has_failed() || self.tenants.pages.has_failed()
     }
 
     /// Enters a message that has just been written.

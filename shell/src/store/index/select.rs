@@ -4,6 +4,7 @@
 
 use super::Index;
 use super::blocks::Place;
+use super::seqs::Seqs;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use mast_core::ids::SessionUid;
@@ -211,14 +212,14 @@ impl Wanted {
     ) -> Slice {
         let lists = self.narrow.iter().filter_map(|&(ix, generation, start)| {
             let topic = index.tenants.topic_at(ix).filter(|t| t.generation == generation)?;
-            Some((&topic.seqs, start.max(after)))
+            Some((index.tenants.seqs(topic), start.max(after)))
         });
-        let lists: Vec<(&VecDeque<u64>, u64)> =
-            lists.chain(self.spills(index).map(|list| (list, after))).collect();
+        let lists: Vec<(Seqs<'_>, u64)> =
+            lists.chain(self.spills(index).map(|newer| (Seqs { older: None, newer }, after))).collect();
         let mut heap = BinaryHeap::with_capacity(lists.len());
         for (i, (list, above)) in lists.iter().enumerate() {
-            let at = list.partition_point(|s| s <= above);
-            if let Some(&seq) = list.get(at).filter(|s| **s <= upto) {
+            let at = list.first_above(*above);
+            if let Some(seq) = list.get(at).filter(|s| *s <= upto) {
                 heap.push(Reverse((seq, i, at)));
             }
         }
@@ -228,7 +229,7 @@ impl Wanted {
                 return Slice::Budget(seq - 1);
             }
             left -= 1;
-            if let Some(&next) = lists[i].0.get(at + 1).filter(|s| **s <= upto) {
+            if let Some(next) = lists[i].0.get(at + 1).filter(|s| *s <= upto) {
                 heap.push(Reverse((next, i, at + 1)));
             }
             let Some(place) = index.blocks.get(seq) else { continue };

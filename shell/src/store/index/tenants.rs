@@ -1,5 +1,6 @@
 //! Tenants and topics of the index: for each topic the sequences of its logged messages.
 
+use super::seqs::{Older, PER_PAGE, SeqPages, Seqs};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use mast_core::ids::{SessionUid, TenantId};
@@ -29,8 +30,9 @@ pub struct Topic {
     pub name: Arc<str>,
     /// Grows each time the slot is reused.
     pub generation: u32,
-    /// Sequences of its messages, ascending.
+    /// Sequences of its newest messages, ascending. Not empty while it has any.
     pub seqs: VecDeque<u64>,
+    older: Option<Box<Older>>,
     unsorted: bool,
 }
 
@@ -78,6 +80,7 @@ pub struct Tenants {
     free: Vec<u32>,
     /// Sequences that all lists of topics have room for.
     room: usize,
+    pub(super) pages: SeqPages,
 }
 
 impl Tenants {
@@ -93,6 +96,7 @@ impl Tenants {
             topics: Vec::new(),
             free: Vec::new(),
             room: 0,
+            pages: SeqPages::default(),
         }
     }
 
@@ -211,6 +215,7 @@ impl Tenants {
                     name: name.clone(),
                     generation: 0,
                     seqs: VecDeque::new(),
+                    older: None,
                     unsorted: false,
                 };
                 self.topics.push(topic);
@@ -225,22 +230,38 @@ impl Tenants {
     /// Enters a message above all others.
     pub fn push(&mut self, slot: u32, name: &str, seq: u64) -> u32 {
         let ix = self.topic(slot, name);
-        self.room += push_lean(&mut self.topics[ix as usize].seqs, seq);
+        self.push_to(ix, seq);
         ix
     }
 
-    /// Enters a message while loading, in any order.
-    pub fn load(&mut self, topic: u32, seq: u64) {
-        let topic = &mut self.topics[topic as usize];
-        topic.unsorted |= topic.seqs.back().is_some_and(|&last| last > seq);
+    fn push_to(&mut self, ix: u32, seq: u64) {
+        let topic = &mut self.topics[ix as usize];
+        if topic.seqs.len() >= PER_PAGE {
+            topic.older.get_or_insert_default().take_page(&mut self.pages, &mut topic.seqs);
+        }
         self.room += push_lean(&mut topic.seqs, seq);
+    }
+
+    /// All sequences of a topic.
+    pub(super) fn seqs<'a>(&'a self, topic: &'a Topic) -> Seqs<'a> {
+        Seqs { older: topic.older.as_deref().map(|older| (older, &self.pages)), newer: &topic.seqs }
+    }
+
+    /// Enters a message while loading, in any order.
+    pub fn load(&mut self, ix: u32, seq: u64) {
+        let topic = &mut self.topics[ix as usize];
+        topic.unsorted |= topic.seqs.back().is_some_and(|&last| last > seq);
+        self.push_to(ix, seq);
     }
 
     /// Ends loading.
     pub fn settle(&mut self) {
-        for topic in self.topics.iter_mut().filter(|t| t.unsorted) {
-            topic.seqs.make_contiguous().sort_unstable();
-            topic.unsorted = false;
+        for ix in 0..self.topics.len() as u32 {
+            if std::mem::take(&mut self.topics[ix as usize].unsorted) {
+                let mut seqs = Vec::from_iter(std::iter::from_fn(|| self.pop(ix, u64::MAX)));
+                seqs.sort_unstable();
+                seqs.into_iter().for_each(|seq| self.push_to(ix, seq));
+            }
         }
         for tenant in &mut self.tenants {
             for list in tenant.spills.values_mut().chain([&mut tenant.spilled]) {
@@ -291,7 +312,12 @@ impl Tenants {
 
     /// Takes the oldest message of a topic if it is not above `floor`.
     pub fn pop(&mut self, ix: u32, floor: u64) -> Option<u64> {
-        let seqs = &mut self.topics[ix as usize].seqs;
+        let Topic { seqs, older, .. } = &mut self.topics[ix as usize];
+        if let Some(list) = older {
+            let popped = list.pop(&mut self.pages, floor);
+            older.take_if(|list| list.is_empty());
+            return popped;
+        }
         if seqs.front().is_some_and(|&s| s <= floor) { seqs.pop_front() } else { None }
     }
 
@@ -322,7 +348,7 @@ impl Tenants {
     /// Bytes of memory that the lists of sequences take.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.room * size_of::<u64>()
+        self.room * size_of::<u64>() + self.pages.memory()
     }
 }
 

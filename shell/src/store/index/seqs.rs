@@ -1,0 +1,94 @@
+//! The older sequences of a topic, in pages.
+
+use super::pages::{PageId, Pages};
+use std::collections::VecDeque;
+
+pub(super) const PER_PAGE: usize = 64;
+
+pub(super) type SeqPages = Pages<{ 8 * PER_PAGE }>;
+
+fn seq_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from_le_bytes(bytes.as_chunks().0[at])
+}
+
+/// Ascending sequences in whole pages, of which the first may be partly removed.
+#[derive(Debug, Default)]
+pub(super) struct Older {
+    /// Each with its last sequence.
+    pages: VecDeque<(u64, PageId)>,
+    /// Sequences that were removed from the first page.
+    removed: usize,
+    /// No sequence is below this, so that trimming rarely has to read a page in vain.
+    least: u64,
+}
+
+impl Older {
+    /// Moves [`PER_PAGE`] sequences from the front of `newer`.
+    pub fn take_page(&mut self, pages: &mut SeqPages, newer: &mut VecDeque<u64>) {
+        let page = pages.allocate();
+        self.pages.push_back((newer[PER_PAGE - 1], page));
+        pages.write(page, |bytes| {
+            bytes
+                .as_chunks_mut()
+                .0
+                .iter_mut()
+                .zip(newer.drain(..PER_PAGE))
+                .for_each(|(to, seq)| *to = seq.to_le_bytes());
+        });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pages.is_empty()
+    }
+
+    /// Removes the first sequence if it is not above `floor`.
+    pub fn pop(&mut self, pages: &mut SeqPages, floor: u64) -> Option<u64> {
+        let (_, page) = *self.pages.front().filter(|_| self.least <= floor)?;
+        self.least = pages.read(page, |bytes| seq_at(bytes, self.removed))?;
+        if self.least > floor {
+            return None;
+        }
+        self.removed = (self.removed + 1) % PER_PAGE;
+        if self.removed == 0 {
+            self.pages.pop_front();
+            pages.free(page);
+        }
+        Some(self.least)
+    }
+}
+
+/// A list of ascending sequences, for reading by position.
+#[derive(Clone, Copy)]
+pub(super) struct Seqs<'a> {
+    pub older: Option<(&'a Older, &'a SeqPages)>,
+    pub newer: &'a VecDeque<u64>,
+}
+
+impl Seqs<'_> {
+    fn older_len(&self) -> usize {
+        self.older.map_or(0, |(older, _)| older.pages.len() * PER_PAGE)
+    }
+
+    /// The position of the first sequence above `seq`.
+    pub fn first_above(&self, seq: u64) -> usize {
+        if let Some((older, pages)) = self.older {
+            let number = older.pages.partition_point(|(last, _)| *last <= seq);
+            if let Some((_, page)) = older.pages.get(number) {
+                let above =
+                    |bytes: &[u8]| bytes.as_chunks().0.partition_point(|raw| u64::from_le_bytes(*raw) <= seq);
+                return (number * PER_PAGE + pages.read(*page, |bytes| above(bytes)).unwrap_or(0))
+                    .max(older.removed);
+            }
+        }
+        self.older_len() + self.newer.partition_point(|listed| *listed <= seq)
+    }
+
+    pub fn get(&self, at: usize) -> Option<u64> {
+        match self.older.filter(|_| at < self.older_len()) {
+            Some((older, pages)) => {
+                pages.read(older.pages[at / PER_PAGE].1, |bytes| seq_at(bytes, at % PER_PAGE))
+            }
+            None => self.newer.get(at - self.older_len()).copied(),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Serves the retained messages that shards do not keep in memory.
+
+use super::record::{Record, decode};
+use super::shared::Shared;
+use super::state::{Changes, StoredRetained};
+use super::stats::add;
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+use mast_core::store::partitioned::Response;
+use mast_core::store::port::{LogEntry, ReadResult, Refusal, Restored};
+use mast_core::store::position::{Partition, Seq};
+use mast_core::store::retained::{Summaries, Summary};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A record of summaries ends at this size.
+const SUMMARY_BYTES: usize = 32 << 10;
+
+/// The retained messages that no checkpoint has yet, in sequence order.
+#[derive(Default)]
+pub(super) struct Recent(Mutex<VecDeque<(u64, Arc<Message>)>>);
+
+impl Recent {
+    pub fn of(changes: &Changes) -> Recent {
+        let mut messages = Vec::from_iter(changes.retained.values().flatten().cloned());
+        messages.sort_unstable_by_key(|(seq, _)| *seq);
+        Recent(Mutex::new(messages.into()))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(u64, Arc<Message>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn push(&self, seq: u64, message: &Arc<Message>) {
+        self.lock().push_back((seq, Arc::clone(message)));
+    }
+
+    /// A checkpoint covers everything up to `seq`.
+    pub fn forget(&self, seq: u64) {
+        let mut messages = self.lock();
+        let covered = messages.partition_point(|entry| entry.0 <= seq);
+        let newer = messages.split_off(covered);
+        let older = std::mem::replace(&mut *messages, newer);
+        // Freed without the lock.
+        drop(messages);
+        drop(older);
+    }
+
+    fn get(&self, seq: Seq) -> Option<(Seq, Arc<Message>)> {
+        let messages = self.lock();
+        messages
+            .binary_search_by_key(&seq.0, |entry| entry.0)
+            .ok()
+            .map(|at| (seq, Arc::clone(&messages[at].1)))
+    }
+}
+
+/// Responds to [`mast_core::store::partitioned::Query::Payloads`].
+pub(super) fn read(
+    shared: &Shared,
+    tenant: TenantId,
+    wanted: &[(Box<str>, Seq)],
+) -> Result<ReadResult, Refusal> {
+    let registry = shared.registry.load();
+    let name = registry.name(tenant).ok_or(Refusal::Unavailable)?;
+    // Memory first: a message leaves it only after a checkpoint has it.
+    let mut found = Vec::from_iter(wanted.iter().map(|(_, seq)| shared.recent_retained.get(*seq)));
+    let missing = found.iter_mut().zip(wanted).filter(|(found, _)| found.is_none());
+    match shared.checkpoint.retained((tenant, name), missing.map(|(found, (topic, _))| (&**topic, found))) {
+        Ok(0) => {}
+        Ok(damaged) => {
+            add(&shared.counters.damage, damaged);
+            shared.health().damaged =
+                Some(format!("{}: a retained message is damaged", shared.files.describe(super::state::FILE)));
+        }
+        Err(error) => {
+            shared.health().reason = Some(format!("reading retained messages: {error}"));
+            return Err(Refusal::Unavailable);
+        }
+    }
+    let entries = found.into_iter().flatten().map(|(seq, message)| LogEntry { seq, message, spilled: false });
+    Ok(Response::Retained { entries: entries.collect(), next: None }.into())
+}
+
+/// Collects the retained messages to restore: whole up to a limit, and as summaries beyond it.
+pub(super) struct Restoring {
+    room: usize,
+    whole: BTreeMap<(Box<str>, Box<str>), Restored>,
+    summaries: BTreeMap<Box<str>, Summaries>,
+    complete: Vec<Restored>,
+}
+
+impl Restoring {
+    pub fn new(limit: Option<usize>) -> Restoring {
+        Restoring {
+            room: limit.unwrap_or(usize::MAX),
+            whole: [].into(),
+            summaries: [].into(),
+            complete: Vec::new(),
+        }
+    }
+
+    pub fn add(&mut self, tenant: TenantId, stored: &StoredRetained) {
+        let Some(Record::Append(view)) = decode(&stored.body) else { return };
+        let (topic, seq) = (view.message.topic, Seq(stored.seq));
+        if let Some(room) =
+            self.room.checked_sub(stored.body.len() + size_of::<Restored>() + size_of::<Message>())
+        {
+            self.room = room;
+            let record =
+                Restored::Retained { partition: Partition(0), seq, message: view.to_message(tenant) };
+            self.whole.insert((stored.tenant.clone(), topic.into()), record);
+            return;
+        }
+        let summaries = self.summaries.entry(stored.tenant.clone()).or_default();
+        if summaries.push(&Summary { topic, seq, size: view.size(), expires: stored.expires }) > SUMMARY_BYTES
+        {
+            self.complete.push(std::mem::take(summaries).into_record(&stored.tenant));
+        }
+    }
+
+    pub fn finish(self) -> impl Iterator<Item = Restored> {
+        let rest = self.summaries.into_iter().map(|(tenant, summaries)| summaries.into_record(&tenant));
+        self.whole.into_values().chain(self.complete).chain(rest)
+    }
+}

@@ -1,0 +1,71 @@
+//! Edges of neighbouring format levels share a cluster. `cluster.max_format_level` makes an edge act as the older one.
+
+use crate::support::*;
+use mast_tests::nats::Servers;
+use mast_tests::{Api, Broker, Connect};
+
+const OLD: &str = "max_format_level = 2";
+
+fn level(edge: &Broker) -> Option<u64> {
+    Api::first(edge).get("/api/v1/cluster").ok()["format_level"].as_u64()
+}
+
+fn replace_in_config(edge: &Broker, old: &str, new: &str) {
+    let config = std::fs::read_to_string(edge.dir().join("mast.toml")).expect("a configuration");
+    edge.write("mast.toml", &config.replace(old, new));
+}
+
+#[test]
+fn the_level_rises_only_when_every_edge_supports_it() {
+    let servers = Servers::start(1);
+    let mut edges = ["first", "second"].map(|name| edge(&servers, name, 8, OLD));
+    let api = Api::first(&edges[0]);
+    subscribe_and_leave(&edges[1], "device", "t");
+    let mut sent = Vec::new();
+    let mut exchange = |edges: &[Broker; 2]| {
+        for (from, to) in [(0, 1), (1, 0)] {
+            let (mut reader, text) = (edges[to].client("reader"), sent.len().to_string());
+            reader.subscribe("t", 2);
+            edges[from].client("writer").publish("t", &text, 2);
+            assert_eq!(reader.message().text(), text);
+            sent.push(text);
+        }
+    };
+    // Upgrade one edge, roll it back, and upgrade it again.
+    for (old, new) in [(OLD, "# new"), ("# new", OLD), (OLD, "# new")] {
+        replace_in_config(&edges[0], old, new);
+        edges[0].restart();
+        exchange(&edges);
+        assert_eq!(level(&edges[0]), Some(2));
+    }
+    let refused = api.post("/api/v1/cluster/upgrade", &serde_json::json!({}));
+    refused.is(409, "old_edges");
+    assert_contains(&refused.text, &["second"]);
+
+    replace_in_config(&edges[1], OLD, "# new");
+    edges[1].restart();
+    assert_eq!(level(&edges[0]), Some(2));
+    api.run(&["cluster", "upgrade"]);
+    assert_eq!(level(&edges[0]), Some(3));
+    exchange(&edges);
+
+    assert!(edges[1].terminate().success());
+    replace_in_config(&edges[1], "# new", OLD);
+    edges[1].spawn();
+    assert!(!edges[1].wait_exit().success());
+    assert_contains(&edges[1].log(), &["format level 3"]);
+    let messages = Connect::v5("device").lasting().open(&edges[0]).messages(sent.len());
+    assert_eq!(Vec::from_iter(messages.iter().map(|message| message.text())), sent);
+}
+
+#[test]
+fn a_restore_needs_the_newest_level() {
+    let servers = Servers::start(1);
+    let mut old = edge(&servers, "old", 1, OLD);
+    sh(&old, "mast backup backup");
+    assert!(old.terminate().success());
+    replace_in_config(&old, OLD, "");
+    let (success, output) = try_sh(&old, "mast restore backup --force -c mast.toml --data-dir data");
+    assert!(!success);
+    assert_contains(&output, &["mast cluster upgrade", "nothing was written"]);
+}
