@@ -150,8 +150,9 @@ impl AllInOne {
         let Context { config, listeners, auth, metrics, health, admin: door } = context;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let shards = if config.node.shards == 0 { cores } else { config.node.shards }.min(1024) as u16;
-        let mailboxes: Vec<Arc<Mailbox>> =
-            (0..shards).map(|_| Arc::new(Mailbox::within(Budget::of(&config).share(16)))).collect();
+        let mailboxes: Vec<Arc<Mailbox>> = (0..shards)
+            .map(|_| Arc::new(Mailbox::within(Budget::of(&config).share(8 * u64::from(shards.max(2))))))
+            .collect();
         let (store_health, shards_health) = (health.register("store"), health.register("shards"));
         let (answers, told) = (Arc::new(Waiting::default()), Arc::new(Told::default()));
         let sinks = sinks_of(&mailboxes, AnswerSink(Arc::clone(&answers), Arc::clone(&told)));

@@ -373,6 +373,11 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
                 != (&new.admin.bind, &new.admin.token, new.admin.scheme()),
         ),
         ("store", old.store != new.store),
+        ("the caches sized from limits.memory_budget", old.limits.memory_budget != new.limits.memory_budget),
+        (
+            "mqtt.max_packet_size (increases, with a memory budget)",
+            old.limits.memory_budget > 0 && old.mqtt.max_packet_size < new.mqtt.max_packet_size,
+        ),
         ("record", old.record != new.record),
         ("cluster", old.cluster != fixed),
         ("the tenant list (removals)", old.tenants.iter().any(|name| !new.tenants.contains(name))),

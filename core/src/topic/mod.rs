@@ -4,6 +4,7 @@
 //! [`retained`] finds the topics that match a filter, [`interest`] answers coarsely and cheaply whether
 //! another shard could have a match at all. [`naive`] is the reference all of them are tested against.
 
+mod chunked;
 pub mod filter;
 mod hash;
 pub mod index;
@@ -16,6 +17,7 @@ pub mod retained;
 mod shapes;
 pub mod share;
 mod slab;
+mod sorted;
 mod text_table;
 mod trie;
 

@@ -1,29 +1,37 @@
 //! The retained messages of one tenant: found by topic name, and scanned by filter in resumable steps.
 //!
-//! Names are kept twice over one allocation: hashed, because a publisher replaces its retained message again
+//! Names are indexed twice: hashed, because a publisher replaces its retained message again
 //! and again, and in byte order for scans. In that order all names below a level are neighbours, so a scan
 //! jumps over what cannot match, and its place is nothing but a name: it survives any change of the
 //! index between two steps.
 
+use super::chunked::Chunked;
 use super::filter::{has_wildcard, is_dollar};
 use super::hash::Keyed;
-use super::slab::Slab;
+use super::slab::SlabIn;
+use super::sorted::Sorted;
 use super::text_table::TextTable;
 use crate::field::{Field, Sink, Source};
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::{Bound, ControlFlow};
+use core::cmp::Ordering::{Greater, Less};
+use core::ops::ControlFlow;
+
+type Entries<V> = SlabIn<Chunked<Option<(Arc<str>, V)>>>;
+
+fn name_at<V>(entries: &Entries<V>, at: u32) -> &str {
+    entries.get(at).as_ref().map_or("", |(name, _)| name)
+}
 
 /// Topic names and one value for each.
 #[derive(Clone, Debug)]
 pub struct RetainedIndex<V> {
     hash: Keyed,
     /// `None` only in vacant places.
-    entries: Slab<Option<(Arc<str>, V)>>,
+    entries: Entries<V>,
     by_hash: TextTable,
-    by_name: BTreeMap<Arc<str>, u32>,
+    by_name: Sorted,
     name_bytes: usize,
 }
 
@@ -41,11 +49,13 @@ impl<V: Field> Field for RetainedIndex<V> {
             hash,
             entries,
             by_hash,
-            by_name: BTreeMap::new(),
+            by_name: Sorted::default(),
             name_bytes: Field::take(from)?,
         };
-        for (at, entry) in (0..).zip(index.entries.places()) {
-            index.by_name.extend(entry.as_ref().map(|(name, _)| (Arc::clone(name), at)));
+        for (at, entry) in (0..).zip(index.entries.places().iter()) {
+            if let Some((name, _)) = entry {
+                index.by_name.insert(at, |other| name_at(&index.entries, other) < &**name);
+            }
         }
         Some(index)
     }
@@ -247,9 +257,9 @@ impl<V> RetainedIndex<V> {
     pub fn new(seed: u64) -> RetainedIndex<V> {
         RetainedIndex {
             hash: Keyed::new(seed),
-            entries: Slab::new(),
+            entries: SlabIn::new(),
             by_hash: TextTable::new(),
-            by_name: BTreeMap::new(),
+            by_name: Sorted::default(),
             name_bytes: 0,
         }
     }
@@ -269,10 +279,9 @@ impl<V> RetainedIndex<V> {
             let (_, old) = self.entries.get_mut(at).as_mut()?;
             return Some(core::mem::replace(old, value));
         }
-        let name: Arc<str> = Arc::from(topic);
-        let at = self.entries.add(Some((Arc::clone(&name), value)));
+        let at = self.entries.add(Some((Arc::from(topic), value)));
         self.by_hash.insert(hash, at);
-        self.by_name.insert(name, at);
+        self.by_name.insert(at, |other| name_at(&self.entries, other) < topic);
         self.name_bytes += topic.len();
         None
     }
@@ -282,7 +291,7 @@ impl<V> RetainedIndex<V> {
         let hash = self.hash.bytes(topic.as_bytes());
         let at = self.find(hash, topic)?;
         self.by_hash.remove(hash, at);
-        self.by_name.remove(topic);
+        self.by_name.remove(|other| name_at(&self.entries, other) < topic);
         self.name_bytes -= topic.len();
         self.entries.take(at).map(|(_, value)| value)
     }
@@ -296,13 +305,13 @@ impl<V> RetainedIndex<V> {
     /// Topics held.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.by_name.len()
+        self.entries.len()
     }
 
     /// True without any topic.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.by_name.is_empty()
+        self.len() == 0
     }
 
     /// Bytes of all names.
@@ -314,15 +323,14 @@ impl<V> RetainedIndex<V> {
     /// Estimated heap bytes, without what the values own and the allocator's overhead.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
-        // An `Arc<str>` has two counters before the text. B-tree nodes are two thirds full on average.
+        // An `Arc<str>` has two counters before the text.
         let names = self.name_bytes + self.len() * 2 * size_of::<usize>();
-        let tree = self.len() * size_of::<(Arc<str>, u32)>() * 3 / 2;
-        names + tree + self.entries.heap_bytes() + self.by_hash.heap_bytes()
+        names + self.by_name.heap_bytes() + self.entries.heap_bytes() + self.by_hash.heap_bytes()
     }
 
     /// All topics in byte order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
-        self.by_name.values().filter_map(|&at| self.entry(at)).map(|(name, value)| (&**name, value))
+        self.by_name.from(&|_| false).filter_map(|at| self.entry(at)).map(|(name, value)| (&**name, value))
     }
 
     /// Goes on with a scan: calls `each` for every match in byte order of the names, until it breaks
@@ -370,13 +378,14 @@ impl<V> RetainedIndex<V> {
         budget: &mut u32,
         each: &mut impl FnMut(&str, &V) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let from = cursor.at.as_str();
-        let from = if cursor.inclusive { Bound::Included(from) } else { Bound::Excluded(from) };
+        let (from, inclusive) = (cursor.at.as_str(), cursor.inclusive);
+        let tie = if inclusive { Greater } else { Less };
+        let names = self.by_name.from(&|at| name_at(&self.entries, at).cmp(from).then(tie).is_lt());
         // The last name visited, if that is further than `cursor.at`.
         let mut last = None;
         let mut passed = 0;
         let mut jumping = false;
-        for (name, &at) in self.by_name.range::<str, _>((from, Bound::Unbounded)) {
+        for (name, value) in names.filter_map(|at| self.entry(at)) {
             if *budget == 0 {
                 cursor.go_on_after(last);
                 return ControlFlow::Break(());
@@ -393,9 +402,7 @@ impl<V> RetainedIndex<V> {
             match judge(&cursor.filter, name, &mut cursor.at) {
                 Verdict::Match => {
                     last = Some(&**name);
-                    if let Some((name, value)) = self.entry(at)
-                        && each(name, value).is_break()
-                    {
+                    if each(name, value).is_break() {
                         cursor.go_on_after(last);
                         return ControlFlow::Break(());
                     }

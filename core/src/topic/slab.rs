@@ -2,62 +2,89 @@
 
 use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
+use core::ops::IndexMut;
 
-/// A vector whose vacant places are listed. A vacant place holds `T::default()`.
+/// Where a slab keeps its items.
+pub(super) trait Places: IndexMut<usize, Output: Default + Sized> {
+    const EMPTY: Self;
+    fn len(&self) -> usize;
+    fn capacity(&self) -> usize;
+    fn append(&mut self, item: Self::Output);
+}
+
+impl<T: Default> Places for Vec<T> {
+    const EMPTY: Vec<T> = Vec::new();
+
+    fn len(&self) -> usize {
+        self.len()
+    }
+
+    fn capacity(&self) -> usize {
+        self.capacity()
+    }
+
+    fn append(&mut self, item: T) {
+        // Doubling would waste a quarter of the memory on average; an eighth more costs eight moves of an
+        // item over its life.
+        if self.len() == self.capacity() && self.len() >= 1024 {
+            self.reserve_exact(self.len() / 8);
+        }
+        self.push(item);
+    }
+}
+
+/// A vector whose vacant places are listed. A vacant place holds its default.
 #[derive(Clone, Debug)]
-pub(super) struct Slab<T> {
-    items: Vec<T>,
+pub(super) struct SlabIn<P> {
+    items: P,
     free: Vec<u32>,
 }
 
-impl<T: Field> Field for Slab<T> {
+pub(super) type Slab<T> = SlabIn<Vec<T>>;
+
+impl<P: Field + Places> Field for SlabIn<P> {
     fn put(&self, out: &mut Sink) {
-        let Slab { items, free } = self;
+        let SlabIn { items, free } = self;
         items.put(out);
         free.put(out);
     }
-    fn take(from: &mut Source<'_>) -> Option<Slab<T>> {
-        let (items, free): (Vec<T>, Vec<u32>) = Field::take(from)?;
+    fn take(from: &mut Source<'_>) -> Option<SlabIn<P>> {
+        let (items, free): (P, Vec<u32>) = Field::take(from)?;
         let fits = free.len() <= items.len() && free.iter().all(|at| (*at as usize) < items.len());
-        fits.then_some(Slab { items, free })
+        fits.then_some(SlabIn { items, free })
     }
 }
 
-impl<T: Default> Slab<T> {
-    pub(super) const fn new() -> Slab<T> {
-        Slab { items: Vec::new(), free: Vec::new() }
+impl<P: Places> SlabIn<P> {
+    pub(super) const fn new() -> SlabIn<P> {
+        SlabIn { items: P::EMPTY, free: Vec::new() }
     }
 
     /// Stores `item` and returns its number. (2^32 items would be over 60 GB: not reached.)
-    pub(super) fn add(&mut self, item: T) -> u32 {
+    pub(super) fn add(&mut self, item: P::Output) -> u32 {
         if let Some(at) = self.free.pop() {
             self.items[at as usize] = item;
             return at;
         }
-        // Doubling would waste a quarter of the memory on average; an eighth more costs eight moves of an
-        // item over its life, and large blocks are remapped, not moved.
-        if self.items.len() == self.items.capacity() && self.items.len() >= 1024 {
-            self.items.reserve_exact(self.items.len() / 8);
-        }
-        self.items.push(item);
+        self.items.append(item);
         (self.items.len() - 1) as u32
     }
 
     /// Takes the item out of an occupied place. The memory goes back when the last item goes.
-    pub(super) fn take(&mut self, at: u32) -> T {
+    pub(super) fn take(&mut self, at: u32) -> P::Output {
         let item = core::mem::take(&mut self.items[at as usize]);
         self.free.push(at);
         if self.free.len() == self.items.len() {
-            *self = Slab::new();
+            *self = SlabIn::new();
         }
         item
     }
 
-    pub(super) fn get(&self, at: u32) -> &T {
+    pub(super) fn get(&self, at: u32) -> &P::Output {
         &self.items[at as usize]
     }
 
-    pub(super) fn get_mut(&mut self, at: u32) -> &mut T {
+    pub(super) fn get_mut(&mut self, at: u32) -> &mut P::Output {
         &mut self.items[at as usize]
     }
 
@@ -67,13 +94,13 @@ impl<T: Default> Slab<T> {
     }
 
     /// All places, the vacant ones with their default.
-    pub(super) fn places(&self) -> &[T] {
+    pub(super) fn places(&self) -> &P {
         &self.items
     }
 
     /// Bytes of the two vectors, without what the items own.
     pub(super) fn heap_bytes(&self) -> usize {
-        self.items.capacity() * size_of::<T>() + self.free.capacity() * size_of::<u32>()
+        self.items.capacity() * size_of::<P::Output>() + self.free.capacity() * size_of::<u32>()
     }
 }
 

@@ -106,6 +106,11 @@ fn take(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
 pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::new(format!("{}: {error}", args.file.display()));
     if args.file == Path::new("-") {
+        if args.access.json {
+            return Err(Failure::usage(
+                "--json needs a file name, because - writes the backup to standard output",
+            ));
+        }
         let totals = take(args, io::stdout().lock())?;
         io::stdout().flush().map_err(failed)?;
         eprintln!("mast: backup complete: {totals}");

@@ -166,7 +166,7 @@ pub struct ConfigArgs {
     /// Port of the plain MQTT listener. If no listeners are configured, only this one is opened.
     #[arg(long)]
     port: Option<u16>,
-    /// Number of shard threads; 0 means one per CPU core.
+    /// Number of shards; 0 means one per CPU core.
     #[arg(long)]
     shards: Option<String>,
     /// Minimum log level.

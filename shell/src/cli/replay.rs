@@ -15,7 +15,7 @@ use std::time::Duration;
 
 #[derive(Debug, clap::Args)]
 pub struct ReplayArgs {
-    /// Recording file written by `mast --record DIR` (one per shard thread). No other file is needed.
+    /// Recording file written by `mast --record DIR` (one per shard). No other file is needed.
     file: PathBuf,
     /// Stop at this time: seconds since the recording began, as shown in the trace.
     #[arg(long, value_name = "SECONDS")]

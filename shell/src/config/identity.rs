@@ -35,7 +35,7 @@ section! {
         password_file: Option<PathBuf> = "", Kind::Text;
         /// Access control list of this tenant, in place of `auth.acl_file`.
         acl_file: Option<PathBuf> = "", Kind::Text;
-        /// Whether its clients are spread over all shard threads or placed on one. "auto": spread if it is the
+        /// Whether its clients are spread over all shards or placed on one. "auto": spread if it is the
         /// default tenant or the only one. Changes require a restart.
         spread: Switch = "auto", Kind::Switch;
         /// In a cluster: this tenant's telemetry filters, in place of `cluster.telemetry`.

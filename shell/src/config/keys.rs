@@ -59,7 +59,7 @@ section! {
         name: Option<String> = "", Kind::Text;
         /// Directory of the store. Empty: the service manager's state directory, `/var/lib/mast` as root, else `$XDG_STATE_HOME/mast`.
         data_dir: Option<PathBuf> = "", Kind::Text;
-        /// Number of shard threads; 0 means one per CPU core.
+        /// Number of shards; 0 means one per CPU core.
         shards: usize = "0", Kind::Int { min: 0, max: 1024 };
         /// Run the shards on fewer threads while the load is low, which saves CPU time. Threads are added when one is 85 %
         /// busy and the machine has a free CPU. Changes require a restart.
@@ -306,7 +306,7 @@ section! {
     /// Records all input to the core for `mast replay` (docs/replay.md), from process startup. Use `mast record` to
     /// start and stop a recording at runtime.
     Record {
-        /// Directory for recordings, one per shard thread and process start. Empty: nothing is recorded at startup,
+        /// Directory for recordings, one per shard and process start. Empty: nothing is recorded at startup,
         /// and `mast record` writes to `recordings` in the data directory.
         dir: Option<PathBuf> = "", Kind::Text;
         /// Maximum total size of the recordings in the directory, including those of earlier runs. At the limit,

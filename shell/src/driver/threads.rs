@@ -17,7 +17,7 @@ const SHRINK_MICROS: u64 = 2_000_000;
 /// The kernel counts the machine's CPU time in ticks of 10 ms, so its load is measured over at least this long.
 const MACHINE_MICROS: u64 = 200_000;
 /// A CPU counts as taken if other processes use this much of it.
-const TAKEN_PERCENT: u64 = 30;
+const TAKEN_PERCENT: u64 = 20;
 
 /// A thread's CPU time in microseconds, and when it was read.
 #[derive(Debug, Default)]
@@ -52,6 +52,7 @@ pub(crate) struct Threads {
     total: Mutex<Sample>,
     /// The CPU time of other processes.
     others: Sample,
+    others_percent: AtomicU64,
 }
 
 /// Half of the usable CPUs are always claimed, so that busy neighbours cannot confine the broker to one.
@@ -66,7 +67,8 @@ impl Threads {
     pub fn new(count: usize, usable: usize) -> Threads {
         let threads = std::iter::repeat_with(Thread::default).take(count).collect();
         let (active, limit) = (AtomicUsize::new(1), AtomicUsize::new(limit(count, usable, 0, 0)));
-        Threads { threads, usable, active, limit, total: Mutex::default(), others: Sample::default() }
+        let (total, others, others_percent) = Default::default();
+        Threads { threads, usable, active, limit, total, others, others_percent }
     }
 
     /// Makes the calling thread available as thread `index`.
@@ -111,7 +113,9 @@ impl Threads {
         let (cpus, micros) = crate::obs::process::others_cpu().unwrap_or((self.usable, 0));
         let percent = self.others.advance(now, micros);
         // A sample from before the load began says nothing about now.
-        if elapsed < 2 * SHRINK_MICROS {
+        if elapsed < 2 * MACHINE_MICROS {
+            // The higher of two samples, because each is coarse.
+            let percent = percent.max(self.others_percent.swap(percent, Relaxed));
             self.limit.store(limit(self.threads.len(), self.usable, cpus, percent), Relaxed);
         }
     }
@@ -160,7 +164,7 @@ mod tests {
 
     #[test]
     fn threads_leave_taken_cpus_alone_but_claim_half() {
-        assert_eq!([0, 29, 30, 200].map(|others| limit(2, 2, 2, others)), [2, 2, 1, 1]);
+        assert_eq!([0, 19, 20, 200].map(|others| limit(2, 2, 2, others)), [2, 2, 1, 1]);
         assert_eq!([0, 250, 1600].map(|others| limit(16, 16, 16, others)), [16, 13, 8]);
         assert_eq!((limit(8, 4, 64, 3000), limit(2, 64, 64, 3000)), (4, 2));
     }

@@ -65,6 +65,9 @@ impl Offline {
         let (open, mut restored) = if config.cluster.role == Role::AllInOne {
             open_directory(config, &Machine, Clock::new(), &mut tenants, sinks).map_err(io::Error::other)?
         } else {
+            // A name of its own, in case the configured edge is running.
+            let name = format!("restore-{:08x}", entropy()? >> 32);
+            let config = &Config { node_name: name.clone(), ..config.clone() };
             let runtime =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
             let (metrics, health) = (Metrics::default(), Health::default());
@@ -76,8 +79,6 @@ impl Offline {
             });
             let (reached, guard) = started.map_err(io::Error::other)?;
             link = Some(Link(runtime, guard));
-            // A name of its own, in case the configured edge is running.
-            let name = format!("restore-{:08x}", entropy()? >> 32);
             node = Some(node_id(&name, entropy()?));
             let options = stream_options(config, &name, reached).map_err(io::Error::other)?;
             // Packs would change the order of sequences within a batch.

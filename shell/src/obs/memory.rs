@@ -15,6 +15,7 @@ use std::{
 
 // Linked also where another allocator is in use, which then has nothing to give back here.
 use mimalloc as _;
+use rustix::mm::{Advice, madvise};
 
 use super::{Metrics, process};
 use crate::config::Limits;
@@ -27,6 +28,8 @@ const FAST_HEADROOM: u64 = 128 << 20;
 const FAST_BEATS: u32 = 25;
 /// Threads are asked for their free memory at every so many fast beats.
 const GIVE_BACK_BEATS: u32 = 5;
+/// The shortest time between two calls of [`release_code`].
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The level in force. Acceptors and shards look at it.
 #[derive(Debug, Default)]
@@ -87,12 +90,23 @@ pub fn give_back() {
     unsafe { mi_collect(true) }
 }
 
+/// Unmaps the pages of the program's code. Most were needed only at startup; the rest return from the page cache when they run.
+#[expect(unsafe_code, reason = "madvise has no safe interface")]
+fn release_code() {
+    let Some(code) = process::mapping_of(release_code as *const () as usize) else { return };
+    // SAFETY: the mapping is read-only and comes from a file, so every page returns with the same content.
+    let released = unsafe { madvise(code.start as *mut _, code.len(), Advice::LinuxDontNeed) };
+    // It fails for locked memory, which is meant to stay.
+    released.unwrap_or_default();
+}
+
 /// Looks at the memory for as long as it is polled. `limits` gives those in force, `relieve` has shards give memory back,
 /// and cut connections if it is told to.
 pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve: impl Fn(bool)) {
     let (mut last, mut beat, mut settings, mut budget) = (0, 0, limits(), None);
     let (log_limit, started) =
         (super::log::RateLimited::new(Duration::from_secs(5), 4), tokio::time::Instant::now());
+    let mut released: Option<Duration> = None;
     loop {
         if beat == 0 {
             settings = limits();
@@ -107,6 +121,10 @@ pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve
             let level = pressure.set(percent, refuse, pause, settings.memory_cut_percent);
             let tight = level > 0 || percent >= TIGHT_PERCENT;
             fast = tight || budget.saturating_sub(used) < FAST_HEADROOM;
+            if tight && released.is_none_or(|at| started.elapsed() > at + RELEASE_INTERVAL) {
+                released = Some(started.elapsed());
+                release_code();
+            }
             if level > 0 && beat == 0 {
                 relieve(level == 3);
             }

@@ -15,6 +15,16 @@ pub fn register(metrics: &Metrics, node: &str) {
     });
 }
 
+/// The addresses of the read-only, executable file mapping that contains `address`.
+pub(super) fn mapping_of(address: usize) -> Option<std::ops::Range<usize>> {
+    std::fs::read_to_string("/proc/self/maps").ok()?.lines().find_map(|line| {
+        let (range, rest) = line.split_once(" r-xp ")?;
+        let (start, end) = range.split_once('-')?;
+        let range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
+        (rest.contains(" /") && range.contains(&address)).then_some(range)
+    })
+}
+
 /// What cannot be read is left out: a metric that is missing says more than a wrong zero.
 fn process(samples: &mut Samples) {
     if let Some(bytes) = status_bytes("VmSize:") {

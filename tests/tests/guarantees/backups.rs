@@ -3,7 +3,7 @@
 use crate::support::*;
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect, Property, Pub};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 const RESTORE: &str = "mast restore -c mast.toml --data-dir data";
@@ -59,11 +59,11 @@ fn until_end(client: &mut Client) -> Vec<Pub> {
 }
 
 /// Checks that each topic counts up from 0, and returns the number of messages of each.
-fn counted(messages: &[Pub]) -> BTreeMap<String, usize> {
+fn counted(client: &str, messages: &[Pub]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for message in messages {
         let next: &mut usize = counts.entry(message.topic.clone()).or_default();
-        assert_eq!(message.text(), next.to_string(), "on {}", message.topic);
+        assert_eq!(message.text(), next.to_string(), "{client}, {}", message.topic);
         *next += 1;
     }
     counts
@@ -92,7 +92,7 @@ fn a_backup_under_load_goes_from_a_node_to_a_cluster_and_back() {
     back.client("writer").publish("t/x/end", "end", 1);
     for (client, _, qos) in readers.into_iter().chain([("late", "", 1)]) {
         let messages = until_end(&mut Connect::v5(client).lasting().open(&back));
-        let counts = counted(&messages);
+        let counts = counted(client, &messages);
         let owed = if client == "late" { second.to_vec() } else { [first.clone(), second.clone()].concat() };
         assert_eq!(counts.len(), owed.len(), "{client}: {counts:?}");
         assert!(owed.iter().all(|(topic, count)| counts[topic] >= *count), "{client}: {counts:?} {owed:?}");
@@ -108,7 +108,7 @@ fn a_backup_under_load_goes_from_a_node_to_a_cluster_and_back() {
 #[test]
 fn sessions_resume_where_they_stopped_after_each_restore() {
     let servers = [Servers::start(1), Servers::start(1)];
-    let configs = [0, 1].map(|ix| edge_config(&servers[ix], "trim_interval = '500ms'"));
+    let configs = [0, 1].map(|ix| edge_config(&servers[ix], "trim_interval = '1s'"));
     let mut broker = Broker::start();
     let resume = |broker: &Broker, client: &str| {
         Connect::v5(client).lasting().prop(Property::ReceiveMaximum(1)).open(broker)
@@ -150,7 +150,13 @@ fn sessions_resume_where_they_stopped_after_each_restore() {
     broker.client("writer").publish("t/end", "end", 1);
     for ((client, ..), mut received) in steps.into_iter().zip(received) {
         received.extend(until_end(&mut resume(&broker, client)));
-        assert_eq!(Vec::from_iter(counted(&received).into_values()), [published / 5; 5], "{client}");
+        if client == "worker" {
+            // An unacknowledged QoS 1 message is sent to its member again, and also returns to the group.
+            let (mut seen, before) = (BTreeSet::new(), received.len());
+            received.retain(|message| seen.insert((message.topic.clone(), message.payload.clone())));
+            assert!(before - received.len() <= 8, "{before} messages");
+        }
+        assert_eq!(Vec::from_iter(counted(client, &received).into_values()), [published / 5; 5], "{client}");
     }
 }
 
@@ -173,17 +179,17 @@ fn fill_tenants(broker: &Broker, mark: &str) {
 fn a_tenants_backup_neither_holds_nor_changes_another_tenant() {
     let servers = [Servers::start(1), Servers::start(1)];
     let [one, other] = [0, 1].map(|ix| edge_config(&servers[ix], TENANTS));
-    for (from, to) in [(TENANTS, &*one), (&*other, TENANTS)] {
+    for (from, to, running) in [(TENANTS, &*one, "stop these edges"), (&*other, TENANTS, "in use")] {
         let (source, mut target) = (Broker::with(from), Broker::with(to));
         fill_tenants(&source, "source");
         fill_tenants(&target, "target");
         sh(&source, "mast backup --tenant acme backup; grep -q acme-source backup");
         assert_eq!(sh(&source, "grep -c bolt backup || true"), "0\n");
-        assert_contains(&try_sh(&source, "mast backup --tenant none other").1, &["none"]);
+        assert_contains(&try_sh(&source, "mast backup --tenant none other").1, &["no such tenant"]);
         assert!(!source.dir().join("other").exists());
 
         let restore = format!("{RESTORE} {}/backup", source.dir().display());
-        assert_contains(&try_sh(&target, &format!("{restore} --force")).1, &["nothing was written"]);
+        assert_contains(&try_sh(&target, &format!("{restore} --force")).1, &[running, "nothing was written"]);
         assert!(target.terminate().success());
         assert_contains(&try_sh(&target, &restore).1, &["--force", "nothing was written"]);
         sh(&target, &format!("{restore} --force"));
@@ -194,7 +200,7 @@ fn a_tenants_backup_neither_holds_nor_changes_another_tenant() {
             device.subscribe("#", 1);
             assert_eq!(device.message().text(), mark);
             device.assert_quiet();
-            let bans = sh(&target, &format!("mast ban list --tenant {tenant}"));
+            let bans = sh(&target, "mast ban list");
             assert_eq!(
                 (bans.matches(&format!("{tenant}-")).count(), bans.contains(mark)),
                 (1, true),

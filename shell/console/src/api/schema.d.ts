@@ -64,6 +64,22 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/backup": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["backup"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/bans": {
         parameters: {
             query?: never;
@@ -186,6 +202,22 @@ export interface paths {
         get?: never;
         put?: never;
         post: operations["rebalance"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/cluster/upgrade": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["upgrade"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1042,6 +1074,9 @@ export interface components {
                 [key: string]: unknown;
             };
         };
+        BackupRequest: {
+            tenant?: string | null;
+        };
         BanView: {
             address?: string | null;
             client_id?: string | null;
@@ -1063,11 +1098,13 @@ export interface components {
             dropped: number;
         };
         ClusterView: {
+            format_level: number;
             nodes: components["schemas"]["NodeView"][];
             partitions: number;
             problems: string[];
             stream?: null | components["schemas"]["StreamView"];
             streams: components["schemas"]["StreamView"][];
+            supported_format_level: number;
         };
         ConnectionView: {
             address: string;
@@ -1850,6 +1887,9 @@ export interface components {
             running: boolean;
             until?: number | null;
         };
+        Upgraded: {
+            format_level: number;
+        };
         Usage: {
             connections: number;
             delivered: number;
@@ -2043,6 +2083,37 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    backup: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": null | components["schemas"]["BackupRequest"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/octet-stream": unknown;
+                };
             };
         };
     };
@@ -2358,6 +2429,33 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Rebalancing"];
+                };
+            };
+        };
+    };
+    upgrade: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Upgraded"];
                 };
             };
         };
