@@ -44,4 +44,4 @@ mod session;
 mod subscribe;
 
 #[doc(hidden)]
-pub use session::{import, transfer};
+pub use session::{import, retained_summary, transfer};

@@ -4,6 +4,7 @@ use crate::ask::{
     Answer, ConnectionInfo, LOOKED_AT, NAMES_LOOKED_AT, SessionFilter, SessionInfo, SubscriptionInfo,
 };
 use crate::ids::{SessionId, TenantId};
+use crate::message::Message;
 use crate::quota::Quotas;
 use crate::session::Session;
 use crate::session::pages;
@@ -13,10 +14,11 @@ use crate::shard::context::Context;
 use crate::shard::input::Effect;
 use crate::shard::ops::Op;
 use crate::store::partitioned::Measured;
-use crate::store::port::ReadResult;
+use crate::store::port::{CommitResult, ReadResult, Refusal};
 use crate::subscribe::payloads::{Entries, Receiver};
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{Bound, ControlFlow};
 
@@ -161,4 +163,18 @@ pub(super) fn list_retained(
     });
     entries.send(cx, tenant, Receiver::Admin { token, next: (step == ScanStep::More).then_some(cursor) });
     None
+}
+
+impl Context {
+    /// Responds with a page of retained messages, or `None` if the store could not read it.
+    pub(crate) fn answer_retained(
+        &mut self,
+        token: u64,
+        page: Option<Vec<Arc<Message>>>,
+        next: Option<Box<RetainedCursor>>,
+    ) {
+        let failed = Answer::Failed(CommitResult::Refused(Refusal::Unavailable));
+        let answer = page.map_or(failed, |messages| Answer::Retained { messages, next });
+        self.effects.push(Effect::Answer { token, answer });
+    }
 }

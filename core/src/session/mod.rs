@@ -18,6 +18,7 @@ pub(crate) mod reads;
 pub(crate) mod record;
 pub(crate) mod replays;
 pub(crate) mod restore;
+pub mod retained_summary;
 pub(crate) mod rights;
 pub(crate) mod sharing;
 pub mod transfer;

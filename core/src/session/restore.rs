@@ -12,6 +12,7 @@ use crate::session::outflow::{Inflight, Stage};
 use crate::session::record::{
     CursorRecord, FilterRecord, SessionRecord, decode_watermark, inbound_tail, parse_inbound_tail,
 };
+use crate::session::retained_summary::{Summary, summaries};
 use crate::session::rights;
 use crate::session::sharing;
 use crate::session::{Away, Session, Subscription};
@@ -23,7 +24,6 @@ use crate::shard::{EMBEDDED, Shard};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommittedRecord, Durability, Expect, Restored, Write};
 use crate::store::position::{Position, Seq};
-use crate::store::retained::Summary;
 use crate::tenant::limits::Row;
 use crate::tenant::mount::Mount;
 use crate::topic;
@@ -115,7 +115,7 @@ impl Shard {
             // Of a tenant that this node does not serve now, or of none: left alone.
             return Some(());
         };
-        if let Some(summaries) = crate::store::retained::summaries(key, value) {
+        if let Some(summaries) = summaries(key, value) {
             let at_home = self.cx.home(tenant) == self.cx.me;
             let state = self.cx.tenant(tenant)?;
             for Summary { topic, seq, size, expires } in summaries.take_while(|_| at_home) {

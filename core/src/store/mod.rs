@@ -9,8 +9,6 @@ pub mod key;
 pub mod partitioned;
 pub mod port;
 pub mod position;
-#[doc(hidden)]
-pub mod retained;
 
 // Released path.
 pub use crate::session::record::rewritten;

@@ -1,15 +1,13 @@
 //! Completes a page of retained messages with those that only the store has, and sends it.
 
-use crate::ask::Answer;
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::message::Message;
 use crate::shard::context::Context;
-use crate::shard::input::Effect;
 use crate::shard::ops::Op;
 use crate::shard::peer::PeerMsg;
 use crate::shard::tenants::Retained;
 use crate::store::partitioned::{Query, Response};
-use crate::store::port::{ReadResult, Refusal};
+use crate::store::port::ReadResult;
 use crate::store::position::Seq;
 use crate::topic::RetainedCursor;
 use alloc::boxed::Box;
@@ -89,8 +87,7 @@ impl Page {
         if let Some(Response::Retained { entries, .. }) = result.into_response() {
             self.finish(cx, entries.into_iter().map(|entry| (entry.seq, entry.message)).collect());
         } else if let Receiver::Admin { token, .. } = self.receiver {
-            let answer = Answer::Failed(crate::store::port::CommitResult::Refused(Refusal::Unavailable));
-            cx.effects.push(Effect::Answer { token, answer });
+            cx.answer_retained(token, None, None);
         } else if cx.serves(self.tenant) {
             cx.arm_retry();
             return Some(self);
@@ -129,9 +126,7 @@ impl Page {
                 cx.send(shard, PeerMsg::RetainedGot { session, entries: entries.collect() });
             }
             Receiver::Admin { token, next } => {
-                let answer =
-                    Answer::Retained { messages: entries.map(|(_, message)| message).collect(), next };
-                cx.effects.push(Effect::Answer { token, answer });
+                cx.answer_retained(token, Some(entries.map(|(_, message)| message).collect()), next);
             }
         }
     }

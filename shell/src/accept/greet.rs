@@ -96,7 +96,20 @@ impl Greeter {
         let opened = place(&self.opened);
         match config.listeners.iter().find(|l| place(l) == opened) {
             Some(listener) if *listener != *self.opened => Arc::new(listener.clone()),
-            Some(_) | None => Arc::clone(&self.opened),
+            Some(_) => Arc::clone(&self.opened),
+            None => self.until_restart(config),
+        }
+    }
+
+    /// A new address needs a restart, but an end of anonymous access must not wait for it.
+    fn until_restart(&self, config: &Config) -> Arc<Listener> {
+        let opened = &self.opened;
+        let kind = |l: &Listener| (l.tls.is_some(), l.ws.is_some());
+        match config.listeners.iter().find(|l| l.name == opened.name && kind(l) == kind(opened)) {
+            Some(new) if opened.allow_anonymous && !new.allow_anonymous => {
+                Arc::new(Listener { endpoint: opened.endpoint.clone(), ..new.clone() })
+            }
+            Some(_) | None => Arc::clone(opened),
         }
     }
 

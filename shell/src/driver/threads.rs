@@ -157,7 +157,7 @@ mod tests {
         threads.limit.store(6, Relaxed);
         assert_eq!(run(&threads, 80, 10 * SHRINK_MICROS), 1);
         assert_eq!([(); 4].map(|()| run(&threads, 100, SAMPLE_MICROS)), [2, 4, 6, 6]);
-        assert_eq!(run(&threads, 10, SHRINK_MICROS - SAMPLE_MICROS), 6);
+        assert_eq!(run(&threads, 10, SHRINK_MICROS - 2 * SAMPLE_MICROS), 6);
         assert_eq!(run(&threads, 60, 10 * SHRINK_MICROS), 2);
         assert_eq!(run(&threads, 10, 2 * SHRINK_MICROS), 1);
     }

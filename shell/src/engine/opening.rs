@@ -6,7 +6,7 @@ use crate::admin::state::State;
 use crate::config::Config;
 use crate::driver::clock::Clock;
 use crate::nats::NatsStore;
-use crate::obs::budget::Budget;
+use crate::obs::{budget::Budget, memory};
 use crate::platform::{Platform, RunningStore};
 use crate::store::{AdminRecord, Sink, StoreHandle, StoreOptions, TenantsOf};
 use mast_core::store::port::Restored;
@@ -115,5 +115,8 @@ pub(super) fn open_directory(
     let dir = config.data_dir.join("store");
     let opened = platform.open_store(&dir, options, tenants, sinks);
     let (store, restored) = opened.map_err(|e| format!("store {}: {e}", dir.display()))?;
+    // Makes room for what the shards are about to restore.
+    memory::give_back();
+    memory::release_code();
     Ok((OpenStore::Own(store), restored))
 }

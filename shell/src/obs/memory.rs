@@ -28,7 +28,7 @@ const FAST_HEADROOM: u64 = 128 << 20;
 const FAST_BEATS: u32 = 25;
 /// Threads are asked for their free memory at every so many fast beats.
 const GIVE_BACK_BEATS: u32 = 5;
-/// The shortest time between two calls of [`release_code`].
+/// The time between two calls of [`release_code`] while no threshold is reached.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The level in force. Acceptors and shards look at it.
@@ -92,7 +92,7 @@ pub fn give_back() {
 
 /// Unmaps the pages of the program's code. Most were needed only at startup; the rest return from the page cache when they run.
 #[expect(unsafe_code, reason = "madvise has no safe interface")]
-fn release_code() {
+pub(crate) fn release_code() {
     let Some(code) = process::mapping_of(release_code as *const () as usize) else { return };
     // SAFETY: the mapping is read-only and comes from a file, so every page returns with the same content.
     let released = unsafe { madvise(code.start as *mut _, code.len(), Advice::LinuxDontNeed) };
@@ -116,15 +116,20 @@ pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve
         // Without /proc nothing is known, so nothing is held back.
         if let (Some(budget @ 1..), Some(used)) = (budget, process::resident_bytes()) {
             pressure.budget.store(budget, Ordering::Relaxed);
-            let percent = used.saturating_mul(100) / budget;
+            let mut percent = used.saturating_mul(100) / budget;
             let (refuse, pause) = (settings.memory_refuse_percent, settings.memory_pause_percent);
+            let due = released.is_none_or(|at| started.elapsed() > at + RELEASE_INTERVAL);
+            if percent >= u64::from(refuse) || percent >= TIGHT_PERCENT && due {
+                released = Some(started.elapsed());
+                release_code();
+                // The kernel maps code in large pieces, which are no reason to refuse a client.
+                if percent < u64::from(pause) {
+                    percent = process::resident_bytes().unwrap_or(used).saturating_mul(100) / budget;
+                }
+            }
             let level = pressure.set(percent, refuse, pause, settings.memory_cut_percent);
             let tight = level > 0 || percent >= TIGHT_PERCENT;
             fast = tight || budget.saturating_sub(used) < FAST_HEADROOM;
-            if tight && released.is_none_or(|at| started.elapsed() > at + RELEASE_INTERVAL) {
-                released = Some(started.elapsed());
-                release_code();
-            }
             if level > 0 && beat == 0 {
                 relieve(level == 3);
             }

@@ -6,10 +6,10 @@ use super::state::{Changes, StoredRetained};
 use super::stats::add;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
+use mast_core::retained_summary::{Summaries, Summary};
 use mast_core::store::partitioned::Response;
 use mast_core::store::port::{LogEntry, ReadResult, Refusal, Restored};
 use mast_core::store::position::{Partition, Seq};
-use mast_core::store::retained::{Summaries, Summary};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

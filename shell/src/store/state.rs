@@ -144,6 +144,13 @@ pub struct State {
     suspect: bool,
 }
 
+/// Readers may keep their handles, but the file must be closed before another store opens it.
+impl Drop for State {
+    fn drop(&mut self) {
+        self.db.set(None);
+    }
+}
+
 fn io_error(files: &dyn Files, name: &str, what: &'static str, source: io::Error) -> StoreError {
     StoreError::Io { place: files.describe(name), what, source }
 }

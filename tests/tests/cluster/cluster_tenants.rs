@@ -183,8 +183,11 @@ fn who_gets_a_name_behind_an_edges_back_gets_nothing_of_its_former_tenant() {
     assert_eq!(new.message().text(), "new");
     edges[0].freeze_children(Signal::CONT);
 
-    former.waiting();
-    former.expect_end_any(&[Reason::ADMINISTRATIVE_ACTION.0, Reason::SESSION_TAKEN_OVER.0]);
+    // Its own tenant's last messages may arrive until the end.
+    let mut seen = former.expect_closed();
+    let reason = seen.pop().expect("a DISCONNECT").reason();
+    assert!([Reason::ADMINISTRATIVE_ACTION.0, Reason::SESSION_TAKEN_OVER.0].contains(&reason), "{reason}");
+    assert!(seen.iter().all(|packet| packet.publish().text() == "old"), "{seen:?}");
     edges[0].until("the new user at the other edge", || {
         Connect::v5("early").login("eve", "pw").attempt(&edges[0]).1.reason() == 0
     });

@@ -125,3 +125,13 @@ fn refused_logins_are_logged_and_listed_with_client_user_and_cause() {
         assert_contains(&text, &["pump-7", "u0", "wrong password", "pump-8", "u1", "limit is reached"]);
     }
 }
+
+#[test]
+fn anonymous_access_ends_on_reload_although_a_new_address_needs_a_restart() {
+    let broker = Broker::start();
+    broker.add_user("ann", "pw");
+    broker.configure("[auth]\npassword_file = '{dir}/users'\n[listener.main]\nbind = ['{ip}']\nport = 1999");
+    assert!(broker.reload());
+    assert_ne!(Connect::v5("anonymous").attempt(&broker).1.reason(), 0);
+    assert_eq!(login(&broker, "ann", "pw"), 0);
+}

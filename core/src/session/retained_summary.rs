@@ -1,9 +1,9 @@
 //! Retained messages whose payloads stay in a single node's store. This is an interface between mast's own crates.
 
-use super::key::{Key, Space};
-use super::port::Restored;
-use super::position::Seq;
 use crate::raw::{In, Out};
+use crate::store::key::{Key, Space};
+use crate::store::port::Restored;
+use crate::store::position::Seq;
 use crate::time::Wall;
 use alloc::vec::Vec;
 
