@@ -21,7 +21,8 @@ async function loadCluster(): Promise<Schemas["ClusterView"]> {
   try {
     return await bodyOf(api.GET("/cluster"));
   } catch (error) {
-    if (hasCode(error, "no_cluster")) return { nodes: [], problems: [], streams: [], partitions: 0 };
+    if (hasCode(error, "no_cluster"))
+      return { nodes: [], problems: [], streams: [], partitions: 0, format_level: 0, supported_format_level: 0 };
     throw error;
   }
 }
