@@ -51,8 +51,13 @@ pub(super) fn open_parts(
     let opened = open::open(&files, &options, &mut tell, shards, &counters)?;
     let head = opened.link.base - 1;
     let sinks = sinks.into_iter().map(|sink| Mutex::new(SinkState { sink, announced: head })).collect();
-    let health =
-        StoreHealth { writable: true, unknown_tenants: opened.unknown.clone(), ..StoreHealth::default() };
+    let health = StoreHealth {
+        writable: true,
+        unknown_tenants: opened.unknown.clone(),
+        // The keeper's first measurement comes later, and 0 would raise the disk alarm.
+        free_bytes: files.free_bytes().unwrap_or_default(),
+        ..StoreHealth::default()
+    };
     let shared = Arc::new(Shared {
         queue: Queue::new(options.queue_count, options.queue_bytes).congested_at(options.congestion_bytes),
         reads: ReadQueue::default(),

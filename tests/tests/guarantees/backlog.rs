@@ -49,3 +49,12 @@ fn the_session_list_shows_what_each_session_is_owed() {
         }
     }
 }
+
+#[test]
+fn a_backlog_right_after_the_start_raises_no_false_disk_alarm() {
+    let broker = Broker::start();
+    subscribe_and_leave(&broker, "device", "t");
+    broker.client("writer").publish("t", "x", 1);
+    let alarms = Api::first(&broker).get("/api/v1/alarms").text;
+    assert!(!alarms.contains("has 0 MiB"), "{alarms}");
+}
