@@ -155,7 +155,16 @@ impl Backup {
             return refuse(format!("a {kind} in the backup has the ID of one outside its tenant"));
         }
         match if force { None } else { self.existing_data(target, objects)? } {
-            Some(data) => refuse(format!("{data}; pass --force to replace it")),
+            Some(data) => {
+                let scope = self
+                    .manifest
+                    .tenant
+                    .as_ref()
+                    .map_or("every tenant".to_owned(), |name| format!("tenant {name}"));
+                refuse(format!(
+                    "{data}; --force deletes all data of {scope} in the target, and then restores"
+                ))
+            }
             None => Ok(()),
         }
     }

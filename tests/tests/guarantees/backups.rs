@@ -191,7 +191,10 @@ fn a_tenants_backup_neither_holds_nor_changes_another_tenant() {
         let restore = format!("{RESTORE} {}/backup", source.dir().display());
         assert_contains(&try_sh(&target, &format!("{restore} --force")).1, &[running, "nothing was written"]);
         assert!(target.terminate().success());
-        assert_contains(&try_sh(&target, &restore).1, &["--force", "nothing was written"]);
+        assert_contains(
+            &try_sh(&target, &restore).1,
+            &["--force deletes all data of tenant acme", "nothing was written"],
+        );
         sh(&target, &format!("{restore} --force"));
         target.launch();
         for (port, tenant, mark) in [(18831, "acme", "acme-source"), (18832, "bolt", "bolt-target")] {
@@ -251,7 +254,10 @@ fn a_stopped_node_is_backed_up_and_only_force_replaces_data() {
     broker.launch();
     broker.client("writer").retain("t", "replaced", 1);
     assert!(broker.terminate().success());
-    assert_contains(&try_sh(&broker, &format!("{RESTORE} backup")).1, &["--force", "nothing was written"]);
+    assert_contains(
+        &try_sh(&broker, &format!("{RESTORE} backup")).1,
+        &["--force deletes all data of every tenant", "nothing was written"],
+    );
     sh(&broker, &format!("{RESTORE} backup --force"));
     broker.launch();
     let mut device = Connect::v5("device").lasting().open(&broker);
