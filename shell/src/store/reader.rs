@@ -25,6 +25,8 @@ const MARGIN: usize = 256;
 const RUN_BYTES: usize = 256 << 10;
 /// ... if no more than this lies between them.
 const RUN_GAP: u64 = 16 << 10;
+/// Continuous trimming must not hold a reader forever. After a failure, the session keeps its whole backlog.
+const BOUND_ATTEMPTS: u32 = 3;
 
 /// Answers one request, and delivers the answer.
 pub fn serve(shared: &Shared, request: ReadRequest) {
@@ -34,7 +36,9 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
     let result = match read {
         Read::Log(read) => log(shared, &read, announced),
         Read::At { seqs, .. } => at(shared, &seqs),
-        Read::Bound { read, max_count, max_bytes } => bound(shared, &read, announced, max_count, max_bytes),
+        Read::Bound { read, max_count, max_bytes } => (0..BOUND_ATTEMPTS)
+            .find_map(|_| bound(shared, &read, announced, max_count, max_bytes).transpose())
+            .unwrap_or(Err(Refusal::Unavailable)),
         Read::Partitioned(query) => match &*query {
             Query::Payloads { tenant, wanted } => super::retained::read(shared, *tenant, wanted),
             _ => Err(Refusal::Unavailable),
@@ -148,7 +152,7 @@ fn bound(
     announced: u64,
     max_count: u64,
     max_bytes: u64,
-) -> Result<ReadResult, Refusal> {
+) -> Result<Option<ReadResult>, Refusal> {
     let trimmed = || {
         let index = shared.index();
         index.tenants.slot_of(read.tenant).map(|slot| index.tenants.trimmed(slot).max(read.after.0))
@@ -170,11 +174,11 @@ fn bound(
         })?;
         // Trimming between the passes would move the cut beyond what the limit requires.
         if trimmed() != before {
-            return bound(shared, read, announced, max_count, max_bytes);
+            return Ok(None);
         }
     }
     let (kept, kept_bytes, upto) = (left, total, Seq(announced));
-    Ok(ReadResult::Bound { floor: Seq(floor), dropped, dropped_bytes, kept, kept_bytes, upto })
+    Ok(Some(ReadResult::Bound { floor: Seq(floor), dropped, dropped_bytes, kept, kept_bytes, upto }))
 }
 
 /// Bodies loaded, and what turned out to be damaged.
