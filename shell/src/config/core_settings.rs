@@ -34,11 +34,7 @@ pub fn settings_of(config: &Config) -> Settings {
         max_packet: mqtt.max_packet_size,
         receive_maximum: mqtt.receive_maximum,
         max_inflight_out: mqtt.max_inflight,
-        max_inflight_clean: if is_default(Mqtt::KEYS, "max_inflight", Value::Int(mqtt.max_inflight.into())) {
-            512
-        } else {
-            0
-        },
+        max_inflight_clean: mqtt.max_inflight_clean,
         retained_memory: u64::MAX,
         max_qos: QoS::from_bits(mqtt.max_qos).unwrap_or(QoS::ExactlyOnce),
         retain_available: mqtt.retain_available,

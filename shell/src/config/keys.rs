@@ -188,9 +188,10 @@ section! {
         max_packet_size: u32 = "4MiB", Kind::Size { min: 128, max: 268_435_460 };
         /// Maximum unacknowledged QoS 1 and 2 messages from a client.
         receive_maximum: u16 = "64", Kind::Int { min: 1, max: 65_535 };
-        /// Maximum unacknowledged QoS 1 and 2 messages to a client; the client may request fewer. Left at its default,
-        /// the maximum is 512 for a session that ends with its connection.
+        /// Maximum unacknowledged QoS 1 and 2 messages to a client; the client may request fewer.
         max_inflight: u16 = "64", Kind::Int { min: 1, max: 65_535 };
+        /// A higher maximum for sessions that end with their connection, which saves CPU time in a fan-in; 0 means none.
+        max_inflight_clean: u16 = "0", Kind::Int { min: 0, max: 65_535 };
         /// Highest QoS offered.
         max_qos: u8 = "2", Kind::Int { min: 0, max: 2 };
         /// Maximum inbound topic aliases per client.

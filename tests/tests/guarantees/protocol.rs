@@ -143,3 +143,19 @@ fn the_sys_tree_has_mosquittos_topics_for_each_tenant() {
         });
     }
 }
+
+#[test]
+fn only_its_own_key_raises_the_window_of_clean_sessions() {
+    for (key, clean) in [("max_inflight = 64", 64), ("max_inflight_clean = 100", 100)] {
+        let broker = Broker::with(&format!("[mqtt]\n{key}"));
+        for (connect, window) in [(Connect::v5("clean"), clean), (Connect::v5("persistent").lasting(), 64)] {
+            let mut reader = connect.open(&broker);
+            reader.subscribe("t", 1);
+            crate::support::publish_many(&mut broker.client("writer"), 120, |_, id| {
+                crate::support::publish("t", id, "x")
+            });
+            (0..window).for_each(|_| drop(reader.expect_publish()));
+            reader.assert_quiet();
+        }
+    }
+}

@@ -138,16 +138,14 @@ fn h09_windows_are_bounded_in_both_directions() {
         c.send_publish(&Out { topic: "t", payload: b"x", qos: 2, ..Out::default() });
     }
     c.expect_end(0x93);
-    for (connect, window) in [(Connect::v5("clean"), 512), (Connect::v5("persistent").lasting(), 64)] {
-        let mut c = connect.prop(Property::ReceiveMaximum(65_535)).open(&broker);
-        c.subscribe("t", 1);
-        let mut p = broker.client("p");
-        for n in 0..window + 16 {
-            p.publish("t", n.to_string(), 1);
-        }
-        (0..window).for_each(|n| assert_eq!(c.expect_publish().text(), n.to_string()));
-        c.assert_quiet();
+    let mut c = Connect::v5("c").prop(Property::ReceiveMaximum(65_535)).open(&broker);
+    c.subscribe("t", 1);
+    let mut p = broker.client("p");
+    for n in 0..80 {
+        p.publish("t", n.to_string(), 1);
     }
+    c.assert_quiet_but_publishes();
+    assert_eq!(c.waiting().len(), 64);
 }
 
 #[test]
