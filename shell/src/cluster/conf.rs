@@ -137,8 +137,9 @@ pub fn edge(config: &Config, credentials: &Credentials, run: u64) -> String {
     let name = format!("edge-{}-{run:08x}", server_name(config));
     let mut text = common(config, credentials, &name, "");
     let cores = urls("nats-leaf", credentials, User::Leaf, &config.cluster.leaf_addresses());
+    // The server reconnects only after its last write has ended. By default, a write to a silent core blocks twice for 10 s.
     text += &format!(
-        "leafnodes {{\n  reconnect: 1s\n  remotes: [ {{ urls: {cores}, account: MAST\n{} }} ]\n}}\n",
+        "leafnodes {{\n  reconnect: 1s, write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, account: MAST\n{} }} ]\n}}\n",
         tls(&config.cluster)
     );
     text

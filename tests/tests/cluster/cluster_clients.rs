@@ -7,6 +7,8 @@ use mast_tests::cluster_kill::{FAILURES, Failure, run};
 use mast_tests::{Broker, Client, Connect, Reason, SubOptions};
 use rustix::process::Signal;
 use serde_json::json;
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
 
 fn text(client: &mut Client) -> String {
     client.message().text().to_owned()
@@ -209,4 +211,26 @@ fn a_leaders_death_disconnects_nobody() {
 #[test]
 fn as_root_members_that_are_cut_off_lose_double_and_reorder_nothing() {
     failures_break_nothing(true);
+}
+
+#[test]
+fn as_root_an_edge_with_unsent_data_leaves_a_silent_core() {
+    /// Less than two of nats-server's default write deadlines.
+    const RECONNECT_TIMEOUT: Duration = Duration::from_secs(19);
+    let cluster = Cluster::in_network();
+    let edge = &cluster.edges[0];
+    let (mut client, mut reader) = (edge.client("writer"), cluster.edges[1].client("reader"));
+    reader.subscribe("t", 0);
+    // The link compresses, so the payload must not repeat itself.
+    let payload = Vec::from_iter((0..50_000).flat_map(|n| RandomState::new().hash_one(n).to_le_bytes()));
+    let attempts =
+        || edge.log().matches("i/o timeout").count() + edge.log().matches("no route to host").count();
+    let before = attempts();
+    cluster.network.as_ref().expect("a network").cut(cluster.cores.len());
+    let cut = Instant::now();
+    for _ in 0..16 {
+        client.publish("t", &payload, 0);
+    }
+    edge.until("an attempt to reconnect", || attempts() > before);
+    assert!(cut.elapsed() < RECONNECT_TIMEOUT, "after {:?}", cut.elapsed());
 }
