@@ -128,7 +128,7 @@ impl Message {
     }
 
     /// As [`Message::new`] takes it.
-    fn parts(&self) -> MessageParts<'_> {
+    pub(crate) fn parts(&self) -> MessageParts<'_> {
         MessageParts {
             tenant: self.tenant,
             qos: self.qos,

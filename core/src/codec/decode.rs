@@ -90,8 +90,8 @@ fn check_flags(packet_type: PacketType, first: u8, version: Version) -> Result<(
     if first == expected || (may_dup && first == expected | DUP) { Ok(()) } else { Err(FLAGS) }
 }
 
-#[inline]
-fn publish<'a>(frame: &Frame<'a>, version: Version) -> Result<Publish<'a>, Violation> {
+#[inline(always)]
+pub(crate) fn publish<'a>(frame: &Frame<'a>, version: Version) -> Result<Publish<'a>, Violation> {
     let Some(qos) = QoS::from_bits(frame.first >> 1 & 3) else { return Err(QOS_THREE) };
     let dup = frame.first & 8 != 0;
     let mut r = Reader::new(frame.body);

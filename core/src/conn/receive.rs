@@ -162,8 +162,16 @@ impl Shard {
                 conn.last_seen = now;
                 conn.traffic.received(frame.total);
             }
-            let outcome =
-                codec::decode(&frame, version).and_then(|p| self.dispatch(id, session, version, &p));
+            // A `Packet` is as large as a CONNECT, so it is neither built for a PUBLISH nor moved.
+            let outcome = if frame.first >> 4 == PacketType::Publish as u8 {
+                codec::decode_publish(&frame, version)
+                    .and_then(|publish| self.publish_in(id, session, &publish))
+            } else {
+                match &codec::decode(&frame, version) {
+                    Ok(packet) => self.dispatch(id, session, version, packet),
+                    Err(violation) => Err(*violation),
+                }
+            };
             if let Err(violation) = outcome {
                 // What is wrong inside a second CONNECT does not matter, and no DISCONNECT has a reason for it.
                 let second = frame.first >> 4 == PacketType::Connect as u8;

@@ -438,8 +438,9 @@ impl Groups {
             let random =
                 if strategy == crate::settings::ShareStrategy::Random { cx.rng.next_u64() } else { 0 };
             let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
-            let Some(next) = group.feed.pop() else { break };
-            if next.message.is_expired(wall) {
+            let Some(first) = group.feed.pending.front() else { break };
+            if first.message.is_expired(wall) {
+                let Some(next) = group.feed.pop() else { break };
                 let lost = Lost::message(&next.message, next.qos);
                 cx.plane.dropped(Drop::Expired, &group.party(), &lost);
                 if group.durable {
@@ -448,10 +449,9 @@ impl Groups {
                 }
                 continue;
             }
-            let Some(chosen) = group.choose(strategy, &next, random) else {
-                group.feed.push_front(next);
-                return;
-            };
+            let Some(chosen) = group.choose(strategy, first, random) else { return };
+            let Some(next) = group.feed.pop() else { break };
+            group.turn = chosen;
             let delivery = group.next_delivery;
             group.next_delivery += 1;
             let member = &mut group.members[chosen];

@@ -112,7 +112,7 @@ impl Group {
     }
 
     /// The member that gets the next message, if one has room.
-    pub fn choose(&mut self, strategy: ShareStrategy, queued: &Queued, random: u64) -> Option<usize> {
+    pub fn choose(&self, strategy: ShareStrategy, queued: &Queued, random: u64) -> Option<usize> {
         let n = self.members.len();
         if n == 0 {
             return None;
@@ -125,9 +125,8 @@ impl Group {
             ShareStrategy::HashTopic => spread(hash(queued.message.topic().as_bytes())),
         };
         // From the first choice on, the next one that has room: a full or absent member is passed over.
-        let found = (0..n).map(|i| first.wrapping_add(i) % n).find(|i| self.members[*i].is_free())?;
-        self.turn = found;
-        Some(found)
+        let first = first % n;
+        (first..n).chain(0..first).find(|i| self.members[*i].is_free())
     }
 
     /// Nobody is at some places any more to say what became of what was sent there: it comes back, but for QoS 2 messages,

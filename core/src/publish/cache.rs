@@ -3,8 +3,8 @@
 //! of a shard, which lists match what comes from other shards and from the log.
 
 use crate::authz::Verdict;
-use crate::field::{Field, Sink, Source};
-use crate::ids::TenantId;
+use crate::field::{Field, Sink, Source, put_none, take_new};
+use crate::ids::{ShardIx, TenantId};
 use crate::topic::ListId;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -31,9 +31,13 @@ pub(crate) struct RouteCache {
     live: Option<(u64, SmallVec<[ListId; 4]>)>,
     /// Whether the durable index matches, as of its generation.
     durable: Option<(u64, bool)>,
+    /// The other shards that may have subscribers, as of a version of their interest.
+    peers: Option<(u64, Peers)>,
 }
 
-crate::field::fields! { RouteCache { topic, rules, denied, by_quality, live, durable } }
+crate::field::fields! { RouteCache { topic, rules, denied, by_quality, live, durable; peers(put_none, take_new) } }
+
+pub(crate) type Peers = SmallVec<[ShardIx; 8]>;
 
 impl RouteCache {
     /// True if `topic` is well-formed and what is known holds for it.
@@ -51,6 +55,19 @@ impl RouteCache {
         self.by_quality = by_quality;
         self.live = None;
         self.durable = None;
+        self.peers = None;
+    }
+
+    #[inline]
+    pub fn peers(&self, topic: &str, version: u64) -> Option<&[ShardIx]> {
+        let (_, peers) = self.peers.as_ref().filter(|(known, _)| *known == version && self.topic == topic)?;
+        Some(peers)
+    }
+
+    pub fn set_peers(&mut self, topic: &str, version: u64, peers: &[ShardIx]) {
+        if self.rules != 0 && self.topic == topic {
+            self.peers = Some((version, Peers::from_slice(peers)));
+        }
     }
 
     /// Lists that match, if they are known for this state of the index.

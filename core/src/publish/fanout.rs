@@ -6,13 +6,13 @@ use crate::ids::{ConnId, SessionUid, ShardIx};
 use crate::message::Message;
 use crate::planted::{Planted, is_planted};
 use crate::publish::batch::RouteBatch;
+use crate::publish::cache::Peers;
 use crate::session::offline;
 use crate::session::outgoing::{Grant, Outgoing};
 use crate::session::{Session, Sub, Target};
 use crate::shard::Shard;
 use crate::shard::input::Effect;
 use crate::shard::slab::Slab;
-use crate::shard::tenants::RemoteInterest;
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Seq};
 use alloc::sync::Arc;
@@ -65,17 +65,22 @@ impl Shard {
 
     fn route_to_peers(&mut self, item: &mut Outgoing<'_>) -> bool {
         let Some(tenant) = self.cx.tenants.get(item.parts.tenant.0 as usize) else { return false };
-        if tenant.remote.iter().all(|r| r.live.is_empty()) {
-            return false;
+        let (topic, version) = (item.parts.topic, tenant.remote_version);
+        if let Some(peers) = self.route_now.as_ref().and_then(|cache| cache.peers(topic, version)) {
+            peers.iter().for_each(|shard| self.cx.route_to(*shard, item));
+            return !peers.is_empty();
         }
-        // All interests of a process share their seed, so the topic is hashed once for all of them.
-        let keys = tenant.own_live.keys_of_topic(item.parts.topic);
-        let wanted = |r: &RemoteInterest| r.live.may_match_keys(&keys);
-        let peers: SmallVec<[usize; 8]> =
-            tenant.remote.iter().enumerate().filter(|(_, r)| wanted(r)).map(|(shard, _)| shard).collect();
-        for shard in &peers {
-            self.cx.route_to(ShardIx(*shard as u16), item);
+        let mut peers = Peers::new();
+        if tenant.remote.iter().any(|r| !r.live.is_empty()) {
+            // All interests of a process share their seed, so the topic is hashed once for all of them.
+            let keys = tenant.own_live.keys_of_topic(topic);
+            let shards = (0..self.cx.shards).map(ShardIx).zip(&tenant.remote);
+            peers.extend(shards.filter(|(_, r)| r.live.may_match_keys(&keys)).map(|(shard, _)| shard));
         }
+        if let Some(cache) = &mut self.route_now {
+            cache.set_peers(topic, version, &peers);
+        }
+        peers.iter().for_each(|shard| self.cx.route_to(*shard, item));
         !peers.is_empty()
     }
 
@@ -112,7 +117,9 @@ impl Shard {
             Some(own) => own.lists(topic, generation),
             None => self.routes.lists(item.parts.tenant, topic, generation),
         };
-        if let Some(known) = known {
+        if let Some(&[only]) = known {
+            lists.push(only);
+        } else if let Some(known) = known {
             lists.extend_from_slice(known);
         } else {
             let visited = tenant.index.matches(topic, &mut lists);

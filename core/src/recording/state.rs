@@ -60,7 +60,7 @@ fields! {
     }
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
-        spread, usage, retained_totals, has_all_retained, retained_resident,
+        spread, usage, retained_totals, has_all_retained, retained_resident; remote_version(put_none, take_new),
     }
     Now { mono, wall }
     Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, owed }

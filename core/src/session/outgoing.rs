@@ -22,17 +22,7 @@ impl<'a> Outgoing<'a> {
     }
 
     pub fn shared(message: &'a Arc<Message>, pos: Option<(Partition, Seq)>) -> Outgoing<'a> {
-        let parts = MessageParts {
-            tenant: message.tenant,
-            qos: message.qos,
-            retain: message.retain,
-            expires: message.expires,
-            publisher: message.publisher,
-            topic: message.topic(),
-            props: message.props(),
-            payload: message.payload(),
-        };
-        Outgoing { parts, pos, passed: false, shared: Some(Arc::clone(message)) }
+        Outgoing { parts: message.parts(), pos, passed: false, shared: Some(Arc::clone(message)) }
     }
 
     pub fn message(&mut self) -> Arc<Message> {

@@ -355,8 +355,7 @@ impl Plane {
                 self.finish_front(id, Some(Drop::Expired));
                 continue;
             }
-            let shared = Arc::clone(&next.message);
-            let parts = Outgoing::shared(&shared, next.pos).parts;
+            let (shared, parts) = (&next.message, next.message.parts());
             if parts.retain && next.qos < QoS::ExactlyOnce && session.is_reserving(parts.topic) {
                 return;
             }
@@ -377,7 +376,7 @@ impl Plane {
                     sub_ids: &next.sub_ids,
                     pos: next.pos,
                 };
-                let sent = put_publish(conn, &parts, Some(&shared), &head, self.now);
+                let sent = put_publish(conn, &parts, Some(shared), &head, self.now);
                 if sent {
                     Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
                 }
@@ -395,7 +394,7 @@ impl Plane {
                     sub_ids: &next.sub_ids,
                     pos: next.pos,
                 };
-                if !put_publish(conn, &parts, Some(&shared), &head, self.now) {
+                if !put_publish(conn, &parts, Some(shared), &head, self.now) {
                     self.finish_front(id, Some(Drop::TooLargeForClient));
                     continue;
                 }
@@ -472,7 +471,7 @@ impl Plane {
         };
         let Some(entry) = session.out.inflight.get_mut(index) else { return };
         let Some(message) = entry.message.clone() else { return };
-        let parts = Outgoing::shared(&message, entry.pos).parts;
+        let parts = message.parts();
         let head = Head {
             dup,
             qos: entry.qos,

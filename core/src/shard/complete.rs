@@ -364,6 +364,7 @@ impl Shard {
         for change in changes {
             let Some(tenant) = self.cx.tenants.get_mut(change.tenant.0 as usize) else { continue };
             let Some(remote) = tenant.remote.get_mut(from.0 as usize) else { continue };
+            tenant.remote_version += 1;
             let counters = match change.kind {
                 InterestKind::Live => &mut remote.live,
                 InterestKind::Durable => &mut remote.durable,

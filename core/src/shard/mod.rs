@@ -57,6 +57,8 @@ use alloc::vec::Vec;
 const STILL_MS: u64 = 2 * timers::FLOOR_MS;
 /// Messages that may wait for their turn behind a large fan-out before nothing more should come.
 const WORK_MAX: usize = 4096;
+/// The follow-up buffer is reused up to this capacity.
+const KEPT_FOLLOWUPS: usize = 1024;
 /// The one partition of the embedded store.
 pub(crate) const EMBEDDED: Partition = Partition(0);
 
@@ -293,9 +295,12 @@ impl Shard {
             } else if let Some(msg) = self.cx.own_mail.pop_front() {
                 self.peer(self.cx.me, msg);
             } else if !self.cx.plane.followups.is_empty() {
-                let batch = core::mem::take(&mut self.cx.plane.followups);
-                for followup in batch {
+                let mut batch = core::mem::take(&mut self.cx.plane.followups);
+                for followup in batch.drain(..) {
                     self.follow_up(followup);
+                }
+                if self.cx.plane.followups.is_empty() && batch.capacity() <= KEPT_FOLLOWUPS {
+                    self.cx.plane.followups = batch;
                 }
             } else {
                 return self.count_sent();

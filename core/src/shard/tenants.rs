@@ -83,6 +83,8 @@ pub(crate) struct TenantState {
     pub own_durable: Interest,
     /// By shard; this shard's own entry stays empty.
     pub remote: Vec<RemoteInterest>,
+    /// Increases with each change of `remote`.
+    pub remote_version: u64,
     pub clients: HashMap<Box<str>, SessionId, foldhash::fast::FixedState>,
     /// On the tenant's home shard: its retained messages.
     pub retained: RetainedIndex<Retained>,
@@ -115,6 +117,7 @@ impl TenantState {
             own_live: interest(),
             own_durable: interest(),
             remote: (0..shards).map(|_| RemoteInterest { live: interest(), durable: interest() }).collect(),
+            remote_version: 0,
             clients: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
             retained: RetainedIndex::new(seed),
             retained_resident: 0,
