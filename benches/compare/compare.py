@@ -93,7 +93,7 @@ def run_passes(options: argparse.Namespace, runs_path: Path) -> None:
                     run |= {"t": round(start), "load1": os.getloadavg()[0]}
                     print(json.dumps(run), file=runs, flush=True)
                     problem = report.invalid_because(run)
-                    outcome = f"INVALID: {problem}" if problem else f"{report.figure(report.cpu_us(run))} µs"
+                    outcome = f"INVALID: {problem}" if problem else f"{report.figure(report.cpu_us(run))} µs of CPU each"
                     progress = f"pass {number + 1}/{options.passes} {scenario.name:<19} {label:<15}"
                     print(f"{progress} {time.time() - start:4.1f} s  {outcome}", file=sys.stderr)
 

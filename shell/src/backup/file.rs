@@ -15,6 +15,9 @@ use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"MASTBACK";
 const FORMAT: u32 = 1;
+/// The first bytes of a compressed file, and the program that unpacks it.
+const COMPRESSED: [(&[u8], &str); 4] =
+    [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ", "xz"), (b"BZh", "bzip2")];
 
 const MANIFEST: u8 = 1;
 const OBJECT: u8 = 2;
@@ -35,6 +38,8 @@ const MAX_FRAME: u32 = 300 << 20;
 pub(crate) enum FileError {
     #[error("it is not a mast backup")]
     NotABackup,
+    #[error("it is compressed; unpack it with `{0} -d` first")]
+    Compressed(&'static str),
     #[error("it has backup format {0}, but this version reads up to format {FORMAT}; use a newer mast")]
     Newer(u32),
     #[error("the backup is truncated after {0} bytes")]
@@ -260,7 +265,10 @@ impl<R: Read> Reader<R> {
         };
         let read = reader.fill(MAGIC.len() as u32).map(drop);
         if !MAGIC.starts_with(&reader.body) {
-            return Err(FileError::NotABackup);
+            let compressed = COMPRESSED.iter().find(|(magic, _)| reader.body.starts_with(magic));
+            return Err(
+                compressed.map_or(FileError::NotABackup, |(_, program)| FileError::Compressed(program))
+            );
         }
         read?;
         match reader.fill(4)?.get_u32() {

@@ -17,6 +17,7 @@ use crate::platform::Machine;
 use crate::store::{AdminRecord, StoreHandle};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -47,6 +48,17 @@ pub(super) struct Offline {
     _link: Option<Link>,
 }
 
+/// Fails if a process holds the single node's store. Opening it would fail too, but with advice meant for a second broker.
+fn check_stopped(config: &Config) -> io::Result<()> {
+    match File::open(config.data_dir.join("store/lock")).map(|lock| lock.try_lock()) {
+        Ok(Err(TryLockError::WouldBlock)) => Err(io::Error::other(format!(
+            "{} is in use by a running broker; stop it",
+            config.data_dir.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 impl Offline {
     /// Opens the data directory, or joins the cluster if the role is not all-in-one. `more` are tenants to register.
     pub fn open(config: &Config, more: &[String]) -> io::Result<Offline> {
@@ -63,6 +75,7 @@ impl Offline {
         };
         let ((sinks, results), mut link, mut node) = (load::sinks(), None, None);
         let (open, mut restored) = if config.cluster.role == Role::AllInOne {
+            check_stopped(config)?;
             open_directory(config, &Machine, Clock::new(), &mut tenants, sinks).map_err(io::Error::other)?
         } else {
             // A name of its own, in case the configured edge is running.
@@ -119,6 +132,9 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
     if config.cluster.role != Role::AllInOne || !store.join(crate::store::state::FILE).exists() {
         return Err(io::Error::other(format!("{} is not the store of a single node", store.display())));
     }
+    check_stopped(config).map_err(|error| {
+        io::Error::other(format!("{error}, or omit --data-dir to back it up while it runs"))
+    })?;
     let offline = Offline::open(config, &[])?;
     if offline.unfinished.is_some() {
         return Err(io::Error::other("the store holds an interrupted restore"));

@@ -29,9 +29,9 @@ pub enum ApiError {
     #[error("too many subjects")]
     TooMany,
     /// JetStream refused.
-    #[error("{text} ({code})")]
+    #[error("{text}{}", if *code == 0 { String::new() } else { format!(" ({code})") })]
     Refused {
-        /// Its error code.
+        /// Its error code; 0 if mast itself found the fault.
         code: u64,
         /// Its words.
         text: String,

@@ -228,6 +228,7 @@ fn a_bad_backup_is_refused_before_anything_is_written() {
     };
     let mut cases = vec![
         (b"listener 1883\n".to_vec(), "not a mast backup"),
+        (b"\x1f\x8b\x08\0\0\0\0\0\0\x03".to_vec(), "unpack it with `gzip -d`"),
         (changed(9), "use a newer mast"),
         ([&good[..], b"x"].concat(), "corrupt"),
     ];
@@ -248,6 +249,7 @@ fn a_stopped_node_is_backed_up_and_only_force_replaces_data() {
     let mut broker = Broker::start();
     subscribe_and_leave(&broker, "device", "t");
     broker.client("writer").publish("t", "kept", 1);
+    assert_contains(&try_sh(&broker, "mast backup --data-dir data backup").1, &["in use", "omit --data-dir"]);
     broker.kill();
     sh(&broker, "mast backup --data-dir data - 2>/dev/null >backup");
     assert_contains(&sh(&broker, "mast restore --check backup"), &["valid backup of all tenants"]);

@@ -45,7 +45,8 @@ fn the_level_rises_only_when_every_edge_supports_it() {
     replace_in_config(&edges[1], OLD, "# new");
     edges[1].restart();
     assert_eq!(level(&edges[0]), Some(2));
-    api.run(&["cluster", "upgrade"]);
+    assert_contains(&api.run(&["cluster", "upgrade"]), &["from 2 to 3"]);
+    assert_contains(&api.run(&["cluster", "upgrade"]), &["already at format level 3"]);
     assert_eq!(level(&edges[0]), Some(3));
     exchange(&edges);
 

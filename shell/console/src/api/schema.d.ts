@@ -1889,6 +1889,7 @@ export interface components {
         };
         Upgraded: {
             format_level: number;
+            previous_format_level: number;
         };
         Usage: {
             connections: number;

@@ -263,6 +263,8 @@ async fn set_partitions(
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub(crate) struct Upgraded {
     format_level: u64,
+    /// The level before this request.
+    previous_format_level: u64,
 }
 
 /// Raises the format level to the newest, if every edge supports it. Older edges cannot join afterwards.
@@ -270,6 +272,7 @@ pub(crate) struct Upgraded {
     responses((status = 200, body = Upgraded), (status = "4XX", body = Problem)))]
 async fn upgrade(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
+    let previous_format_level = log_of(&caller)?.level();
     let format_level = log_of(&caller)?.upgrade().await.map_err(|error| match error {
         UpgradeError::Unsupported { .. } => {
             Problem::new(409, "old_edges", error.to_string(), "upgrade or stop them, and try again")
@@ -277,7 +280,7 @@ async fn upgrade(caller: Caller) -> Result<Response, Problem> {
         UpgradeError::Store(_) => cores_failed(&error),
     })?;
     caller.note("upgrade", format!("format/{format_level}")).await?;
-    Ok(answer(200, &Upgraded { format_level }))
+    Ok(answer(200, &Upgraded { format_level, previous_format_level }))
 }
 
 fn cores_failed(error: &impl std::fmt::Display) -> Problem {

@@ -73,7 +73,12 @@ pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
         ClusterCommand::Rebalance => rebalance(&job),
         ClusterCommand::Upgrade => {
             let done = job.client.send("POST", "/api/v1/cluster/upgrade", None)?;
-            let text = format!("the cluster is at format level {}\n", done["format_level"]);
+            let (previous, level) = (&done["previous_format_level"], &done["format_level"]);
+            let text = if previous == level {
+                format!("the cluster is already at format level {level}\n")
+            } else {
+                format!("raised the format level from {previous} to {level}\n")
+            };
             if job.json { job.show(&done) } else { print(text.as_bytes()) }
         }
         ClusterCommand::Status => {
