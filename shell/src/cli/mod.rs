@@ -122,7 +122,7 @@ enum Command {
     Audit(admin::AuditArgs),
     /// Record the input to a running broker's core, for `mast replay`.
     Record(admin::RecordArgs),
-    /// Show cluster status and remove lost cores.
+    /// Show, scale and upgrade a cluster, and remove lost cores.
     Cluster(admin::ClusterArgs),
     /// Move an edge's clients to other edges before a restart.
     Drain(admin::DrainArgs),

@@ -19,7 +19,9 @@ use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use std::fs::{File, TryLockError};
 use std::io;
+use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
+use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,11 +30,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EDGE_POLLS: u32 = 100;
 
 /// The connection to a cluster. Dropping it stops the NATS server that it started.
-struct Link(Runtime, Guard);
+struct Link {
+    runtime: Runtime,
+    guard: Guard,
+    _scratch: Option<TempDir>,
+}
 
 impl Drop for Link {
     fn drop(&mut self) {
-        self.0.block_on(self.1.drain());
+        self.runtime.block_on(self.guard.drain());
     }
 }
 
@@ -59,6 +65,19 @@ fn check_stopped(config: &Config) -> io::Result<()> {
     }
 }
 
+/// Gives the NATS server of an edge's configuration a free port and a temporary directory, so that it can run beside the
+/// machine's own nodes.
+fn isolate_server(config: &mut Config) -> io::Result<Option<TempDir>> {
+    if config.cluster.role != Role::Edge || config.cluster.nats.is_some() {
+        return Ok(None);
+    }
+    let scratch = tempfile::Builder::new().prefix("restore-").tempdir_in(&config.data_dir)?;
+    config.data_dir = scratch.path().to_owned();
+    config.cluster.client_bind = Ipv4Addr::LOCALHOST.to_string();
+    config.cluster.client_port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+    Ok(Some(scratch))
+}
+
 impl Offline {
     /// Opens the data directory, or joins the cluster if the role is not all-in-one. `more` are tenants to register.
     pub fn open(config: &Config, more: &[String]) -> io::Result<Offline> {
@@ -80,7 +99,9 @@ impl Offline {
         } else {
             // A name of its own, in case the configured edge is running.
             let name = format!("restore-{:08x}", entropy()? >> 32);
-            let config = &Config { node_name: name.clone(), ..config.clone() };
+            let mut config = Config { node_name: name.clone(), ..config.clone() };
+            let scratch = isolate_server(&mut config)?;
+            let config = &config;
             let runtime =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
             let (metrics, health) = (Metrics::default(), Health::default());
@@ -91,7 +112,7 @@ impl Offline {
                     .map_err(late)?
             });
             let (reached, guard) = started.map_err(io::Error::other)?;
-            link = Some(Link(runtime, guard));
+            link = Some(Link { runtime, guard, _scratch: scratch });
             node = Some(node_id(&name, entropy()?));
             let options = stream_options(config, &name, reached).map_err(io::Error::other)?;
             // Packs would change the order of sequences within a batch.

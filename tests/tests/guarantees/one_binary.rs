@@ -18,7 +18,8 @@ round_trip() { ./mast pub -q 1 -r -t t -m "$1"; ./mast sub -t t -C 1; }
 start; ready; round_trip from-one-node; kill %1; wait
 start --role=core; ready
 start --role=edge; ready --address 127.0.0.1:18084; round_trip from-a-cluster
-ls state/edge/bootstrap-token
+MAST_TOKEN="$(cat state/edge/bootstrap-token)" ./mast backup --address 127.0.0.1:18084 backup
+! STATE_DIRECTORY="$PWD/state" ./mast restore backup --role=edge --force 2>&1
 "#;
 
 #[test]
@@ -31,7 +32,8 @@ fn in_namespace_one_file_runs_all_three_roles_without_flags_or_a_path() {
         .output()
         .expect("unshare runs");
     assert!(output.status.success(), "{output:?}");
-    assert_contains(&String::from_utf8_lossy(&output.stdout), &["from-one-node\n", "from-a-cluster\n"]);
+    let expected = ["from-one-node\n", "from-a-cluster\n", "stop these edges first"];
+    assert_contains(&String::from_utf8_lossy(&output.stdout), &expected);
 }
 
 /// Serves the directory `mirror`, through a redirect like the real releases, for as long as its arguments run.
