@@ -344,9 +344,8 @@ fn edge_cut(cluster: &Cluster, round: usize, mut client: Client, load: &Load) ->
     network.heal(cluster.cores.len() + edge);
     let healed = Instant::now();
     load.until_all_move();
-    // The load uses other partitions, and a publish that waits too long for its own is refused.
-    cluster.edges[edge].until("an accepted publish", || client.publish("stays", "y", 1) < 0x80);
     let gap = healed.elapsed();
+    assert!(client.publish("stays", "y", 1) < 0x80);
     client.disconnect();
     gap
 }
