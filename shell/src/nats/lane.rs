@@ -365,8 +365,7 @@ impl Lane {
     fn done(&mut self, group: &mut Group, last: u64, behind: usize) {
         self.marker.last = last;
         self.shared.learn(last);
-        let bytes: usize =
-            group.commits.iter().map(|c| c.asker.bytes + MESSAGE_OVERHEAD * c.parts.len()).sum();
+        let bytes: usize = group.commits.iter().map(Commit::stored_bytes).sum();
         self.shared.spend(bytes as u64);
         let mut next = last + 1 - behind as u64;
         super::usage::written(

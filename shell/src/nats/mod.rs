@@ -38,6 +38,7 @@ pub mod reader;
 pub mod records;
 mod refusal;
 pub mod ring;
+mod room;
 pub mod scan;
 pub mod shared;
 pub mod shelf;
@@ -127,6 +128,7 @@ impl Startup {
                 reason: error.to_string(),
             })?)
         } else {
+            stream::measure(&shared).await;
             tokio::spawn(stream::watch(shared.clone()));
             tokio::spawn(usage::report(shared.clone()));
             None

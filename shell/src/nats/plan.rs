@@ -8,6 +8,7 @@
 //! a key that the batch writes belongs to that write. One that is only checked rides on any message that has none of its own,
 //! and if all have, on a carrier.
 
+use super::lane::MESSAGE_OVERHEAD;
 use super::shared::Asker;
 use super::subjects::{Kind, Subjects};
 use super::wire::{HEAD, HEADER_PROPS_MAX, OFFSET, REMOVED, body_of, head_of};
@@ -69,8 +70,12 @@ impl Part {
         self.head.as_deref() == Some(REMOVED)
     }
 
+    fn bytes(&self) -> usize {
+        self.subject.len() + self.head.as_ref().map_or(0, String::len) + self.body.len()
+    }
+
     fn size(&self) -> usize {
-        self.subject.len() + self.head.as_ref().map_or(0, String::len) + self.body.len() + MARGIN
+        self.bytes() + MARGIN
     }
 
     fn publish(&self) -> Publish {
@@ -198,6 +203,12 @@ impl Commit {
             return Err(Refusal::TooLarge);
         }
         Ok(commit)
+    }
+
+    /// An estimate of the space that it takes in the stream, with its retained copies.
+    pub(super) fn stored_bytes(&self) -> usize {
+        let copies = self.copies.iter().map(|(_, copy)| copy);
+        self.parts.iter().chain(copies).map(|part| part.bytes() + MESSAGE_OVERHEAD).sum()
     }
 
     fn append(&mut self, append: &Append, context: &Context<'_>) -> Result<(), Refusal> {

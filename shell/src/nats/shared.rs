@@ -8,6 +8,7 @@ use super::options::NatsOptions;
 use super::pace::Pace;
 use super::peers::Peers;
 use super::ring::Ring;
+use super::room::{Mark, Room};
 use super::shelf::Shelf;
 use super::subjects::Subjects;
 use super::usage::Usage;
@@ -122,8 +123,8 @@ pub struct Shared {
     pub usage: Mutex<Usage>,
     /// Everything that this node was told of, by whatever way, lies at or below this.
     pub known: AtomicU64,
-    /// Bytes of the stream that messages may still take, about. What is left beyond them is for keys.
-    room: AtomicU64,
+    /// What messages may still take of the stream. What is left beyond it is for keys.
+    room: Room,
     /// Messages below this are gone by age.
     pub first: AtomicU64,
     /// Number and sequence of this node's last fence that came back.
@@ -179,7 +180,7 @@ impl Shared {
             scans: Mutex::default(),
             usage: Mutex::new(Usage::new(options.max_age, (options.tenant_bytes, options.max_bytes), usage)),
             known: AtomicU64::new(head),
-            room: AtomicU64::new(u64::MAX),
+            room: Room::new(),
             first: AtomicU64::new(0),
             fence: watch::Sender::new((0, head)),
             closed: watch::Sender::new(false),
@@ -393,21 +394,29 @@ impl Shared {
 
     /// Notes what is free of the stream, and how much of that is kept for keys.
     pub fn space(&self, free: u64, reserve: u64) {
-        self.room.store(free.saturating_sub(reserve), Ordering::Relaxed);
+        self.measured(self.measuring(), free, reserve);
+    }
+
+    /// To be called before the size of the streams is requested.
+    pub(super) fn measuring(&self) -> Mark {
+        self.room.mark()
+    }
+
+    /// Like [`Shared::space`], but also counts what was written since the request.
+    pub(super) fn measured(&self, requested: Mark, free: u64, reserve: u64) {
         lock(&self.health).free_bytes = free;
+        self.room.measured(requested, free.saturating_sub(reserve));
     }
 
     /// Counts writes until the stream is looked at again.
     pub fn spend(&self, bytes: u64) {
-        let less = |room: u64| (room < u64::MAX).then(|| room.saturating_sub(bytes));
-        // Before the first look there is nothing to count down from.
-        let _counted: Result<u64, u64> = self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        self.room.spend(bytes);
     }
 
     /// True if messages are refused.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.room.load(Ordering::Relaxed) == 0
+        self.room.is_used_up()
     }
 
     /// How the store is.

@@ -154,24 +154,26 @@ async fn configure(api: &Api, verb: &str, mut config: Value) -> Result<(), ApiEr
     }
 }
 
+/// Updates the free space. Returns the bytes that should be freed.
+pub(super) async fn measure(shared: &Shared) -> u64 {
+    let requested = shared.measuring();
+    let info = shared.feed.ask_stream("STREAM.INFO", &Value::Null).await;
+    shared.trouble("stream", info.as_ref().err().map(ApiError::to_string));
+    let Ok(info) = info else { return 0 };
+    let used = info["state"]["bytes"].as_u64().unwrap_or(0);
+    let most = cluster_record::max_bytes(&info["config"]).unwrap_or(shared.options.max_bytes);
+    lock(&shared.usage).set_capacity(most);
+    let free = most.saturating_sub(used);
+    let reserve = most / 100 * u64::from(shared.options.reserve);
+    shared.measured(requested, free, reserve);
+    (reserve + most / 100 * MARGIN).saturating_sub(free)
+}
+
 /// Looks at free space and at the age of the log, for ever.
 pub async fn watch(shared: Arc<Shared>) {
     let mut looked = 0u32;
     loop {
-        let mut missing = 0;
-        match shared.feed.ask_stream("STREAM.INFO", &Value::Null).await {
-            Ok(info) => {
-                let used = info["state"]["bytes"].as_u64().unwrap_or(0);
-                let most = cluster_record::max_bytes(&info["config"]).unwrap_or(shared.options.max_bytes);
-                lock(&shared.usage).set_capacity(most);
-                let free = most.saturating_sub(used);
-                let reserve = most / 100 * u64::from(shared.options.reserve);
-                shared.space(free, reserve);
-                missing = (reserve + most / 100 * MARGIN).saturating_sub(free);
-                shared.trouble("stream", None);
-            }
-            Err(error) => shared.trouble("stream", Some(error.to_string())),
-        }
+        let missing = measure(&shared).await;
         if looked.is_multiple_of(30) {
             look_at_age(&shared).await;
             usage::save(&shared).await;

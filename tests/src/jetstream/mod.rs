@@ -21,3 +21,11 @@ pub(crate) fn start(ip: std::net::Ipv4Addr) {
         runtime.block_on(protocol::serve(listener, Arc::new(Mutex::new(Server::new(0)))))
     });
 }
+
+/// Serves a model without faults on the current runtime, whose clock may be paused. Returns its URL.
+pub async fn spawn() -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("nats://{}", listener.local_addr().expect("bound"));
+    tokio::spawn(protocol::serve(listener, Arc::new(Mutex::new(Server::new(0)))));
+    url
+}

@@ -1,6 +1,16 @@
 //! The NATS store against the JetStream model. `MAST_NATS_SEEDS=500..1500` selects other seeds.
 
-use mast_tests::jetstream::simulation::run;
+use mast::nats::{LogSettings, NatsOptions, open_on_current_runtime};
+use mast_core::ids::{OpId, ShardIx};
+use mast_core::store::port::{Append, CommitResult, Durability, Write};
+use mast_core::store::position::Partition;
+use mast_core::tenant::registry::Registry;
+use mast_core::time::Wall;
+use mast_tests::contract::{ACME, TENANTS, Told, message};
+use mast_tests::jetstream::{self, simulation::run};
+use mast_tests::store::Ears;
+use std::sync::Arc;
+use std::time::Duration;
 
 #[test]
 fn commits_the_feed_and_replays_survive_faults() {
@@ -15,4 +25,41 @@ fn commits_the_feed_and_replays_survive_faults() {
 #[test]
 fn colliding_batch_ids_are_found_to_lose_an_acknowledged_write() {
     assert!((0..1000).any(|seed| run(seed, true).is_err_and(|violation| violation.contains("is lost"))));
+}
+
+/// Whether 600 kB of messages fill the 1 MiB that a partitioned store has for them, before it measures its streams again.
+async fn fills_the_log(retain: bool) -> bool {
+    let url = jetstream::spawn().await;
+    let options = NatsOptions {
+        replicas: 1,
+        max_bytes: 2 << 20,
+        reserve: 50,
+        ..NatsOptions::new(&[&url], "a", Arc::new(|| Wall(1)))
+    };
+    let (log, ears) = (LogSettings { partitions: 1, shards: 1, ..LogSettings::default() }, Ears::default());
+    let registry = Registry::new(&TENANTS).unwrap();
+    let store = open_on_current_runtime(options, Some(log), registry, ears.sinks()).await.unwrap();
+    // Lets the tasks that measure at startup finish.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let mut message = message(ACME, "t", &vec![7; 600_000]);
+    Arc::make_mut(&mut message).retain = retain;
+    let append = Append { message, partition: Partition(0), log: true, retain, spill: None };
+    store
+        .commit(ShardIx(0), OpId { idx: 1, generation: 1 }, vec![Write::Append(append)], Durability::Synced)
+        .unwrap();
+    for _ in 0..1000 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        if ears.take(ShardIx(0)).iter().any(|told| matches!(told, Told::Commit(_, CommitResult::Done { .. })))
+        {
+            return store.health().full;
+        }
+    }
+    panic!("the message was not stored");
+}
+
+#[test]
+fn a_retained_message_takes_space_in_the_log_and_in_the_bucket() {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    assert_eq!([false, true].map(|retain| runtime.block_on(fills_the_log(retain))), [false, true]);
 }

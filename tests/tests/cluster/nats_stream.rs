@@ -3,13 +3,12 @@
 
 use mast::nats::{NatsError, NatsStore};
 use mast_core::ids::ShardIx;
-use mast_core::store::port::Append;
 use mast_core::store::port::Restored;
-use mast_core::store::port::Write;
 use mast_core::store::port::{CommitResult, Expect, Refusal};
-use mast_core::store::position::Partition;
 use mast_core::tenant::registry::Registry;
-use mast_tests::contract::{ACME, Bench, StoreUnderTest, Told, log_read, logged, message, put, seqs};
+use mast_tests::contract::{
+    ACME, Bench, StoreUnderTest, Told, log_read, logged, message, put, retained, seqs,
+};
 use mast_tests::nats::Servers;
 use mast_tests::store::Ears;
 use mast_tests::store::shared::{Node, fresh_root, options};
@@ -68,20 +67,22 @@ fn a_full_stream_refuses_messages_and_takes_keys() {
     let servers = Servers::common(1);
     let mut options = options(&servers, &fresh_root(), "a");
     (options.max_bytes, options.reserve) = (2 << 20, 50);
+    let info = format!("STREAM.INFO.{}", options.stream());
     let mut bench = Bench::new(Node::open(&servers, options).0);
     let payload = vec![7; 20_000];
     let mut done = Vec::new();
     let refused = loop {
         // Retained messages, because the store deletes logged ones in the background to make room.
-        let message = message(ACME, &format!("t/{:03}", done.len()), &payload);
-        let append = Append { message, partition: Partition(0), log: false, retain: true, spill: None };
-        match bench.commit(vec![Write::Append(append)]) {
+        match bench.commit(vec![retained(message(ACME, &format!("t/{:03}", done.len()), &payload))]) {
             CommitResult::Done { last } => done.push(last.0),
             other => break other,
         }
     };
     assert_eq!(refused, CommitResult::Refused(Refusal::Full));
     assert!(done.len() > 10);
+    // The last message, which is stored twice, may reach into the reserve.
+    let used = servers.ask(0, &info).expect("an answer")["state"]["bytes"].as_u64().expect("a size");
+    assert!(used < (1 << 20) + 50_000, "messages took {used} bytes");
     for i in 0..20 {
         bench.done(vec![put(&format!("s{i}"), &"x".repeat(1000), Expect::Absent)]);
     }
@@ -90,6 +91,19 @@ fn a_full_stream_refuses_messages_and_takes_keys() {
         _ => None,
     });
     assert_eq!(retained.collect::<Vec<_>>(), done);
+}
+
+#[test]
+fn a_full_stream_is_full_as_soon_as_it_is_open() {
+    let servers = Servers::common(1);
+    let mut options = options(&servers, &fresh_root(), "a");
+    (options.max_bytes, options.reserve) = (2 << 20, 50);
+    let mut bench = Bench::new(Node::open(&servers, options).0);
+    bench.done(vec![retained(message(ACME, "t", &vec![7; 600_000]))]);
+    for _ in 0..5 {
+        bench.store.reopen();
+        assert!(bench.store.client().health().full);
+    }
 }
 
 #[test]

@@ -147,7 +147,11 @@ impl Log {
             self.state.spend(amount.bytes);
             lock(&self.readers.own).written.entry(items[0].token.to_string()).or_default().add(amount);
         }
-        if items.iter().any(|item| item.append.retain) {
+        // A retained message is stored again in the bucket.
+        let retained = items.iter().filter(|item| item.append.retain);
+        let copies: usize = retained.map(|item| item.append.message.size() + MESSAGE_OVERHEAD).sum();
+        if copies > 0 {
+            self.state.spend(copies as u64);
             self.copier.request();
         }
     }

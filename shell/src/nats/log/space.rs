@@ -115,6 +115,7 @@ impl Log {
 
 /// Measures the streams and updates the free space.
 pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
+    let requested = log.state.measuring();
     let infos: Vec<Value> =
         log.stream_infos().await.into_iter().map(|(_, info)| info).collect::<Result<_, _>>()?;
     let bytes = |info: &Value| info["state"]["bytes"].as_u64().unwrap_or(0);
@@ -129,7 +130,8 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     let room = partitions
         .iter()
         .map(|info| (own_limit(info) / 4 * 3).saturating_sub(bytes(info)).saturating_add(reserve));
-    log.state.space(room.fold(limit.saturating_sub(infos.iter().map(bytes).sum()), u64::min), reserve);
+    let free = room.fold(limit.saturating_sub(infos.iter().map(bytes).sum()), u64::min);
+    log.state.measured(requested, free, reserve);
     let sizes = Sizes {
         large: logged > percent * TRIM_AT || partitions.iter().any(|info| bytes(info) > own_limit(info) / 3),
         step: ((percent * TRIM_STEP) as f64 / logged.max(1) as f64).min(1.0),

@@ -1,0 +1,59 @@
+//! The bytes that messages may still take in the store: the last measurement, less what was written since.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The moment at which a measurement was requested.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mark(u64);
+
+#[derive(Debug)]
+pub(super) struct Room {
+    /// All bytes that were written.
+    spent: AtomicU64,
+    /// The value of `spent` at which the store is full.
+    end: AtomicU64,
+}
+
+impl Room {
+    /// Without a limit until the first measurement.
+    pub const fn new() -> Room {
+        Room { spent: AtomicU64::new(0), end: AtomicU64::new(u64::MAX) }
+    }
+
+    pub fn mark(&self) -> Mark {
+        Mark(self.spent.load(Ordering::Relaxed))
+    }
+
+    /// Writes after `requested` count against `free`, because the measurement may not include them.
+    pub fn measured(&self, requested: Mark, free: u64) {
+        self.end.store(requested.0.saturating_add(free), Ordering::Relaxed);
+    }
+
+    pub fn spend(&self, bytes: u64) {
+        self.spent.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn is_used_up(&self) -> bool {
+        self.spent.load(Ordering::Relaxed) >= self.end.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_during_a_measurement_count_against_its_result() {
+        let room = Room::new();
+        room.spend(500);
+        let requested = room.mark();
+        room.spend(60);
+        room.measured(requested, 100);
+        room.spend(39);
+        assert!(!room.is_used_up());
+        room.spend(1);
+        assert!(room.is_used_up());
+        room.measured(room.mark(), 1);
+        assert!(!room.is_used_up());
+    }
+}
