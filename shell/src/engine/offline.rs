@@ -17,7 +17,6 @@ use crate::platform::Machine;
 use crate::store::{AdminRecord, StoreHandle};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
-use std::fs::{File, TryLockError};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
@@ -54,15 +53,15 @@ pub(super) struct Offline {
     _link: Option<Link>,
 }
 
-/// Fails if a process holds the single node's store. Opening it would fail too, but with advice meant for a second broker.
-fn check_stopped(config: &Config) -> io::Result<()> {
-    match File::open(config.data_dir.join("store/lock")).map(|lock| lock.try_lock()) {
-        Ok(Err(TryLockError::WouldBlock)) => Err(io::Error::other(format!(
-            "{} is in use by a running broker; stop it",
-            config.data_dir.display()
-        ))),
-        _ => Ok(()),
+/// Rewords the error of a store that is in use, whose own advice is meant for a second broker.
+fn if_in_use(error: io::Error, config: &Config, advice: &str) -> io::Error {
+    if error.kind() != io::ErrorKind::ResourceBusy {
+        return error;
     }
+    io::Error::new(
+        error.kind(),
+        format!("{} is in use by a running broker; {advice}", config.data_dir.display()),
+    )
 }
 
 /// Gives the NATS server of an edge's configuration a free port and a temporary directory, so that it can run beside the
@@ -94,8 +93,8 @@ impl Offline {
         };
         let ((sinks, results), mut link, mut node) = (load::sinks(), None, None);
         let (open, mut restored) = if config.cluster.role == Role::AllInOne {
-            check_stopped(config)?;
-            open_directory(config, &Machine, Clock::new(), &mut tenants, sinks).map_err(io::Error::other)?
+            open_directory(config, &Machine, Clock::new(), &mut tenants, sinks)
+                .map_err(|error| if_in_use(error, config, "stop it"))?
         } else {
             // A name of its own, in case the configured edge is running.
             let name = format!("restore-{:08x}", entropy()? >> 32);
@@ -153,10 +152,8 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
     if config.cluster.role != Role::AllInOne || !store.join(crate::store::state::FILE).exists() {
         return Err(io::Error::other(format!("{} is not the store of a single node", store.display())));
     }
-    check_stopped(config).map_err(|error| {
-        io::Error::other(format!("{error}, or omit --data-dir to back it up while it runs"))
-    })?;
-    let offline = Offline::open(config, &[])?;
+    let advice = "stop it, or omit --data-dir to back it up while it runs";
+    let offline = Offline::open(config, &[]).map_err(|error| if_in_use(error, config, advice))?;
     if offline.unfinished.is_some() {
         return Err(io::Error::other("the store holds an interrupted restore"));
     }

@@ -8,9 +8,10 @@ use crate::driver::clock::Clock;
 use crate::nats::NatsStore;
 use crate::obs::{budget::Budget, memory};
 use crate::platform::{Platform, RunningStore};
-use crate::store::{AdminRecord, Sink, StoreHandle, StoreOptions, TenantsOf};
+use crate::store::{AdminRecord, Sink, StoreError, StoreHandle, StoreOptions, TenantsOf};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
+use std::io;
 use std::sync::Arc;
 
 /// The store that is to be closed at the end.
@@ -73,19 +74,20 @@ pub(super) fn open_store(
         registry = registry_of(config, &state).map_err(|(name, e)| format!("tenant {name:?}: {e:?}"))?;
         Ok(registry.clone())
     };
-    let (store, restored) = open_directory(config, platform, clock, &mut tenants, sinks)?;
+    let (store, restored) =
+        open_directory(config, platform, clock, &mut tenants, sinks).map_err(|e| e.to_string())?;
     Ok((store, restored, state, registry))
 }
 
-/// Opens the store in the data directory.
+/// Opens the store in the data directory. The error is `ResourceBusy` if another process has it open.
 pub(super) fn open_directory(
     config: &Config,
     platform: &dyn Platform,
     clock: Clock,
     tenants: TenantsOf<'_>,
     sinks: Vec<Box<dyn Sink>>,
-) -> Result<(OpenStore, Vec<Restored>), String> {
-    let entropy = platform.entropy().map_err(|e| e.to_string())?;
+) -> io::Result<(OpenStore, Vec<Restored>)> {
+    let entropy = platform.entropy()?;
     let mut options = StoreOptions::new(Arc::new(move || clock.now().wall), entropy);
     options.shards = sinks.len() - 1;
     options.segment_bytes = config.store.segment_size;
@@ -114,7 +116,13 @@ pub(super) fn open_directory(
     }
     let dir = config.data_dir.join("store");
     let opened = platform.open_store(&dir, options, tenants, sinks);
-    let (store, restored) = opened.map_err(|e| format!("store {}: {e}", dir.display()))?;
+    let (store, restored) = opened.map_err(|error| {
+        let kind = match error {
+            StoreError::Locked { .. } => io::ErrorKind::ResourceBusy,
+            _ => io::ErrorKind::Other,
+        };
+        io::Error::new(kind, format!("store {}: {error}", dir.display()))
+    })?;
     // Makes room for what the shards are about to restore.
     memory::give_back();
     memory::release_code();
