@@ -34,7 +34,15 @@ pub struct BackupArgs {
     access: Access,
 }
 
+/// Flags of the broker that have no effect on a restore.
+const BROKER_FLAGS: [&str; 7] =
+    ["port", "shards", "log_level", "record", "record_bytes", "record_payloads", "record_ring"];
+
 #[derive(Debug, Args)]
+#[command(mut_args = |arg| match BROKER_FLAGS.contains(&arg.get_id().as_str()) {
+    true => arg.hide(true),
+    false => arg,
+})]
 pub struct RestoreArgs {
     /// The backup.
     file: PathBuf,

@@ -245,6 +245,13 @@ fn a_bad_backup_is_refused_before_anything_is_written() {
 }
 
 #[test]
+fn the_help_of_restore_lists_only_flags_that_affect_it() {
+    let help = sh(&Broker::start(), "mast restore --help");
+    assert_contains(&help, &["--force", "--data-dir", "--role", "--join"]);
+    assert!(!help.contains("--record") && !help.contains("--port"), "{help}");
+}
+
+#[test]
 fn a_stopped_node_is_backed_up_and_only_force_replaces_data() {
     let mut broker = Broker::start();
     subscribe_and_leave(&broker, "device", "t");
