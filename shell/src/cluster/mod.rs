@@ -5,6 +5,7 @@
 //! edge's engine is given, and [`edge`] runs it. By [`members`] all know and ask each other.
 
 pub mod binary;
+mod catch_up;
 pub mod child;
 pub mod conf;
 pub mod core;

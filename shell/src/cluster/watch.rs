@@ -1,5 +1,6 @@
 //! How the cluster is, as a core's own server sees it: for `/readyz`, for metrics, and for edges that ask.
 
+use super::catch_up::CatchUp;
 use super::process::Server;
 use super::{INFO, PATIENCE};
 use crate::config::Cluster;
@@ -275,12 +276,16 @@ impl Watch {
     pub async fn run(self: Arc<Self>, server: Arc<Server>, health: Component) {
         let mut last = Some(String::new());
         let mut surplus = None;
+        let mut catch_up = CatchUp::default();
         loop {
             let trouble = self.trouble(&server).await;
             match &trouble {
                 None => {
                     server.forget_hint();
-                    health.ready();
+                    match catch_up.check(&self.system).await {
+                        Ok(()) => health.ready(),
+                        Err(why) => health.not_ready(&why),
+                    }
                 }
                 Some(why) => health.not_ready(why),
             }

@@ -8,7 +8,7 @@ use mast_tests::nats_client::NatsClient;
 use rustix::process::Signal;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[test]
 fn one_core_is_ready_and_its_server_ends_with_it() {
@@ -70,6 +70,43 @@ fn the_three_cores_of_the_example_keep_three_copies_and_edges_find_them() {
     assert!(leader.terminate().success(), "{}", leader.log());
     assert!(leader.log().contains("leadership handed over"), "{}", leader.log());
     cores.iter_mut().for_each(Broker::wait_ready);
+}
+
+/// The bytes of all files in a directory that is in use.
+fn size_of(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let size = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => size_of(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.len()),
+    };
+    entries.map(size).sum()
+}
+
+#[test]
+fn a_replaced_core_is_ready_only_once_it_has_the_data() {
+    const MESSAGES: u64 = 64;
+    let ip = fresh_ip();
+    let core = |n: u8| member(&example(&format!("core{n}.toml")), ip);
+    let mut cores: Vec<Broker> = (1..=3).map(core).collect();
+    cores.iter_mut().for_each(Broker::spawn);
+    cores.iter_mut().for_each(Broker::wait_ready);
+    let mut client = NatsClient::to(&cores[0]).expect("a running server");
+    let mut request = |subject: &str, body: &str, success: &str| {
+        cores[0].until(subject, || {
+            client
+                .ask(subject, body)
+                .is_some_and(|answer| answer.contains(success) && !answer.contains("error"))
+        });
+    };
+    request("$JS.API.STREAM.CREATE.T", r#"{"name":"T","subjects":["t"],"num_replicas":3}"#, "config");
+    let payload = "x".repeat(1 << 20);
+    (0..MESSAGES).for_each(|_| request("t", &payload, "seq"));
+
+    cores.remove(2).kill();
+    let mut replacement = core(3);
+    replacement.launch();
+    let stored = size_of(&replacement.data_dir().join("nats/jetstream"));
+    assert!(stored >= MESSAGES << 20, "ready with {stored} bytes:\n{}", replacement.log());
 }
 
 #[test]

@@ -109,7 +109,7 @@ core:
   storage: {size: 20Gi, storageClass: ""}
   # "required", "preferred" or "none": whether replicas run on different machines. `affinity` replaces it.
   antiAffinity: required
-  # Pause between restarts in a rolling update. A core node is ready before its replicas have caught up.
+  # Pause in a rolling update between a core node becoming ready and the restart of the next.
   minReadySeconds: 60
   disruptionBudget: true
   resources:
