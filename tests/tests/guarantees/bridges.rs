@@ -7,6 +7,9 @@ use mast_tests::nats::Servers;
 use mast_tests::{Broker, Client, Connect};
 use serde_json::json;
 
+const RECEIVED: &str =
+    r#"mast_connector_messages_total{tenant="default",connector="link",outcome="received"}"#;
+
 fn site(urls: &[String], more: &str) -> Broker {
     Broker::with(&format!(
         "[tenant.default.connector.link]\nurl = {urls:?}\nretry_min = '20ms'\nretry_max = '200ms'\n{more}"
@@ -98,7 +101,7 @@ fn every_version_and_transport_carries_both_directions_without_echo() {
         assert_eq!(state.message().text(), "1");
         let mut here = site.client("");
         here.subscribe("a/#", 1);
-        for payload in ["kept", ""] {
+        for (received, payload) in [(1.0, "kept"), (2.0, "")] {
             site.client("").retain("a/up", payload, 1);
             assert_eq!([there.message().topic, here.message().topic], [format!("site{n}/up"), "a/up".into()]);
             hub.open(&Connect::v5("")).retain(&format!("site{n}/down"), payload, 1);
@@ -106,6 +109,8 @@ fn every_version_and_transport_carries_both_directions_without_echo() {
                 [there.message().topic, here.message().topic],
                 [format!("site{n}/down"), "a/down".into()]
             );
+            // A subscription follows a retained message only once that is acknowledged.
+            site.until("the acknowledgement to the bridge", || site.metric(RECEIVED) >= received);
             for (mut late, filter) in
                 [(site.client(""), "a/#".to_owned()), (hub.open(&Connect::v5("")), format!("site{n}/#"))]
             {

@@ -60,6 +60,8 @@ fn bo_03_a_retained_will_replaces_the_stored_message() {
     live.subscribe_opt("t", SubOptions { retain_handling: 2, ..options(1) });
     Connect::v5("w").will("t", "offline", 1, true).open(&broker).reset();
     assert_eq!(live.message().text(), "offline");
+    // The will may not have reached every shard yet.
+    broker.client("w").retain("barrier", "x", 1);
     let mut n = broker.client("n");
     n.subscribe("t", 1);
     let m = n.message();
