@@ -1,5 +1,6 @@
-//! What comes to absent sessions: the end of their interval, and of the delay of their wills. It may be weeks away while
-//! clients come and go, so it is taken back, unlike the timers of the wheel: each session has one of each at most.
+//! Session expiry and will delay deadlines of offline sessions. They can be weeks away while clients keep
+//! reconnecting, so unlike the timer wheel's entries they are replaced or cancelled. A session has at most
+//! one of each kind.
 
 use crate::field::{Field, Sink, Source};
 use crate::ids::SessionId;
@@ -8,16 +9,16 @@ use crate::timer;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// What may come.
+/// The kind of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Due {
-    /// The end of the session.
+    /// The session expires.
     End,
-    /// Its will.
+    /// The Will Delay Interval ends.
     Will,
 }
 
-/// All that is to come, and when.
+/// The pending deadlines, indexed by session and by time.
 #[derive(Debug, Default)]
 pub(crate) struct Absences {
     at: BTreeMap<(SessionId, Due), Mono>,
@@ -25,7 +26,7 @@ pub(crate) struct Absences {
 }
 
 impl Absences {
-    /// Lets it come at `at` or up to 16 ms later, in the place of an earlier time.
+    /// Sets a deadline to `at` or up to 16 ms later, replacing the previous one of the same kind.
     pub fn set(&mut self, session: SessionId, due: Due, at: Mono) {
         let at = timer::end_of_tick(at);
         if let Some(before) = self.at.insert((session, due), at) {
@@ -34,7 +35,7 @@ impl Absences {
         self.order.insert((at, session, due));
     }
 
-    /// The session is over.
+    /// Cancels the deadlines of a session that has ended.
     pub fn forget(&mut self, session: SessionId) {
         for due in [Due::End, Due::Will] {
             if let Some(at) = self.at.remove(&(session, due)) {
@@ -43,7 +44,7 @@ impl Absences {
         }
     }
 
-    /// Takes what has come.
+    /// Removes and returns the deadlines that have passed.
     pub fn take(&mut self, now: Mono) -> Vec<(SessionId, Due)> {
         let mut came = Vec::new();
         while let Some(&(at, session, due)) = self.order.first()
@@ -56,7 +57,7 @@ impl Absences {
         came
     }
 
-    /// When the next comes.
+    /// The earliest deadline.
     pub fn next(&self) -> Option<Mono> {
         self.order.first().map(|(at, ..)| *at)
     }
@@ -66,7 +67,7 @@ impl Absences {
     }
 }
 
-/// The order follows from the times.
+/// `order` is not serialized, because it can be rebuilt from `at`.
 impl Field for Absences {
     fn put(&self, out: &mut Sink) {
         self.at.put(out);

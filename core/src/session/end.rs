@@ -1,5 +1,5 @@
-//! Coming and going of a session: attaching to a connection, going away, expiring. What ends a session
-//! runs one clean-up list, here: will, groups, indexes, interest, counters, stored keys.
+//! The session lifecycle: attaching to a connection, going offline and expiring. Every way to end a session
+//! runs the same cleanup: will, groups, indexes, interest, counters and stored keys.
 
 use crate::codec::SubOptions;
 use crate::conn::Phase;
@@ -41,7 +41,8 @@ impl Shard {
         id
     }
 
-    /// The session's connection is online: subscriptions go live, what is unfinished is sent again.
+    /// Activates a session's subscriptions and resends its unfinished deliveries once its connection is
+    /// online.
     pub(crate) fn attach(&mut self, conn: ConnId, id: SessionId) {
         let Some(session) = self.cx.plane.session(id) else { return };
         let tenant = session.mount.tenant();
@@ -62,7 +63,7 @@ impl Shard {
         pages::resume_flow(&mut self.cx, &self.quotas, id);
     }
 
-    /// The connection is leaving its session.
+    /// Detaches a closing connection from its session.
     pub(crate) fn detach(&mut self, conn: ConnId, id: SessionId, publish_will: bool, was_online: bool) {
         let now = self.cx.plane.now;
         if let Some(tenant) = self.cx.plane.conn(conn).map(|c| c.mount.tenant())
@@ -83,7 +84,7 @@ impl Shard {
             session.will = None;
         }
         if !was_online {
-            // Its CONNECT is still with the store; what follows, follows then.
+            // The CONNECT is still being stored. Its completion does the remaining cleanup.
             return;
         }
         let lost = session.feed.rewind(&head);
@@ -109,7 +110,7 @@ impl Shard {
         self.gone(id);
     }
 
-    /// The session has no connection now: it ends, or waits.
+    /// Ends a session that has lost its connection, or takes it offline if it has to remain.
     pub(crate) fn gone(&mut self, id: SessionId) {
         let awaited = self.awaits_moved(id);
         let Some(session) = self.cx.plane.session(id) else { return };
@@ -125,7 +126,7 @@ impl Shard {
         offline::watch_backlog(&mut self.cx, id);
     }
 
-    /// What comes to an absent session: its end, and its will.
+    /// Schedules an offline session's expiry and will.
     pub(crate) fn arm_away(&mut self, id: SessionId) {
         let now = self.cx.plane.now.mono;
         let Some(session) = self.cx.plane.session(id) else { return };
@@ -141,7 +142,7 @@ impl Shard {
         }
     }
 
-    /// Looks at once whether a restored session is over, instead of after its whole interval.
+    /// Schedules a restored session's expiry after the rest of its interval instead of the whole interval.
     pub(crate) fn expiry_due_soon(&mut self, id: SessionId) {
         let now = self.cx.plane.now;
         let Some(session) = self.cx.plane.session(id) else { return };
@@ -152,7 +153,7 @@ impl Shard {
         }
     }
 
-    /// A session's time may be over.
+    /// Ends a session if its expiry interval has passed.
     pub(crate) fn expiry_due(&mut self, id: SessionId) {
         let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
         let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return };
@@ -161,7 +162,7 @@ impl Shard {
         }
         let left = session.absence_left(session.expiry_secs, hold_secs, now);
         if session.busy || left > 0 {
-            // Early (it came back and left again), or a write is under way.
+            // Too early (the client reconnected and left again), or a write is in flight.
             self.absences.set(id, Due::End, now.mono.after_millis(left.max(100)));
             return;
         }
@@ -173,13 +174,13 @@ impl Shard {
         self.commit_end(writes);
     }
 
-    /// Commits what undoes an earlier write of a session that is there.
+    /// Commits writes that undo an earlier write of an existing session.
     pub(crate) fn commit_undo(&mut self, id: SessionId, mut writes: Vec<Write>) {
         persistence::guard(&mut self.cx, id, &mut writes);
         self.commit_end(writes);
     }
 
-    /// Commits what a session's end asks of the store, if anything.
+    /// Commits the writes that end a session, if there are any.
     pub(crate) fn commit_end(&mut self, writes: Vec<Write>) {
         if !writes.is_empty() {
             let will = writes.iter().find_map(|write| match write {
@@ -191,12 +192,12 @@ impl Shard {
         }
     }
 
-    /// Ends a session; returns what the store must do for it, will included.
+    /// Ends a session in memory. Returns the writes that delete its records and publish its will.
     pub(crate) fn end_session_writes(&mut self, id: SessionId) -> Vec<Write> {
         offline::unwatch_backlog(&mut self.cx, id);
         let mut writes = self.fire_will(id, false);
         if let Some(session) = self.cx.plane.session(id) {
-            // What it hands back must not be assigned to it again before its leaving is heard.
+            // Otherwise groups could reassign the returned messages to it before they learn that it has left.
             session.conn = None;
         }
         sharing::report_presence(&mut self.cx, id);
@@ -238,7 +239,7 @@ impl Shard {
         self.scans.cancel(id);
         if let Some(revision) = session.stored.revision {
             let client = session.client_id.as_bytes();
-            // Where others share the store: only as long as it is ours.
+            // In a cluster, delete the record only if this node still owns it.
             let expect = if self.cx.is_clustered() { Expect::Revision(revision) } else { Expect::Any };
             writes.push(Write::Delete { key: Key::new(Space::Session, &name, &[client]), expect });
             let mut delete = |space, parts: &[&[u8]]| {
@@ -257,7 +258,7 @@ impl Shard {
         writes
     }
 
-    /// A CONNECT was stored, but its client had left.
+    /// Handles a CONNECT that was stored after its client had disconnected.
     pub(crate) fn left_while_connecting(&mut self, id: SessionId) {
         let now = self.cx.plane.now;
         let Some(session) = self.cx.plane.session(id) else { return };
@@ -267,7 +268,7 @@ impl Shard {
         }
     }
 
-    /// A CONNECT could not be stored: the session is as it was before.
+    /// Rolls a session back after its CONNECT could not be stored.
     pub(crate) fn connect_failed(&mut self, id: SessionId, present: bool, previous: Option<Box<Will>>) {
         let now = self.cx.plane.now;
         let Some(session) = self.cx.plane.session(id) else { return };
@@ -277,7 +278,8 @@ impl Shard {
         if present {
             self.arm_away(id);
         } else {
-            // Nothing of it may remain; if the store did apply the write, a delete undoes it.
+            // The new session must leave nothing behind. If the store did apply the write, the delete undoes
+            // it.
             session.stored.revision.get_or_insert(Seq(0));
             let mut writes = self.end_session_writes(id);
             writes.retain(|w| !matches!(w, Write::Append(_)));
@@ -285,7 +287,8 @@ impl Shard {
         }
     }
 
-    /// Cursor and record of a session that went away are stored (or not: then the next flush writes them).
+    /// Handles the result of storing an offline session's cursor and record. After a failure, the next flush
+    /// writes them again.
     pub(crate) fn left(&mut self, id: SessionId, result: &CommitResult) {
         let Some(session) = self.cx.plane.session(id) else { return };
         match result {
@@ -299,7 +302,7 @@ impl Shard {
         self.persistence.store_swept(&mut self.cx, id);
     }
 
-    /// The record of a session that went away is stored (or not).
+    /// Handles the result of storing an offline session's record.
     pub(crate) fn away_stored(&mut self, id: SessionId, result: &CommitResult) {
         if self.cx.is_clustered()
             && matches!(result, CommitResult::Unknown | CommitResult::Refused(Refusal::Conflict { .. }))
@@ -324,9 +327,10 @@ impl Shard {
         }
     }
 
-    /// What a failed write of a session's record tells about the record's revision. A write without an
-    /// answer may have moved it, and then the next one meets a conflict, which names the revision: nobody
-    /// else writes this record on this node. True if the revision is known now and was not before.
+    /// Updates the known revision after a failed write of the session record. A write that timed out may have
+    /// changed the revision. The next write then conflicts, and the conflict reports the current revision,
+    /// which is safe to adopt because a single node has no other writer. Returns true if a revision was
+    /// adopted.
     pub(crate) fn adopt_revision(&mut self, id: SessionId, result: &CommitResult) -> bool {
         let Some(session) = self.cx.plane.session(id) else { return false };
         match result {

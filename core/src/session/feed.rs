@@ -1,6 +1,6 @@
-//! How messages reach a receiver (a session, or a shared group): live into a bounded queue, or, behind
-//! it, from the log until the live edge is met again. Nothing is lost in between, and the queue is the
-//! only memory that a slow receiver costs.
+//! The message queue of a receiver, which is a session or a shared group. A live receiver gets messages
+//! through a bounded queue. Once that is full, the receiver is behind and reads from the log until it catches
+//! up. The switch loses nothing, and the queue is the only memory that a slow receiver uses.
 
 use crate::ids::OpId;
 use crate::message::{Message, QoS};
@@ -13,28 +13,28 @@ use alloc::sync::Arc;
 use core::hash::BuildHasher;
 use smallvec::SmallVec;
 
-/// Where a queued message came from, and so who must hear of its end.
+/// The origin of a queued message, which determines what is updated when its delivery ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// From the log or its live feed: the cursor covers it.
+    /// A logged message, read from the log or delivered live. The cursor covers it.
     Log,
-    /// Live and in no log.
+    /// A live message that is not logged.
     Live,
     /// A retained message.
     Retained {
-        /// Number of the session's replay that it belongs to; 0 = of none that is remembered.
+        /// The number of the replay that it belongs to; 0 if that replay is not tracked.
         replay: u64,
     },
     /// Assigned by a group's leader.
     Group {
-        /// Which group.
+        /// The assigning group.
         group: GroupRef,
-        /// Number of the delivery.
+        /// The delivery's number within the group.
         delivery: u64,
     },
 }
 
-/// A message that waits for one receiver.
+/// A message queued for one receiver.
 #[derive(Clone, Debug)]
 pub(crate) struct Queued {
     pub message: Arc<Message>,
@@ -45,33 +45,34 @@ pub(crate) struct Queued {
     pub sub_ids: SmallVec<[u32; 1]>,
 }
 
-/// The receiving end.
+/// A receiver's queue and its read position in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
     pub pending: VecDeque<Queued>,
     pub pending_bytes: usize,
-    /// QoS 0 messages among them: live QoS 0 must not overtake these.
+    /// Number of QoS 0 messages in `pending`. Live QoS 0 messages must not overtake them.
     pub pending_qos0: usize,
-    /// Reads the log; live logged messages are passed over, unlogged ones are spilled into it.
+    /// The receiver reads from the log. Live logged messages are skipped, and unlogged ones are spilled to
+    /// the log.
     pub behind: bool,
-    /// Everything in the log up to here was queued or did not concern the receiver. While it is live,
-    /// the shard's head takes its place.
+    /// Every logged message up to here was queued or did not match. While the receiver is live, the shard's
+    /// head applies instead.
     pub read_pos: Position,
-    /// The last message of the log that was offered live: a huge fan-out reaches its receivers one after
-    /// the other, so this may be ahead of the shard's head.
+    /// The last logged message that was offered live. A large fan-out reaches its receivers in several steps,
+    /// so this may be ahead of the shard's head.
     pub offered: Option<(Partition, Seq)>,
-    /// The log has something for the receiver up to here: until it has read it, it is behind.
+    /// The log has messages for the receiver up to here. It stays behind until it has read them.
     pub due: Option<(Partition, Seq)>,
-    /// Of a receiver with overflow of its own: what the log has above this reaches it as overflow too, so that
-    /// everything comes in the order in which it came here. Overflow is appended late, behind what it came before.
+    /// Set once the receiver has spilled a message. Logged messages after this position are spilled too, to
+    /// preserve arrival order: a spill is appended late, possibly after messages that arrived later.
     pub overflows_from: Option<(Partition, Seq)>,
     pub reading: Option<OpId>,
-    /// Spilled messages whose append is not answered.
+    /// Number of spills whose append is in flight.
     pub spills: u32,
-    /// It has read all there is, and only they are missing: to read on before an answer would find nothing, again and
-    /// again.
+    /// Everything has been read except the spills in flight. Reading pauses until one completes, because it
+    /// would otherwise loop on empty pages.
     pub waits: bool,
-    /// Topics of which QoS 0 was left to the log since it fell behind, each as a bit that its hash chooses.
+    /// A hash bitmap of the topics whose QoS 0 messages were left in the log since the receiver fell behind.
     pub left_qos0: u64,
 }
 
@@ -93,23 +94,24 @@ impl Feed {
         Some(queued)
     }
 
-    /// Counts the queue anew after entries were taken from its middle.
+    /// Recomputes the queue's totals after entries were removed other than by `pop`.
     pub fn recount(&mut self) {
         self.pending_bytes = self.pending.iter().map(|q| q.message.size()).sum();
         self.pending_qos0 = self.pending.iter().filter(|q| q.qos == QoS::AtMostOnce).count();
     }
 
-    /// True if the queue is at one of its bounds.
+    /// Whether the queue has reached either limit.
     pub fn is_full(&self, max_messages: usize, max_bytes: usize) -> bool {
         self.pending.len() >= max_messages || self.pending_bytes >= max_bytes
     }
 
-    /// True at the live edge with nothing of the log waiting to be sent.
+    /// Whether the receiver is live and has no logged message queued.
     pub fn is_idle(&self) -> bool {
         !self.behind && !self.pending.iter().any(|q| q.source == Source::Log)
     }
 
-    /// Up to where the log was offered to the receiver; `head` = to all receivers.
+    /// The position up to which the log was offered to this receiver. `head` is that position for all
+    /// receivers.
     pub fn edge(&self, head: &Position) -> Position {
         if self.behind {
             return self.read_pos.clone();
@@ -125,7 +127,7 @@ impl Feed {
         edge
     }
 
-    /// Falls behind: what was not offered yet will be read from the log.
+    /// Switches to reading from the log, starting after the last message that was offered.
     pub fn fall_behind(&mut self, head: &Position) {
         if !self.behind {
             self.read_pos = self.edge(head);
@@ -133,25 +135,25 @@ impl Feed {
         }
     }
 
-    /// A message of the log is left for the receiver to read.
+    /// Records that the receiver has to read the message at `pos` from the log.
     pub fn leave_to_log(&mut self, pos: (Partition, Seq)) {
         if self.due.is_none_or(|due| due.0 != pos.0 || due.1 < pos.1) {
             self.due = Some(pos);
         }
     }
 
-    /// A QoS 0 message of this topic comes by the log.
+    /// Records that the receiver has to read a QoS 0 message on `topic` from the log.
     pub fn leave_qos0(&mut self, topic: &str) {
         self.left_qos0 |= bit_of(topic);
     }
 
-    /// Whether a QoS 0 message of this topic, sent now, may overtake one that the receiver has still to read
-    /// [MQTT-4.6.0-5]. Few other topics share its bit.
+    /// Whether a QoS 0 message on `topic`, if sent now, could overtake one that is still unread
+    /// [MQTT-4.6.0-5]. Hash collisions cause occasional false positives.
     pub fn may_overtake(&self, topic: &str) -> bool {
         self.behind && self.left_qos0 != 0 && self.left_qos0 & bit_of(topic) != 0
     }
 
-    /// From now on everything that comes is overflow.
+    /// Starts spilling every new message, including logged ones.
     pub fn begin_overflow(&mut self, head: &Position) {
         if self.overflows_from.is_none() {
             let due = self.due.map_or(Seq(0), |(_, seq)| seq);
@@ -160,12 +162,12 @@ impl Feed {
         }
     }
 
-    /// True if a message of the log reaches the receiver as overflow.
+    /// Whether a logged message reaches the receiver as a spill instead.
     pub fn overflows(&self, (_, seq): (Partition, Seq)) -> bool {
         self.overflows_from.is_some_and(|(_, from)| seq > from)
     }
 
-    /// An overflow is in the log, or will never be.
+    /// Handles the result of a spill's append.
     pub fn spill_answered(&mut self, result: &CommitResult) {
         self.spills = self.spills.saturating_sub(1);
         self.waits = false;
@@ -174,13 +176,14 @@ impl Feed {
         }
     }
 
-    /// A page brought it up to `upto`.
+    /// Advances the read position to the end of a page.
     pub fn came_to(&mut self, upto: &Position) {
         self.waits = self.spills > 0 && self.read_pos.covers_all(upto);
         self.read_pos.raise_to(upto);
     }
 
-    /// Is at the live edge again, if it has read all that the log has for it. `head` = what was offered to all.
+    /// Goes live again if the receiver has read all its logged messages. `head` is the position offered to
+    /// all receivers.
     pub fn catch_up(&mut self, head: &Position) {
         let read = self.due.is_none_or(|(partition, seq)| self.read_pos.covers(partition, seq));
         if self.spills == 0 && read && self.read_pos.covers_all(head) {
@@ -191,9 +194,9 @@ impl Feed {
         }
     }
 
-    /// Drops everything queued that the log or a replay can give again, and falls back to before it. What
-    /// they do not have stays queued. `head` = what has been offered so far. Returns how many retained
-    /// messages of QoS 0 went, which no replay gives again.
+    /// Removes the queued messages that the log or a replay can supply again, and moves the read position
+    /// back before them. Other messages stay queued. `head` is the position offered so far. Returns the
+    /// number of QoS 0 retained messages removed, which no replay sends again.
     pub fn rewind(&mut self, head: &Position) -> u64 {
         let mut lost = 0;
         let mut at = self.edge(head);
@@ -212,7 +215,7 @@ impl Feed {
         lost
     }
 
-    /// Up to where the receiver needs nothing more from the log, its unacknowledged messages aside.
+    /// The position up to which the receiver needs nothing from the log, ignoring its in-flight messages.
     pub fn floor(&self, head: &Position) -> Position {
         let mut at = self.edge(head);
         for queued in &self.pending {

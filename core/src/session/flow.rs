@@ -1,4 +1,4 @@
-//! Acknowledgements of a client for what we sent, and the release of what it sent with QoS 2.
+//! QoS 1 and 2 flows: a client's acknowledgements of outbound messages, and its PUBREL for inbound ones.
 
 use crate::authz::Request;
 use crate::codec::{AckKind, Reason, Violation};
@@ -28,7 +28,8 @@ const fn wrong_type(entry: &Inflight) -> Result<(), Violation> {
     }
 }
 
-/// PUBACK. One for an id that is not in flight is ignored: it may be late, after a resume.
+/// Handles a PUBACK. An unknown packet ID is ignored, because the PUBACK may be a late one after a session
+/// resumed.
 pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
     let Some(session) = cx.plane.session(id) else { return Ok(()) };
     let Some(index) = session.out.find(packet_id) else { return Ok(()) };
@@ -42,7 +43,7 @@ pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<
     Ok(())
 }
 
-/// PUBREC.
+/// Handles a PUBREC. A persistent session stores the new stage before it sends PUBREL.
 pub(crate) fn pubrec(
     cx: &mut Context,
     conn: ConnId,
@@ -53,8 +54,8 @@ pub(crate) fn pubrec(
     let Some(session) = cx.plane.session(id) else { return Ok(()) };
     let persistent = session.persistent;
     let Some(index) = session.out.find(packet_id) else {
-        // Unknown: the exchange is over on our side; PUBREL lets the client finish its own (MQTT 5, 3.6.2.1).
-        // A failure code has already ended it.
+        // The exchange has ended on this side, and PUBREL lets the client end it too (MQTT 5, 3.6.2.1). A
+        // PUBREC with a failure code has already done that.
         if !reason.is_error() {
             cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
         }
@@ -66,7 +67,7 @@ pub(crate) fn pubrec(
         return wrong_type(entry);
     }
     if reason.is_error() {
-        // The client refuses it; it is delivered as far as we go [MQTT-4.4.0-2].
+        // The client rejected the message, which counts as acknowledged and is not resent [MQTT-4.4.0-2].
         if entry.stage == Stage::Sent {
             finish(cx, id, index);
         }
@@ -92,7 +93,7 @@ pub(crate) fn pubrec(
     Ok(())
 }
 
-/// PUBCOMP.
+/// Handles a PUBCOMP. An unknown packet ID is ignored.
 pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
     let Some(session) = cx.plane.session(id) else { return Ok(()) };
     let Some(index) = session.out.find(packet_id) else { return Ok(()) };
@@ -105,7 +106,7 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
     Ok(())
 }
 
-/// A message in flight is done: its window slot is free.
+/// Completes an in-flight message and frees its slot in the window.
 fn finish(cx: &mut Context, id: SessionId, index: usize) {
     let Some(session) = cx.plane.session(id) else { return };
     let Some(entry) = session.out.inflight.remove(index) else { return };
@@ -127,8 +128,8 @@ fn finish(cx: &mut Context, id: SessionId, index: usize) {
     }
 }
 
-/// Sends again, in order, what was in flight before this connection [MQTT-4.4.0-1], [MQTT-4.6.0-1]:
-/// as much as the client's Receive Maximum allows, the rest as that is acknowledged.
+/// Resends the messages that were in flight on an earlier connection, in order [MQTT-4.4.0-1],
+/// [MQTT-4.6.0-1]. Stops at the client's Receive Maximum and continues as acknowledgements arrive.
 pub(super) fn resend(cx: &mut Context, id: SessionId) {
     let mut index = 0;
     let Some(session) = cx.plane.session(id) else { return };
@@ -159,7 +160,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 .as_ref()
                 .is_some_and(|m| rights.is_some_and(|r| !r.check(&Request::receive(m.topic())).allowed));
         if barred {
-            // The right was taken away since: what was sent once is not sent again.
+            // The permission was revoked after the first send, so the message is not resent.
             if let Some(message) = &entry.message {
                 let (tenant, name) = (session.mount.tenant(), &*session.client_id);
                 let who = Party { tenant, role: Role::Receiver, name };
@@ -171,7 +172,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 forget_inflight(cx, id, index);
                 continue;
             }
-            // Below it ends as what has no body any more.
+            // The match below then ends the exchange as for a missing body.
             entry.message = None;
         }
         match entry.stage {
@@ -192,8 +193,8 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 continue;
             }
             Stage::Sent => {
-                // A body that is gone for good (age, rights) ends its exchange by PUBREL: the id may be known
-                // to the client as received, so it may not simply be used anew.
+                // The body is gone (trimmed or no longer permitted), so end the exchange with PUBREL. The
+                // client may have recorded the packet ID as received, so it cannot simply be reused.
                 entry.sent = true;
                 under_way += 1;
                 entry.stage = Stage::Releasing;
@@ -223,7 +224,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
     }
 }
 
-/// A message in flight is given up.
+/// Abandons an in-flight message.
 fn forget_inflight(cx: &mut Context, id: SessionId, index: usize) {
     let Some(session) = cx.plane.session(id) else { return };
     let Some(entry) = session.out.inflight.remove(index) else { return };
@@ -236,7 +237,7 @@ fn forget_inflight(cx: &mut Context, id: SessionId, index: usize) {
     }
 }
 
-/// PUBREL: the id is free again once that is stored [MQTT-4.3.3-11].
+/// Handles a PUBREL. The packet ID can be reused once its release is stored [MQTT-4.3.3-11].
 pub(crate) fn pubrel(cx: &mut Context, conn: ConnId, id: SessionId, packet_id: u16) {
     let Some(session) = cx.plane.session(id) else { return };
     if !session.inbound.contains(&packet_id) {

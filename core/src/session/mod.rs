@@ -1,4 +1,4 @@
-//! A session: what a client id owns, on or off line.
+//! Session state: everything that belongs to a client ID, whether the client is online or offline.
 
 use crate::settings::Settings;
 pub(crate) mod absences;
@@ -50,65 +50,66 @@ use alloc::sync::Arc;
 /// A tenant and a client ID.
 pub(crate) type ClientKey = (TenantId, Box<str>);
 
-/// A subscription of a session.
+/// One subscription of a session.
 #[derive(Clone, Debug)]
 pub(crate) struct Subscription {
     pub options: SubOptions,
     /// Subscription Identifier; 0 = none.
     pub id: u32,
-    /// Messages up to here are older than the subscription.
+    /// Log position at which the subscription starts. Messages up to here predate it.
     pub start: Position,
-    /// No Local was taken back when the log was here: the client's own messages up to there are none of this subscription's.
+    /// Log position at which No Local was turned off. The client's own messages up to here are still
+    /// excluded.
     pub own_from: Option<Box<Position>>,
-    /// Set for `$share` filters once the leader has answered.
+    /// Set for a `$share` filter once the group's leader has responded.
     pub group: Option<GroupRef>,
-    /// Which SUBSCRIBE made it what it is: the late failure of an earlier one does not concern it.
+    /// Identifies the SUBSCRIBE that last changed it, so that a late failure of an earlier one is ignored.
     pub serial: u64,
-    /// It was granted once: a failed change leaves it as it is.
+    /// It has been granted at least once, so a failed change does not remove it.
     pub confirmed: bool,
-    /// An UNSUBSCRIBE of it is with the store.
+    /// The commit of an UNSUBSCRIBE for it is in flight.
     pub leaving: bool,
-    /// A write of it had no answer, so the store may hold it although it was not granted.
+    /// A write of it timed out, so the store may hold it even though it was not granted.
     pub doubtful: bool,
 }
 
 impl Subscription {
-    /// Messages for it are kept while the session is away.
+    /// Whether its messages are queued while the session is offline.
     pub fn is_durable(&self) -> bool {
         self.options.qos > QoS::AtMostOnce
     }
 }
 
-/// A session's record in the store, and the one write that may be under way for it.
+/// The state of a session's stored record and cursor. At most one cursor write is in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
-    /// Revision of the session's record: every other write hangs on it. `None` = nothing is stored.
+    /// Revision of the session record, on which other writes are conditional. `None` if nothing is stored.
     pub revision: Option<Seq>,
-    /// Where the session's last CONNECT stands in the order of a store that several nodes share.
+    /// In a cluster, the position of the session's last CONNECT in the store's order.
     pub since: Seq,
-    /// A write of the record got no answer: its revision may be a later one than we know.
+    /// A write of the record timed out, so the actual revision may be newer than `revision`.
     pub unsure: bool,
-    /// How many cursor writes were issued. What must be durable before a packet leaves needs the next one.
+    /// Number of cursor writes issued. A packet that needs durable state waits for the next one.
     pub version: u64,
-    /// The latest of them that the store holds.
+    /// The latest `version` that is known to be stored.
     pub reached: u64,
-    /// Something waits for the next cursor write.
+    /// A packet is waiting for the next cursor write.
     pub wanted: bool,
-    /// A cursor write is under way.
+    /// A cursor write is in flight.
     pub writing: bool,
-    /// The cursor moved since the last write; written at the next flush.
+    /// The cursor has moved since the last write, so the next flush writes it.
     pub moved: bool,
-    /// The session went away, and the store has not said yet that it holds the cursor of that moment.
+    /// The session went offline, and the store has not yet confirmed the cursor written at that time.
     pub leaving: bool,
     /// The expiry sweep advanced the cursor after it was last written.
     pub swept: bool,
-    /// A failed write is tried again then.
+    /// When a failed write is retried.
     pub retry_at: Option<Mono>,
-    /// Filters whose records are in doubt.
+    /// Filters whose stored state is unknown and has to be rewritten.
     pub owed: Option<Box<Owed>>,
 }
 
-/// A session.
+/// The server-side state of one client.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub conn: Option<ConnId>,
@@ -116,78 +117,80 @@ pub(crate) struct Session {
     pub uid: SessionUid,
     pub feed: Feed,
     pub out: Outflow,
-    /// Outlives its connection.
+    /// The session outlives its connection.
     pub persistent: bool,
     pub client_id: Box<str>,
-    /// The user that owns it; `None` = anonymous.
+    /// The user that owns the session; `None` if anonymous.
     pub principal: Option<Box<str>>,
-    /// What the proof of its last connection says besides.
+    /// Claims from the credential of its last connection.
     pub claims: Claims,
-    /// Its rules; `None` = everything is allowed.
+    /// Its permissions; `None` if everything is allowed.
     pub rights: Option<Box<Principal>>,
-    /// Session Expiry Interval, seconds; `u32::MAX` = never.
+    /// Session Expiry Interval in seconds; `u32::MAX` means never.
     pub expiry_secs: u32,
-    /// Grows with each connection.
+    /// Increases with each connection.
     pub epoch: u64,
     pub stored: Stored,
-    /// By filter as the client wrote it (`$share/…` included); ordered, for determinism.
+    /// Keyed by the filter as the client sent it, including any `$share/…` prefix. Ordered for determinism.
     pub subscriptions: BTreeMap<Box<str>, Subscription>,
-    /// Packet ids of received QoS 2 messages that are ours and not released [MQTT-4.3.3-10].
+    /// Packet IDs of inbound QoS 2 messages that are accepted but not yet released [MQTT-4.3.3-10].
     pub inbound: BTreeSet<u16>,
-    /// Ids of received QoS 2 messages whose write is not answered, or never was: a resend on another
-    /// connection is written again, and the store knows whether it is ours already.
+    /// Packet IDs of inbound QoS 2 messages whose write is in flight or timed out. A resend on another
+    /// connection is written again, and the store detects whether it is a duplicate.
     pub inbound_unsure: BTreeSet<u16>,
     pub will: Option<Box<Will>>,
-    /// Since when it is away.
+    /// Set while the session is offline.
     pub away: Option<Away>,
-    /// Its client was sent to another node, and its will waits for it to come there.
+    /// The client was redirected to another node, and its will is held back while it reconnects there.
     pub moved: bool,
-    /// What is kept for it while it is away; counted only where new messages are refused for it.
+    /// Size of the offline backlog. Tracked only if a full backlog refuses new messages.
     pub backlog: Option<Box<Backlog>>,
-    /// Bodies of in-flight messages are being read back after a restart.
+    /// The bodies of in-flight messages are being reloaded after a restart.
     pub reviving: bool,
-    /// Retained scans that wait for room.
+    /// Number of retained scans that are waiting for room in the queue.
     pub scans: u32,
-    /// What its SUBSCRIBEs still owe of retained messages; made with the first.
+    /// Unfinished retained replays. Allocated on first use.
     pub replays: Option<Box<Replays>>,
-    /// A write of the session's record is under way: its revision is not known.
+    /// A write of the session record is in flight, so its revision is unknown.
     pub busy: bool,
-    /// A connection that was admitted meanwhile.
+    /// A connection that was admitted while the session was `busy`.
     pub waiting: Option<(ConnId, Box<Admission>)>,
-    /// Filters for reading the log; made when needed, forgotten when subscriptions change.
+    /// Cached filters for log reads. Built on demand and cleared when the subscriptions change.
     pub log_filters: Option<Arc<[LogFilter]>>,
-    /// Messages of the log up to here may be older than one of its subscriptions.
+    /// Logged messages up to this position may predate one of the subscriptions.
     pub newest_start: Position,
-    /// Not stored.
+    /// How the last connection ended. Not persisted.
     pub last_disconnect: Option<disconnected::Disconnected>,
 }
 
-/// An absence. Within a life of the process it is measured by the monotonic clock, so that no step of the
-/// wall clock ends a session or sends a will early, or keeps them for longer; across a restart only wall time tells.
+/// How long a session has been offline. While the process runs, this uses the monotonic clock, so that a wall
+/// clock step cannot advance or delay a session's expiry or its will. Across a restart only wall time is
+/// available.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Away {
-    /// When it began, for the session's record.
+    /// When the session went offline, as stored in its record.
     pub since: Wall,
-    /// When it began, or the process did.
+    /// When the session went offline or, if it was restored, when that happened.
     at: Mono,
-    /// How much of it was before `at`, milliseconds.
+    /// Time spent offline before `at`, in ms.
     before: u64,
 }
 
 crate::field::fields! { Away { since, at, before } }
 
 impl Away {
-    /// Begins now.
+    /// Starts an offline period now.
     pub const fn begin(now: Now) -> Away {
         Away { since: now.wall, at: now.mono, before: 0 }
     }
 
-    /// Began in an earlier life of the process. A wall clock that was set back meanwhile counts as no time.
+    /// Continues an offline period from a stored record. If the wall clock was set back to before `since`, no
+    /// time counts as elapsed.
     pub fn restored(since: Wall, now: Now) -> Away {
         Away { since: since.min(now.wall), at: now.mono, before: now.wall.millis_since(since) }
     }
 
-    /// Milliseconds that are left of `secs` seconds of it.
+    /// Milliseconds until the session has been offline for `secs` seconds.
     pub const fn left_of(self, secs: u32, now: Now) -> u64 {
         let passed = self.before.saturating_add(now.mono.micros_since(self.at) / 1000);
         (secs as u64 * 1000).saturating_sub(passed)
@@ -216,14 +219,14 @@ impl Session {
         }
     }
 
-    /// Its interval passed while nobody noticed: where a node died, the others wait before they look after its sessions
-    /// [MQTT-4.1.0-2].
+    /// Whether the session has expired but has not been removed yet [MQTT-4.1.0-2]. This happens after a node
+    /// failure, because the other nodes wait before they take over its sessions.
     pub fn is_over(&self, now: Now) -> bool {
         let left = |away: Away| away.left_of(self.expiry_secs, now);
         self.conn.is_none() && self.expiry_secs != u32::MAX && self.away.is_some_and(|away| left(away) == 0)
     }
 
-    /// As the ledger of drops names the client that did not get something.
+    /// Identifies the client as a receiver in the drop statistics.
     pub fn receiver(&self) -> Party<'_> {
         Party { tenant: self.mount.tenant(), role: Role::Receiver, name: &self.client_id }
     }
@@ -261,7 +264,7 @@ impl Session {
         }
     }
 
-    /// Up to where this session needs nothing more from the log.
+    /// The low-water mark: the session needs nothing from the log up to this position.
     pub fn floor(&self, head: &Position) -> Position {
         let mut floor = self.feed.floor(head);
         for inflight in &self.out.inflight {
@@ -284,13 +287,13 @@ impl Session {
             || self.is_reserving(topic)
     }
 
-    /// True if the log must be kept for it.
+    /// Whether the session's low-water mark restricts trimming of the log.
     pub fn needs_log(&self) -> bool {
         self.persistent || self.feed.behind
     }
 }
 
-/// An index key of a session or a group in a topic index.
+/// Identifies a session or a group in a topic index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SubKey {
     pub idx: u32,
@@ -300,7 +303,7 @@ pub(crate) struct SubKey {
 
 const GROUP_BIT: u32 = 1 << 31;
 
-/// What a subscriber key stands for.
+/// The subscriber that a [`SubKey`] refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     Session(SessionId),

@@ -1,10 +1,10 @@
-//! The limits of an absent session where new messages are refused instead of old ones dropped: its shard counts
-//! what the log keeps for it, tells every shard when that is all it may be, and their publishers are refused until
-//! the session has room again, comes back or ends.
+//! Backlog limits of offline sessions when a full backlog refuses new messages instead of dropping old ones.
+//! The session's shard counts its logged messages and notifies all shards when it is full. Matching publishes
+//! are then refused until the session has room again, reconnects or ends.
 //!
-//! What is counted errs on the side of too much (a message may expire); so a session that seems full is looked at in
-//! the log itself, at once and every few seconds. What was on its way to the store when a session became full is
-//! kept: nothing that was acknowledged is dropped.
+//! The count can be too high, because messages expire. A session that appears full is therefore measured in
+//! the log, immediately and then every few seconds. Messages that were being committed when it became full
+//! are kept, so no acknowledged message is dropped.
 
 use super::reads;
 use crate::codec::SubOptions;
@@ -28,21 +28,21 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// How often a full session's backlog is looked at again, ms.
+/// Interval between measurements of a full session's backlog, in ms.
 const LOOK_MS: u64 = 5_000;
 
-/// What the log keeps for an absent session.
+/// The size of an offline session's backlog in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     messages: u64,
     bytes: u64,
-    /// The last look has counted everything up to here.
+    /// The last measurement covered the log up to here.
     upto: Position,
-    /// All shards were told.
+    /// The session was announced as full to all shards.
     full: bool,
-    /// When it is looked at again; a timer that fires before is of an earlier absence.
+    /// When to measure again. A timer that fires earlier belongs to a previous offline period.
     again: Option<Mono>,
-    /// The look under way, and what had been counted when it began.
+    /// The measurement in flight, with the values of `messages` and `bytes` when it began.
     look: Option<(OpId, u64, u64)>,
 }
 
@@ -54,7 +54,7 @@ impl Backlog {
     }
 }
 
-/// A full session under one of its filters, in [`crate::shard::tenants::TenantState::full`].
+/// The entry for a full session in [`crate::shard::tenants::TenantState::full`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FullSession(pub SessionUid);
 
@@ -66,7 +66,7 @@ impl crate::topic::Subscriber for FullSession {
     }
 }
 
-/// The filters for which the log keeps something for the session itself.
+/// The session's durable filters, excluding shared subscriptions.
 fn kept_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {
     session
         .subscriptions
@@ -80,7 +80,7 @@ fn refuses_new(cx: &Context) -> bool {
     cx.plane.settings.offline.when_full == WhenFull::RefuseNew
 }
 
-/// A session is away: its backlog is counted from now on, if that matters.
+/// Starts counting an offline session's backlog, if full backlogs refuse new messages.
 pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
     if !refuses_new(cx) {
         return;
@@ -102,7 +102,7 @@ pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
     measure_backlog(cx, id);
 }
 
-/// The session is back, or over.
+/// Stops counting the backlog of a session that has reconnected or ended.
 pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
     if session.backlog.is_none() {
@@ -118,7 +118,7 @@ pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
     }
 }
 
-/// The settings changed.
+/// Starts, stops or repeats the counting of backlogs after a change of settings.
 pub(crate) fn offline_limits_changed(cx: &mut Context) {
     let refuses = refuses_new(cx);
     let ids: Vec<SessionId> =
@@ -134,7 +134,7 @@ pub(crate) fn offline_limits_changed(cx: &mut Context) {
     }
 }
 
-/// Asks the store what it keeps for the session.
+/// Asks the store for the size of the session's backlog.
 fn measure_backlog(cx: &mut Context, id: SessionId) {
     if cx.plane.session(id).and_then(|s| s.backlog.as_ref()).is_none_or(|b| b.look.is_some()) {
         return;
@@ -162,7 +162,8 @@ pub(crate) fn backlog_read(
     backlog.look = None;
     let mut look_again = true;
     if let Some(Measured { kept, kept_bytes, upto, .. }) = reads::measured(result) {
-        // What was counted since the look began may be in its answer as well: too much, until the next look.
+        // Messages counted since the read began may also be in its result. The next measurement corrects the
+        // excess.
         backlog.messages = kept + (backlog.messages - messages);
         backlog.bytes = kept_bytes + (backlog.bytes - bytes);
         backlog.upto.raise_to(&upto);
@@ -182,7 +183,7 @@ pub(crate) fn backlog_read(
     }
 }
 
-/// A full session may have room again.
+/// Measures the backlog again, because the session may no longer be full.
 pub(crate) fn backlog_due(cx: &mut Context, id: SessionId) {
     let now = cx.plane.now.mono;
     let Some(backlog) = cx.plane.session(id).and_then(|s| s.backlog.as_mut()) else { return };
@@ -192,7 +193,7 @@ pub(crate) fn backlog_due(cx: &mut Context, id: SessionId) {
     }
 }
 
-/// A message was appended: it counts for every absent session that will get it.
+/// Adds a logged message to the backlog of every matching offline session.
 pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Message, seq: Seq) {
     let Some(tenant) = cx.tenants.get(message.tenant.0 as usize) else { return };
     if tenant.away.is_empty() {
@@ -227,7 +228,7 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
     }
 }
 
-/// Tells all shards that a session is full, or is so no more.
+/// Notifies all shards that a session has become full or has room again.
 fn announce_full(cx: &mut Context, id: SessionId, full: bool) {
     let Some(session) = cx.plane.session(id) else { return };
     let Some(backlog) = &mut session.backlog else { return };
@@ -245,7 +246,7 @@ fn announce_full(cx: &mut Context, id: SessionId, full: bool) {
     }
 }
 
-/// A session, here or elsewhere, is full or is so no more.
+/// Records that a session on any shard has become full or has room again.
 pub(crate) fn session_full(
     cx: &mut Context,
     tenant: TenantId,
@@ -263,14 +264,14 @@ pub(crate) fn session_full(
     }
 }
 
-/// True if a full session wants messages of this topic.
+/// Whether a full session subscribes to this topic.
 pub(crate) fn is_offline_full(cx: &mut Context, tenant: TenantId, topic: &str) -> bool {
     let Some(tenant) = cx.tenants.get(tenant.0 as usize) else { return false };
     if tenant.full.is_empty() {
         return false;
     }
     cx.lists.clear();
-    // Over the budget it is full for whoever it may be: on the safe side.
+    // If matching exceeds its budget, assume that a full session matches.
     let budget = cx.plane.settings.max_match_nodes;
     tenant.full.matches_within(topic, budget, &mut cx.lists) > budget || !cx.lists.is_empty()
 }

@@ -1,4 +1,4 @@
-//! Messages that were sent to a client and are not finished: packet ids, windows, and their order.
+//! The outbound window of a session: its unfinished QoS 1 and 2 deliveries and their packet IDs, in order.
 
 use crate::message::{Message, QoS};
 use crate::planted::{Planted, is_planted};
@@ -8,16 +8,16 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use smallvec::SmallVec;
 
-/// How far an outgoing QoS 1 or 2 message is.
+/// The stage of an outbound QoS 1 or 2 exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// QoS 2 of a persistent session: the reservation of the packet id is not yet durable, nothing was sent.
+    /// QoS 2 in a persistent session: the packet ID is not yet durable, so PUBLISH has not been sent.
     Reserving,
-    /// PUBLISH sent; PUBACK or PUBREC is due.
+    /// PUBLISH sent; awaiting PUBACK or PUBREC.
     Sent,
-    /// PUBREC came; "released" is not yet durable, PUBREL was not sent.
+    /// PUBREC received. That is not yet durable, so PUBREL has not been sent.
     Releasing,
-    /// PUBREL sent; PUBCOMP is due.
+    /// PUBREL sent; awaiting PUBCOMP.
     Released,
 }
 
@@ -25,10 +25,9 @@ pub(crate) enum Stage {
 #[derive(Clone, Debug)]
 pub(crate) struct Inflight {
     pub packet_id: u16,
-    /// How many ids had been given when this one was.
+    /// Number of packet IDs allocated up to and including this one.
     pub serial: u64,
-    /// The body; absent after a restart until it is read back, after PUBREC, and where nobody can come back
-    /// for it.
+    /// The body. `None` after a restart until it is reloaded, after PUBREC, and if it can never be resent.
     pub message: Option<Arc<Message>>,
     pub pos: Option<(Partition, Seq)>,
     pub source: Source,
@@ -36,36 +35,36 @@ pub(crate) struct Inflight {
     pub retain: bool,
     pub sub_ids: SmallVec<[u32; 1]>,
     pub stage: Stage,
-    /// Sent on the present connection.
+    /// Sent on the current connection.
     pub sent: bool,
-    /// The session record of this version must be durable before the next packet leaves.
+    /// The cursor version that must be durable before the next packet is sent.
     pub needs: u64,
 }
 
 impl Inflight {
-    /// True for the copy that the session's own subscriptions got from the log at `pos`. A copy that a group or a
-    /// replay of retained messages sent may have the same position, and stands for nothing but itself.
+    /// Whether this is the copy of the message at `pos` for the session's own subscriptions. A copy from a
+    /// group or a retained replay can have the same position, but is a separate delivery.
     pub fn is_copy_of(&self, pos: (Partition, Seq)) -> bool {
         self.source == Source::Log && self.pos == Some(pos)
     }
 }
 
-/// The window towards one client.
+/// The in-flight window of one session.
 #[derive(Debug)]
 pub(crate) struct Outflow {
-    /// In the order in which packet ids were given.
+    /// In order of packet ID allocation.
     pub inflight: VecDeque<Inflight>,
-    /// Most in flight: Receive Maximum of the client and our own bound [MQTT-3.3.4-9].
+    /// Window size: the lower of the client's Receive Maximum and the broker's limit [MQTT-3.3.4-9].
     pub quota: u16,
     next_id: u16,
     serial: u64,
-    /// Entries that the present connection took over from an earlier one; only a hint that ends a search early.
+    /// Number of entries inherited from an earlier connection. Only a hint that avoids a search when it is 0.
     pub left_over: usize,
 }
 
 crate::field::fields! { Outflow { inflight, quota, next_id, serial, left_over } }
 
-/// Ids that may be given before one can be met again: a little less than there are.
+/// Number of allocations before a packet ID can repeat: slightly less than the number of IDs.
 const TURN: u64 = 65_000;
 
 impl Default for Outflow {
@@ -75,16 +74,17 @@ impl Default for Outflow {
 }
 
 impl Outflow {
-    /// True if one more may be sent.
+    /// Whether the window has room for another message.
     #[inline]
     pub fn has_room(&self) -> bool {
         self.inflight.len() < self.quota as usize + usize::from(is_planted(Planted::WindowOffByOne))
     }
 
-    /// A packet id that is not in use [MQTT-2.2.1-4], and the serial number of its giving. Call only with room.
+    /// Allocates an unused packet ID [MQTT-2.2.1-4] and returns it with its serial number. The window must
+    /// have room.
     ///
-    /// Ids are given in rising order: as long as the oldest message in flight is younger than one turn
-    /// of the ring, no id can be met again, so the window is searched only after that.
+    /// IDs increase and wrap around. They cannot collide until the oldest in-flight message is a full cycle
+    /// old, so only then is the window searched.
     pub fn next_id(&mut self) -> (u16, u64) {
         let turned = self.inflight.front().is_some_and(|f| self.serial - f.serial >= TURN);
         loop {
@@ -97,7 +97,7 @@ impl Outflow {
         }
     }
 
-    /// After a restart: continue behind the ids that are in use. How long ago they were given is not known.
+    /// After a restart, continues after the IDs in use. Their age is unknown, so collisions are checked.
     pub fn resume_ids(&mut self) {
         if let Some(last) = self.inflight.back() {
             self.serial = TURN;
@@ -105,15 +105,16 @@ impl Outflow {
         }
     }
 
-    /// True if something of an earlier connection was not sent again on this one. Such entries are older
-    /// than all new ones, but those that were never sent wait for the store, not for the window.
+    /// Whether a message from an earlier connection has yet to be resent on this one. Such entries precede
+    /// all new ones. Entries that wait for the store rather than for the window do not count.
     #[inline]
     pub fn unsent(&self) -> bool {
         self.left_over > 0
             && self.inflight.iter().any(|f| !f.sent && matches!(f.stage, Stage::Sent | Stage::Released))
     }
 
-    /// The message with this id. Clients acknowledge in order, so it is usually the first.
+    /// The index of the message with this packet ID. Clients acknowledge in order, so it is usually the
+    /// first.
     #[inline]
     pub fn find(&mut self, packet_id: u16) -> Option<usize> {
         self.inflight.iter().position(|f| f.packet_id == packet_id)
@@ -151,7 +152,7 @@ mod tests {
             assert_ne!(id, 0);
             assert!(out.find(id).is_none(), "round {round}");
             out.inflight.push_back(entry((id, serial)));
-            // One message at the front stays for a whole turn of the ring.
+            // The first message stays in flight for a full cycle of IDs.
             if out.inflight.len() == 5 {
                 let victim = if round % 150_000 == 149_999 { 0 } else { 1 + (round as usize % 4) };
                 out.inflight.remove(victim);

@@ -1,17 +1,17 @@
-//! What is offered to a session: a message, and how its matching subscriptions grant it.
+//! A message offered to a session, and the delivery options from its matching subscriptions.
 
 use crate::message::{Message, MessageParts, QoS};
 use crate::store::position::{Partition, Seq};
 use alloc::sync::Arc;
 use smallvec::SmallVec;
 
-/// A message on its way to subscribers. Built over borrowed bytes; shared memory is allocated only once
-/// somebody has to keep it.
+/// A message being fanned out. It borrows its bytes, and allocates a shared copy only when a receiver has to
+/// keep it.
 #[derive(Debug)]
 pub(crate) struct Outgoing<'a> {
     pub parts: MessageParts<'a>,
     pub pos: Option<(Partition, Seq)>,
-    /// It went through the store without being logged: when it was accepted, nobody was known to want it.
+    /// It was committed but not logged, because no subscriber was known when it was accepted.
     pub passed: bool,
     pub shared: Option<Arc<Message>>,
 }
@@ -31,7 +31,7 @@ impl<'a> Outgoing<'a> {
     }
 }
 
-/// How one subscriber gets a message: the outcome of its matching subscriptions.
+/// The delivery options for one subscriber, merged from its matching subscriptions.
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
     pub qos: QoS,
@@ -40,7 +40,7 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
-    /// The identifiers, for keeping; most subscriptions have none.
+    /// Copies the Subscription Identifiers, with a fast path for the common case of none.
     #[inline]
     pub fn ids(&self) -> SmallVec<[u32; 1]> {
         if self.sub_ids.is_empty() { SmallVec::new() } else { self.sub_ids.clone() }

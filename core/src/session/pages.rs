@@ -1,5 +1,4 @@
-//! Reading the log for a session: after a reconnect, or when it fell behind; page by page until it meets
-//! the live edge.
+//! Reads the log page by page for a session that has reconnected or fallen behind, until it is live again.
 
 use super::reads::{self, Page, Reader};
 use crate::ids::{OpId, SessionId};
@@ -29,16 +28,17 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-/// Bytes asked for in one page.
+/// Maximum bytes requested per page.
 const PAGE_BYTES: u32 = 256 * 1024;
-/// Messages asked for in one page.
+/// Maximum messages requested per page.
 const PAGE_MESSAGES: usize = 256;
-/// Pause before a failed read is tried again, ms.
+/// Delay before retrying a failed read, in ms.
 const RETRY_MS: u64 = 1000;
-/// Up to so many subscriptions are matched one by one, beyond through the index.
+/// A session with at most this many subscriptions matches them one by one; a larger one uses the index.
 const MATCH_ONE_BY_ONE: usize = 32;
 
-/// A session came online: bodies first, then what is in flight, then the log.
+/// Resumes delivery to a session that came online: reloads missing bodies, resends in-flight messages, then
+/// reads the log.
 pub(super) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
     session.out.left_over = session.out.inflight.len();
@@ -72,7 +72,7 @@ pub(super) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     cx.plane.pump(id);
 }
 
-/// Bodies of in-flight messages came back.
+/// Handles the result of reloading the bodies of in-flight messages.
 pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: SessionId, result: ReadResult) {
     if !take_read(cx, op, id) {
         return;
@@ -80,14 +80,14 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
     let retry_at = cx.plane.now.mono.after_millis(RETRY_MS);
     let Some(session) = cx.plane.session(id) else { return };
     let ReadResult::Page(page) = result else {
-        // Stays in revival: the retry begins it again.
+        // `reviving` stays set, so the retry starts the reload again.
         cx.at(retry_at, Timer::Retry(id));
         return;
     };
     session.reviving = false;
     let damaged = page.lost.len() as u64;
     for lost in page.lost {
-        // QoS 1 ends here; QoS 2 by PUBREL, like a body that is gone by age.
+        // A QoS 1 delivery ends here. QoS 2 ends with PUBREL, as for a trimmed body.
         let is_it = |e: &Inflight| e.pos == Some((EMBEDDED, lost)) && e.stage == Stage::Sent;
         session.out.inflight.retain(|e| !(is_it(e) && e.qos == QoS::AtLeastOnce));
     }
@@ -104,7 +104,7 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
     cx.plane.pump(id);
 }
 
-/// True if `op` is the read that the session waits for; it waits no more then.
+/// Clears the session's pending read and returns true if that read is `op`.
 pub(crate) fn take_read(cx: &mut Context, op: OpId, id: SessionId) -> bool {
     let Some(session) = cx.plane.session(id) else { return false };
     if session.feed.reading != Some(op) {
@@ -114,13 +114,13 @@ pub(crate) fn take_read(cx: &mut Context, op: OpId, id: SessionId) -> bool {
     true
 }
 
-/// True if the session reads the log by other filters than when it asked. The store may have come to it only after
-/// the SUBACK, so that the answer passes over messages that the new subscription is owed.
+/// Whether the session's filters have changed since it issued its read. The store may have run the read after
+/// the SUBACK, in which case the result skips messages that match the new subscription.
 pub(crate) fn subscribed_since(cx: &mut Context, id: SessionId) -> bool {
     cx.plane.session(id).is_some_and(|s| s.log_filters.is_none())
 }
 
-/// The limits of what was kept while away, where the distance makes it possible that they bind.
+/// Applies the offline limits to the backlog, if the session is far enough behind to exceed them.
 fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let head = cx.plane.head.clone();
     let limits = quotas.offline_limits(cx, id);
@@ -158,7 +158,8 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
             quotas.offline_hit(cx, id, kept);
         }
     }
-    // A failed look leaves the backlog whole: the limit binds late rather than losing unseen.
+    // If the measurement failed, the whole backlog is kept: better to exceed the limit than to lose messages
+    // uncounted.
     read_next(cx, quotas, id);
 }
 
@@ -183,11 +184,11 @@ pub(crate) fn log_read(cx: &mut Context, id: SessionId) -> Option<Reader> {
     Some(Reader::new(read, &session.feed.read_pos, partitioned, session.persistent))
 }
 
-/// Asks for the next page, if the session is behind and has room.
+/// Requests the next page if the session is behind and its queue has room.
 pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let settings = &cx.plane.settings;
     let (max_messages, max_bytes) = (settings.queue_messages / 2, settings.queue_bytes / 2);
-    // Before CONNACK the session is in no index: what it read now would count as all there is.
+    // Before CONNACK the session is in no index, so it would miss messages if a read made it live now.
     if !cx.plane.is_attached(id) {
         return;
     }
@@ -211,7 +212,7 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     }
 }
 
-/// A page came.
+/// Queues the messages of a page and requests the next one.
 pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: SessionId, result: ReadResult) {
     if !take_read(cx, op, id) {
         return;
@@ -236,7 +237,7 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
     read_next(cx, quotas, id);
 }
 
-/// Advances the session past a page, and passes the messages that it is owed to `take`.
+/// Advances the session past a page, and passes the messages that it must receive to `take`.
 pub(crate) fn take_page(
     cx: &mut Context,
     id: SessionId,
@@ -247,7 +248,8 @@ pub(crate) fn take_page(
     let Some(session) = cx.plane.session(id) else { return };
     let after = session.feed.read_pos.get(EMBEDDED);
     if page.first.0 > after.0 + 1 && session.persistent && !cx.is_clustered() {
-        // Age or the tenant's bytes took what lay in between. A shared stream has other records in between too.
+        // The gap was trimmed by age or by the tenant's byte limit. In a cluster, gaps can also be other
+        // records.
         cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
     }
     for lost in page.lost {
@@ -267,10 +269,10 @@ pub(crate) fn take_page(
         let Some(grant) = grant_of(cx, id, &entry.message, entry.spilled, pos) else { continue };
         let qos = entry.message.qos.min(grant.qos);
         if grant.qos == QoS::AtMostOnce {
-            // It had its chance when it was live.
+            // A QoS 0 subscription receives messages only live.
             continue;
         }
-        // The log holds for the session what its filters match; what it may read is judged here.
+        // The store only matches filters, so permissions are checked here.
         if !rights::may_receive(cx, id, &entry.message, qos) {
             continue;
         }
@@ -295,7 +297,7 @@ pub(crate) fn take_page(
     }
 }
 
-/// What a session's subscriptions make of a message of the log; `None` if nothing matches now.
+/// The delivery options for a logged message; `None` if no current subscription matches.
 fn grant_of(
     cx: &mut Context,
     id: SessionId,
@@ -317,7 +319,7 @@ fn grant_of(
             grant.sub_ids.push(sub_id);
         }
     };
-    // The index does not know since when a subscription is there.
+    // The index does not record where a subscription starts.
     let older = !spilled && session.newest_start.covers(pos.0, pos.1);
     if older || session.subscriptions.len() <= MATCH_ONE_BY_ONE {
         let careless = spilled || is_planted(Planted::FilterStartIgnored);
@@ -344,7 +346,7 @@ fn grant_of(
     grant
 }
 
-/// An unlogged message for a session that is behind: into the log, for it alone.
+/// Appends a message to the log for this session only, because the session is behind.
 pub(crate) fn spill(cx: &mut Context, id: SessionId, message: Arc<Message>) {
     let uid = cx.plane.uid_of(id);
     let append =
@@ -363,7 +365,7 @@ pub(crate) fn spill_stored(cx: &mut Context, quotas: &Quotas, id: SessionId, res
     }
 }
 
-/// Asks the home shard for them.
+/// Requests the bodies of in-flight retained messages from the home shard.
 fn request_retained_bodies(cx: &mut Context, id: SessionId) {
     let fence = (EMBEDDED, cx.plane.head.get(EMBEDDED));
     let Some(session) = cx.plane.session(id) else { return };
@@ -374,7 +376,8 @@ fn request_retained_bodies(cx: &mut Context, id: SessionId) {
     cx.send(home, PeerMsg::RetainedGet { tenant, session: id, fence, names });
 }
 
-/// They came, but for those that were replaced: the newer message comes through the subscription.
+/// Handles the reloaded bodies of in-flight retained messages. A replaced message is missing; its successor
+/// arrives through the subscription.
 pub(crate) fn retained_bodies_read(
     cx: &mut Context,
     quotas: &Quotas,
@@ -398,7 +401,7 @@ pub(crate) fn retained_bodies_read(
     }
 }
 
-/// The filters that a session reads the log by.
+/// The filters for a session's log reads.
 fn log_filters(session: &mut Session) -> Arc<[LogFilter]> {
     if let Some(filters) = &session.log_filters {
         return Arc::clone(filters);

@@ -1,6 +1,6 @@
-//! The delivery plane: sessions, connections, and the hot path that puts a message into a socket's
-//! buffer, or into a session's queue, or leaves it to the log. It never touches an index or the store;
-//! what it needs from there it notes as a follow-up.
+//! The delivery plane: sessions, connections and the hot path that writes a message to a socket buffer,
+//! queues it or leaves it in the log. It never accesses an index or the store; such work is recorded as a
+//! follow-up.
 
 use crate::authz::Request;
 use crate::codec::{self, PublishHead, Version};
@@ -26,22 +26,22 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// Work that delivery leaves to the shard, which has the indexes and the store.
+/// Work that delivery defers to the shard, which has access to the indexes and the store.
 #[derive(Debug)]
 pub(crate) enum Followup {
-    /// The session's queue has room and it is behind: read on.
+    /// The session is behind and its queue has room: read the next page.
     Read(SessionId),
-    /// The session's cursor must be stored before it can send on.
+    /// The session's cursor must be stored before it can send more.
     Store(SessionId),
     /// The session's cursor moved.
     Moved(SessionId),
-    /// An unlogged message for a session that is behind goes into the log, for it alone.
+    /// Append a message to the log only for this session, which is behind.
     Spill { session: SessionId, message: Arc<Message> },
-    /// A delivery for a group ended.
+    /// A group delivery ended.
     Settled { group: GroupRef, delivery: u64, session: SessionId, done: bool },
-    /// Retained scans of this session may go on.
+    /// The session's retained scans can continue.
     Scan(SessionId),
-    /// Sessions of the tenant wait for delivery tokens.
+    /// Sessions of the tenant are waiting for delivery tokens.
     Tokens(TenantId),
 }
 
@@ -53,15 +53,15 @@ pub(crate) struct Plane {
     pub sessions: Slab<Session>,
     pub conns: Vec<Option<Box<Conn>>>,
     pub dirty: Vec<ConnId>,
-    /// Up to where committed messages were offered to sessions.
+    /// The position up to which committed messages have been offered to sessions.
     pub head: Position,
     pub counters: Counters,
-    /// Who lost what.
+    /// Drop statistics per tenant.
     pub drops: DropLedger,
     pub followups: Vec<Followup>,
     /// PUBLISH packets sent that [`Shard::settle`](crate::shard::Shard::settle) has not counted yet.
     pub sent: Vec<(TenantId, u64)>,
-    /// Rates of deliveries, by tenant.
+    /// Delivery rate limiters per tenant.
     pub rates: DeliveryRates,
 }
 
@@ -79,7 +79,7 @@ impl Plane {
         self.sessions.get_mut(id.idx, id.generation)
     }
 
-    /// Notes that the connection has output.
+    /// Marks the connection as having output to write.
     #[inline]
     pub fn mark(dirty: &mut Vec<ConnId>, conn: &mut Conn) {
         if !conn.dirty {
@@ -88,7 +88,7 @@ impl Plane {
         }
     }
 
-    /// Notes that a PUBLISH was written for the connection.
+    /// Like `mark`, and also counts a PUBLISH for the connection's tenant.
     #[inline]
     fn mark_sent(dirty: &mut Vec<ConnId>, sent: &mut Vec<(TenantId, u64)>, conn: &mut Conn) {
         Plane::mark(dirty, conn);
@@ -110,12 +110,12 @@ impl Plane {
         }
     }
 
-    /// Notes what was not delivered.
+    /// Counts dropped messages.
     pub fn dropped(&mut self, reason: Drop, who: &Party<'_>, lost: &Lost<'_>) {
         self.drops.note((&mut self.counters, self.now), reason, who, lost);
     }
 
-    /// The same of a session's client. If the session is over, nobody expects anything any more.
+    /// Counts dropped messages for a session's client. Does nothing if the session has ended.
     pub fn dropped_of(&mut self, id: SessionId, role: Role, reason: Drop, lost: &Lost<'_>) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
         let who = Party { role, ..session.receiver() };
@@ -138,7 +138,7 @@ impl Plane {
     pub fn offer(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
         if session.mount.tenant() != item.parts.tenant {
-            // Structurally impossible: indexes are per tenant. Were it to happen, nothing may leave.
+            // Impossible, because indexes are per tenant. If it happens anyway, nothing may be sent.
             self.counters.canary += 1;
             return;
         }
@@ -151,7 +151,7 @@ impl Plane {
             return self.pass_over(id, item);
         }
         let qos = item.parts.qos.min(grant.qos);
-        // QoS 0 that was logged for a durable subscription goes the log's way.
+        // A QoS 0 message that was logged for a durable subscription is treated like other logged messages.
         let kept = item.pos.is_some() && grant.qos > QoS::AtMostOnce;
         if qos == QoS::AtMostOnce && !kept {
             self.offer_qos0(id, item, grant);
@@ -175,7 +175,7 @@ impl Plane {
         }
         let queue_empty = session.feed.pending.is_empty();
         if session.persistent && item.pos.is_some() && !session.stored.moved {
-            // Whether it is sent, queued or passed over: the stored cursor no longer speaks for the session.
+            // Whether the message is sent, queued or skipped, the stored cursor is now out of date.
             session.stored.moved = true;
             self.followups.push(Followup::Moved(id));
         }
@@ -184,9 +184,9 @@ impl Plane {
             if qos == QoS::AtMostOnce {
                 session.feed.leave_qos0(item.parts.topic);
             }
-            // A persistent session's subscriptions have their messages logged, from SUBACK on, and so has whoever
-            // is there what goes through the store. One that was not is older than that: nobody is owed it, and
-            // behind logged ones it would be out of order.
+            // From SUBACK on, a persistent session's messages are logged, and so are committed messages for
+            // any live subscriber. An unlogged message of either kind predates the subscription. It need not
+            // be delivered, and would be out of order after logged ones.
             let overflow = match item.pos {
                 None => !session.persistent && !item.passed,
                 Some(pos) => session.feed.overflows(pos),
@@ -204,7 +204,7 @@ impl Plane {
         if item.pos.is_some() {
             session.feed.offered = item.pos;
         }
-        // The usual case: the window is open, nothing waits before it, and no id has to be reserved.
+        // Fast path: the window has room, the queue is empty and no packet ID has to be stored first.
         let direct = qos == QoS::AtLeastOnce || qos == QoS::ExactlyOnce && !session.persistent;
         let overtakes = item.parts.retain && session.is_reserving(item.parts.topic);
         if queue_empty && direct && !overtakes && session.out.has_room() && session.conn.is_some() {
@@ -230,7 +230,7 @@ impl Plane {
                     session.out.inflight.push_back(Inflight {
                         packet_id,
                         serial,
-                        // What ends with its connection is never sent again.
+                        // A clean session never resends, so it needs no body.
                         message: session.persistent.then(|| item.message()),
                         pos: item.pos,
                         source,
@@ -263,7 +263,7 @@ impl Plane {
         }
     }
 
-    /// QoS 0: into the socket's buffer now, or dropped and counted.
+    /// Delivers a QoS 0 message without using the log, or drops and counts it.
     #[inline]
     fn offer_qos0(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
         let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
@@ -273,9 +273,10 @@ impl Plane {
             return;
         };
         let Some(Some(conn)) = self.conns.get_mut(conn_id.idx as usize) else { return };
-        // What of QoS 0 is kept comes from the log, in its place. This one is not in it, since nobody who is away may get more:
-        // it would overtake those that the session has still to read.
-        // For a clean session nothing need be kept, and it would lose what it can have, so only the same topic counts.
+        // Logged QoS 0 messages are read from the log in order. This one is not logged, because no offline
+        // subscriber may receive more, and it would overtake those that the session has yet to read. For a
+        // clean session, only the same topic counts: nothing has to be logged for it, and it would lose
+        // messages needlessly.
         let keeps = self.settings.keep_qos0 && session.persistent;
         let overtakes = grant.qos > QoS::AtMostOnce
             && (keeps && session.feed.behind || session.feed.may_overtake(item.parts.topic));
@@ -284,7 +285,8 @@ impl Plane {
             self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost);
             return;
         }
-        // Retained copies wait in the queue, or what its tenant's rate holds back: a newer live one goes behind them.
+        // A live message must queue after retained copies and after messages delayed by the tenant's rate
+        // limit.
         let queued = session.feed.pending_qos0 > 0
             || item.parts.retain && session.has_unsent_retained(item.parts.topic);
         let held = conn.quota.out_limited
@@ -327,15 +329,15 @@ impl Plane {
         }
     }
 
-    /// Queues a message that a session gets whatever its mode: retained messages, a group's deliveries,
-    /// pages of the log.
+    /// Queues a message whether the session is live or behind: a retained message, a group delivery or a log
+    /// entry.
     pub fn enqueue(&mut self, id: SessionId, queued: Queued) {
         if let Some(session) = self.session(id) {
             session.feed.push(queued);
         }
     }
 
-    /// Sends what waits, as far as window and socket allow.
+    /// Sends queued messages while the window and the socket buffer have room.
     pub fn pump(&mut self, id: SessionId) {
         loop {
             let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
@@ -403,7 +405,7 @@ impl Plane {
             let Some(queued) = session.feed.pop() else { return };
             let stage = if reserve { Stage::Reserving } else { Stage::Sent };
             if reserve {
-                // One write reserves all that is in `Reserving` when it is made.
+                // One write covers all entries that are in `Reserving` when it is issued.
                 if !session.stored.wanted {
                     session.stored.wanted = true;
                     self.followups.push(Followup::Store(id));
@@ -440,7 +442,8 @@ impl Plane {
         }
     }
 
-    /// Takes the first queued message off without a window entry.
+    /// Removes the first queued message without adding it to the window. `drop` is the reason if it was not
+    /// sent.
     fn finish_front(&mut self, id: SessionId, drop: Option<Drop>) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
         let Some(queued) = session.feed.pop() else { return };
@@ -461,7 +464,7 @@ impl Plane {
         }
     }
 
-    /// Sends an in-flight message (again).
+    /// Sends or resends an in-flight message.
     pub fn send_inflight(&mut self, id: SessionId, index: usize, dup: bool) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
         let Some(conn) =
@@ -481,17 +484,18 @@ impl Plane {
             pos: entry.pos,
         };
         if dup && conn.quota.out_limited {
-            // Sent before it is counted: what is owed from an earlier connection does not wait.
+            // Resends from an earlier connection are charged to the rate but never wait for it.
             deliver::charge(&mut self.rates, &parts, self.now.mono);
         }
         let failed = if !dup && message.is_expired(self.now.wall) {
-            // Nothing of it was sent while its id was being stored [MQTT-3.3.2-5].
+            // It expired while its packet ID was being stored, before delivery had started [MQTT-3.3.2-5].
             Some(Drop::Expired)
         } else if put_publish(conn, &parts, Some(&message), &head, self.now) {
             Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
             None
         } else {
-            // Grown too large (this connection allows less): done as far as this client goes [MQTT-3.1.2-25].
+            // Too large for this connection, whose limit may be lower than before. Treat it as delivered
+            // [MQTT-3.1.2-25].
             Some(Drop::TooLargeForClient)
         };
         if let Some(reason) = failed {
@@ -509,13 +513,13 @@ impl Plane {
         }
     }
 
-    /// The identity of a session; for messages that it publishes.
+    /// The session's unique ID, or 0 if it has ended.
     pub fn uid_of(&mut self, id: SessionId) -> SessionUid {
         self.session(id).map_or(SessionUid(0), |s| s.uid)
     }
 }
 
-/// What differs between deliveries of one message.
+/// The PUBLISH fields that differ between deliveries of one message.
 struct Head<'a> {
     dup: bool,
     qos: QoS,
@@ -525,13 +529,14 @@ struct Head<'a> {
     pos: Option<(Partition, Seq)>,
 }
 
-/// [MQTT-3.3.2-6] Seconds that are left of a message's time, rounded up: 0 would mean "expired".
+/// The remaining Message Expiry Interval in seconds [MQTT-3.3.2-6]. Rounded up, because 0 would mean expired.
 fn expiry_left(expires: Wall, now: Wall) -> u32 {
     let left = expires.millis_since(now).div_ceil(1000).min(u64::from(u32::MAX)) as u32;
     if is_planted(Planted::ExpiryNotCounted) { left.saturating_add(3600) } else { left }
 }
 
-/// Encodes a PUBLISH into the connection's buffer; false if it is larger than the client takes [MQTT-3.1.2-24].
+/// Encodes a PUBLISH into the connection's buffer. Returns false if it exceeds the client's Maximum Packet
+/// Size [MQTT-3.1.2-24].
 #[inline]
 fn put_publish(
     conn: &mut Conn,
@@ -541,7 +546,7 @@ fn put_publish(
     now: Now,
 ) -> bool {
     if conn.mount.tenant() != parts.tenant {
-        // Indexes are per tenant, so this cannot be; if it were, nothing of it may leave.
+        // Impossible, because indexes are per tenant. If it happens anyway, nothing may be sent.
         return false;
     }
     let v5 = conn.version == Version::V5;
@@ -568,7 +573,7 @@ fn put_publish(
     let (version, max) = (conn.version, conn.max_packet_out);
     let fits = |out: &_| max == u32::MAX || codec::publish_len(out, version) <= max as usize;
     if !fits(&out) {
-        // An alias takes three bytes: it may be what makes the packet too large.
+        // An alias adds three bytes, so the packet may fit without it.
         alias = AliasOut::None;
         (out.topic, out.alias) = (parts.topic, None);
         if !fits(&out) {

@@ -1,5 +1,5 @@
-//! What is stored of a session: binary values that begin with a format number. A format that this
-//! version does not know is reported and left alone, never guessed at.
+//! The binary encoding of stored session state. Each value starts with a format number. A value in an unknown
+//! format is reported and left untouched.
 
 use crate::codec::SubOptions;
 use crate::identity::Claims;
@@ -14,35 +14,36 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Format of the values in this file.
+/// The original format of all values in this file.
 const FORMAT: u8 = 1;
-/// Format of filters and cursors, which know replays; they are read in both.
+/// Format of filters and cursors that include retained replays. The original format is still read.
 const FORMAT_REPLAYS: u8 = 2;
-/// Format of a session whose owner's proof said more than a name.
+/// Format of a session record that includes claims.
 const FORMAT_CLAIMS: u8 = 2;
-/// Format of a session that a node of a cluster owns, with its claims, and of a group that one leads.
+/// Format of session and group records in a cluster. It names the owning node, and includes a session's
+/// claims.
 const FORMAT_NODE: u8 = 3;
-/// Format of filters and cursors that have whole positions in place of single sequences.
+/// Format of filters and cursors that hold multi-partition positions instead of single sequences.
 const FORMAT_PARTITIONS: u8 = 4;
 
 /// Value of [`crate::store::key::Space::Session`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SessionRecord {
     pub uid: SessionUid,
-    /// Grows with each connection: a loser of a takeover can write nothing more.
+    /// Increases with each connection. After a takeover, the previous owner can no longer write.
     pub epoch: u64,
     /// The shard that owns it.
     pub owner: u16,
-    /// The node that owns it; 0 where there is one alone.
+    /// The node that owns it; 0 on a single node.
     pub node: NodeId,
     pub persistent: bool,
     pub expiry_secs: u32,
-    /// Since when it is away; `None` = connected.
+    /// When it went offline; `None` while connected.
     pub away_since: Option<Wall>,
-    /// Its client was sent to another node.
+    /// Its client was redirected to another node.
     pub moved: bool,
     pub principal: Option<Box<str>>,
-    /// What rules ask about while it is away.
+    /// Claims for evaluating permissions while the session is offline.
     pub claims: Claims,
     pub will: Option<Will>,
     /// Client kind, for retention by kind.
@@ -52,12 +53,12 @@ pub(crate) struct SessionRecord {
 /// Value of [`crate::store::key::Space::Filter`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FilterRecord {
-    /// The session that it belongs to: what an earlier one under the same client id left is not ours.
+    /// The owning session. Distinguishes records left by an earlier session with the same client ID.
     pub owner: SessionUid,
     pub options: SubOptions,
     pub id: u32,
     pub start: Position,
-    /// Number of the replay of retained messages that its SUBSCRIBE began; 0 = none.
+    /// The number of the retained replay that its SUBSCRIBE started; 0 if none.
     pub replay: u64,
     /// See [`crate::session::Subscription::own_from`].
     pub own_from: Option<Box<Position>>,
@@ -69,49 +70,49 @@ pub(crate) struct FilterRecord {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct StoredInflight {
     pub packet_id: u16,
-    /// 0: in no log.
+    /// Position in the log. The sequence is 0 if the message is not logged.
     pub pos: (Partition, Seq),
     pub qos: QoS,
     pub retain: bool,
     /// PUBREC was received: PUBREL follows, never PUBLISH again.
     pub released: bool,
-    /// A group or a replay sent it: the log may have another copy for the session itself.
+    /// Sent by a group or a replay. The session may also be due its own copy from the log.
     pub apart: bool,
     pub sub_ids: Vec<u32>,
-    /// Topic of a retained message sent by a replay: its body is found by it.
+    /// The topic of a retained message sent by a replay, used to reload its body.
     pub name: Option<Box<str>>,
 }
 
-/// A replay of retained messages that is not over, as stored.
+/// An unfinished retained replay, as stored.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct StoredReplay {
     pub filter: Box<str>,
     pub number: u64,
     /// See [`crate::session::replays::Replay::fence`].
     pub fence: Option<Position>,
-    /// The last name that left the queue; empty = none.
+    /// The last topic that left the queue; empty if none.
     pub after: Box<str>,
 }
 
-/// Value of [`crate::store::key::Space::Cursor`]: all up to `base` is finished, but for what is in
-/// flight; so the floor is below the lowest in flight, and what is finished above the floor is known
-/// exactly. The QoS 2 window is part of it, since a finished QoS 2 message may leave the window only
-/// together with the cursor that covers it.
+/// Value of [`crate::store::key::Space::Cursor`]. Every message up to `base` is finished unless it is in
+/// flight. The low-water mark is therefore below the oldest in-flight message, and the finished messages
+/// above it are known exactly. The QoS 2 window is in the same record, because a finished QoS 2 message must
+/// leave the window atomically with the cursor update that covers it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct CursorRecord {
     /// The session that it belongs to. A group has 0, or the even ID under which a restore stored messages for it.
     pub owner: SessionUid,
     pub base: Position,
-    /// The session was at the live edge with nothing unsent: a watermark of the same run of the shard may
-    /// raise `base`. Names that run; 0 = it was not.
+    /// If the session was live with nothing unsent, the ID of the shard's run; otherwise 0. A watermark from
+    /// the same run may advance `base`.
     pub live: u64,
     pub inflight: Vec<StoredInflight>,
-    /// Replays up to this number are listed, or over.
+    /// Every replay up to this number is either listed in `replays` or finished.
     pub replays_upto: u64,
     pub replays: Vec<StoredReplay>,
 }
 
-/// Value of [`crate::store::key::Space::Group`] where nodes share the store; in one box it is the cursor alone.
+/// Value of [`crate::store::key::Space::Group`] in a cluster. A single node stores only the cursor.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct GroupRecord {
     /// The node and shard that lead it.
@@ -139,8 +140,8 @@ impl GroupRecord {
     }
 }
 
-/// The value of a key of `space` as this version writes it; `None` if it can't be read, or another part of the broker
-/// keeps it. For tests: what is read must come back.
+/// Decodes and re-encodes a value of `space`, for round-trip tests. `None` if the value is unreadable or
+/// belongs to another component.
 #[must_use]
 pub fn rewritten(space: Space, raw: &[u8]) -> Option<Bytes> {
     match space {
@@ -157,7 +158,7 @@ pub fn rewritten(space: Space, raw: &[u8]) -> Option<Bytes> {
     }
 }
 
-/// True if the value begins with the format of this file's plain records.
+/// Consumes the format byte; `None` unless it is `FORMAT`.
 fn format(input: &mut In<'_>) -> Option<()> {
     (input.u8()? == FORMAT).then_some(())
 }
@@ -169,7 +170,7 @@ fn either_format(input: &mut In<'_>) -> Option<u8> {
 impl SessionRecord {
     pub fn encode(&self) -> Bytes {
         let mut out = Out::default();
-        // The address of its last connection is asked for by its will alone.
+        // Only the will needs the address of the last connection.
         let clustered = self.node != NodeId::default();
         let claims =
             clustered || self.claims.says_something() || self.will.is_some() && self.claims.source.is_some();
@@ -327,7 +328,7 @@ impl CursorRecord {
         for replay in &self.replays {
             out.bytes(replay.filter.as_bytes());
             out.u64(replay.number);
-            // No sequence is 0.
+            // Sequences start at 1, so 0 encodes a missing fence.
             let fence = replay.fence.clone().unwrap_or_default();
             if vectors {
                 out.position(&fence);
@@ -386,8 +387,8 @@ impl CursorRecord {
     }
 }
 
-/// What a key of [`crate::store::key::Space::Inbound`] ends with: the packet id, and the session that
-/// received the message, so that what an earlier session left cannot be taken for a message of this one.
+/// The suffix of a [`crate::store::key::Space::Inbound`] key: the receiving session and the packet ID.
+/// Including the session keeps an earlier session's leftover key from matching a new message.
 pub(crate) fn inbound_tail(owner: SessionUid, packet_id: u16) -> [u8; 10] {
     let mut tail = [0; 10];
     tail[..8].copy_from_slice(&owner.0.to_be_bytes());
@@ -395,7 +396,7 @@ pub(crate) fn inbound_tail(owner: SessionUid, packet_id: u16) -> [u8; 10] {
     tail
 }
 
-/// See [`inbound_tail`].
+/// The inverse of [`inbound_tail`].
 pub(crate) fn parse_inbound_tail(raw: &[u8]) -> Option<(u16, SessionUid)> {
     let mut input = In(raw);
     let owner = SessionUid(input.u64()?);
@@ -403,7 +404,7 @@ pub(crate) fn parse_inbound_tail(raw: &[u8]) -> Option<(u16, SessionUid)> {
     input.end((packet_id, owner))
 }
 
-/// A watermark of the run `run` of a shard.
+/// Encodes a watermark. `run` identifies one lifetime of the shard that writes it.
 pub(crate) fn encode_watermark(run: u64, position: &Position) -> Bytes {
     let mut out = Out::default();
     out.u8(FORMAT);
@@ -412,7 +413,7 @@ pub(crate) fn encode_watermark(run: u64, position: &Position) -> Bytes {
     Bytes::from(out.0)
 }
 
-/// See [`encode_watermark`].
+/// The inverse of [`encode_watermark`].
 pub(crate) fn decode_watermark(raw: &[u8]) -> Option<(u64, Position)> {
     let mut input = In(raw);
     format(&mut input)?;
@@ -469,7 +470,7 @@ mod tests {
         for n in 0..raw.len() {
             assert_eq!(SessionRecord::decode(&raw[..n]), None);
         }
-        // One that says nothing more is written as it always was.
+        // A record without claims keeps the original format.
         let plain = SessionRecord { claims: Claims::default(), ..session.clone() };
         let raw = plain.encode();
         assert_eq!((raw[0], SessionRecord::decode(&raw)), (1, Some(plain.clone())));

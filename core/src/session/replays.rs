@@ -1,9 +1,9 @@
-//! What a session is still owed of retained messages because of its SUBSCRIBEs. Retained messages are sent
-//! in byte order of their names, so how far a replay is, is a name; it moves when a message leaves the
-//! queue, and is stored with the cursor, so a lost connection or a restart goes on from there.
+//! Tracks the retained messages that a session has yet to receive after its SUBSCRIBEs. They are sent in byte
+//! order of their topics, so a replay's progress is a topic name. It advances when a message leaves the queue
+//! and is stored with the cursor, so the replay resumes after a reconnect or a restart.
 //!
-//! Replays are numbered. The stored filter names the replay that its SUBSCRIBE began, so that both are one
-//! write; the cursor tells up to which number it knows them, and where those are that are not over.
+//! Replays are numbered. A filter's record holds the number of its replay, so one write stores both. The
+//! cursor holds the highest number that it knows and the progress of each unfinished replay.
 
 use crate::session::feed::Source;
 use crate::session::record::{CursorRecord, StoredReplay};
@@ -14,36 +14,38 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Filters of replays that are remembered, bytes: half of what a cluster's store takes.
+/// Limit on the total filter bytes of a session's tracked replays: half of a cluster store's maximum value
+/// size.
 const REPLAYS_MAX: usize = 4 << 20;
 
-/// One replay.
+/// The delivery of retained messages for one filter of one SUBSCRIBE.
 #[derive(Clone, Debug)]
 pub(crate) struct Replay {
     pub filter: Box<str>,
     pub number: u64,
-    /// What is retained above this comes through the subscription. `None` = its SUBSCRIBE is not answered.
+    /// Messages retained after this position arrive through the subscription. `None` until the SUBSCRIBE is
+    /// acknowledged.
     pub fence: Option<Position>,
-    /// The last name that left the queue; empty = none.
+    /// The last topic that left the queue; empty if none.
     pub after: String,
-    /// Its messages in the queue.
+    /// Number of its messages in the queue.
     pub queued: u32,
-    /// Nothing follows behind what is queued.
+    /// The scan is complete, so only the queued messages remain.
     pub scanned: bool,
 }
 
 /// All replays of a session.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replays {
-    /// By number.
+    /// Unfinished replays by number.
     pub all: BTreeMap<u64, Replay>,
-    /// Their numbers, by filter.
+    /// Replay numbers by filter.
     of: BTreeMap<Box<str>, BTreeSet<u64>>,
-    /// Bytes of their filters.
+    /// Total length of the filters in `all`.
     filter_bytes: usize,
-    /// The last number given.
+    /// The last number assigned.
     pub last: u64,
-    /// Names of retained messages in flight whose bodies a restart took, by packet id.
+    /// Topics of in-flight retained messages whose bodies must be reloaded after a restart, by packet ID.
     pub names: BTreeMap<u16, Box<str>>,
 }
 
@@ -68,7 +70,7 @@ impl Replays {
         }
     }
 
-    /// Ends a replay that owes nothing any more; true if it is one.
+    /// Ends a replay that has nothing left to send. Returns true if it did.
     fn end_if_finished(&mut self, number: u64) -> bool {
         let finished = self.all.get(&number).is_some_and(|r| r.scanned && r.queued == 0);
         if finished {
@@ -79,7 +81,7 @@ impl Replays {
 }
 
 impl Session {
-    /// Notes that a SUBSCRIBE of the filter will owe retained messages; returns the number of the replay.
+    /// Registers a replay for a SUBSCRIBE to `filter` and returns its number.
     pub fn owe_replay(&mut self, filter: &str) -> u64 {
         let replays = self.replays.get_or_insert_default();
         replays.last += 1;
@@ -88,30 +90,29 @@ impl Session {
         number
     }
 
-    /// Whether one more can be remembered: all stand in the session's cursor, which has to fit into one value of the store.
+    /// Whether another replay can be tracked. All replays are stored in the cursor, which must fit into one
+    /// value.
     pub fn has_room_for_replay(&self) -> bool {
         self.replays.as_ref().is_none_or(|r| r.filter_bytes < REPLAYS_MAX)
     }
 
-    /// The replay that a stored filter names: the latest of the filter; 0 = none.
+    /// The number of the filter's latest replay, for its stored record; 0 if none.
     pub fn replay_of(&self, filter: &str) -> u64 {
         let numbers = self.replays.as_ref().and_then(|r| r.of.get(filter));
         numbers.and_then(BTreeSet::last).copied().unwrap_or(0)
     }
 
-    /// The replay with this number.
     pub fn replay(&mut self, number: u64) -> Option<&mut Replay> {
         self.replays.as_mut()?.all.get_mut(&number)
     }
 
-    /// Forgets a replay.
     pub fn end_replay(&mut self, number: u64) {
         if let Some(replays) = &mut self.replays {
             replays.end(number);
         }
     }
 
-    /// Forgets the replays of a filter with lower numbers than `before`.
+    /// Ends the filter's replays whose number is below `before`.
     pub fn end_replays_of(&mut self, filter: &str, before: u64) {
         let Some(replays) = &mut self.replays else { return };
         while let Some(number) =
@@ -121,7 +122,7 @@ impl Session {
         }
     }
 
-    /// A message of a replay left the queue; true if that ended the replay.
+    /// Records that a replay's message has left the queue. Returns true if that ended the replay.
     pub fn replay_left(&mut self, number: u64, name: &str) -> bool {
         let Some(replay) = self.replay(number) else { return false };
         replay.queued = replay.queued.saturating_sub(1);
@@ -130,14 +131,14 @@ impl Session {
         self.replays.as_mut().is_some_and(|r| r.end_if_finished(number))
     }
 
-    /// All of a replay is queued; true if that ended it.
+    /// Records that all of a replay's messages have been queued. Returns true if that ended the replay.
     pub fn replay_scanned(&mut self, number: u64) -> bool {
         let Some(replay) = self.replay(number) else { return false };
         replay.scanned = true;
         self.replays.as_mut().is_some_and(|r| r.end_if_finished(number))
     }
 
-    /// Entries were taken from the queue, not by sending them.
+    /// Recounts each replay's queued messages after entries were removed without being sent.
     pub fn recount_replays(&mut self) {
         let Some(replays) = &mut self.replays else { return };
         replays.all.values_mut().for_each(|replay| replay.queued = 0);
@@ -154,7 +155,7 @@ impl Session {
         }
     }
 
-    /// The connection is gone, and the queue with it: replays go on from their places.
+    /// Resets the replays when a disconnect clears the queue. Each resumes later from its last topic.
     pub fn park_replays(&mut self) {
         for replay in self.replays.iter_mut().flat_map(|r| r.all.values_mut()) {
             replay.queued = 0;
@@ -162,7 +163,7 @@ impl Session {
         }
     }
 
-    /// What the cursor says of replays.
+    /// The last replay number and the unfinished replays, for the cursor record.
     pub fn stored_replays(&self) -> (u64, Vec<StoredReplay>) {
         let Some(replays) = &self.replays else { return (0, Vec::new()) };
         let stored = |r: &Replay| StoredReplay {
@@ -174,8 +175,8 @@ impl Session {
         (replays.last, replays.all.values().map(stored).collect())
     }
 
-    /// After a restart: what is owed of the filter. `revision` = of the filter's record; what was retained
-    /// when the SUBSCRIBE came lies below it.
+    /// Restores a filter's unfinished replay after a restart. `revision` is that of the filter's record;
+    /// messages retained before the SUBSCRIBE precede it.
     pub fn restore_replay(
         &mut self,
         filter: &str,

@@ -1,6 +1,5 @@
-//! Building the shard's state from what the store held: sessions and their subscriptions, cursors,
-//! windows, wills, retained messages. Records of one session may come in any order, so they are put
-//! together at the end.
+//! Rebuilds a shard's state from the store: sessions, subscriptions, cursors, in-flight windows, wills and
+//! retained messages. A session's records can arrive in any order, so they are assembled at the end.
 
 use crate::codec::SubOptions;
 use crate::ids::{SessionId, SessionUid, TenantId};
@@ -33,21 +32,21 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-/// What was told of one session so far.
+/// The records of one session that have been read so far.
 #[derive(Debug, Default)]
 struct Parts {
     record: Option<(SessionRecord, Seq)>,
     cursor: Option<CursorRecord>,
     filters: Vec<(Box<str>, FilterRecord, Seq)>,
     inbound: Vec<(u16, SessionUid)>,
-    /// Everything that was found, to be removed if no session claims it.
+    /// All keys found. They are deleted if there is no session record.
     keys: Vec<Key>,
 }
 
 crate::field::fields! { Parts { record, cursor, filters, inbound, keys } }
 
 impl Parts {
-    /// Takes a record in; `None` if it makes no sense. `tail` = what its key has behind the client id.
+    /// Adds a record; `None` if it is malformed. `tail` is the part of its key after the client ID.
     fn take(&mut self, space: Space, tail: &[u8], value: &[u8], revision: Seq) -> Option<()> {
         match space {
             Space::Session => self.record = Some((SessionRecord::decode(value)?, revision)),
@@ -69,7 +68,7 @@ impl Parts {
     }
 }
 
-/// Records that wait for the end of restoring.
+/// Records collected until the restore ends.
 #[derive(Debug, Default)]
 pub(crate) struct Restoring {
     sessions: BTreeMap<(TenantId, Box<str>), Parts>,
@@ -81,7 +80,7 @@ crate::field::fields! { Restoring { sessions, watermarks } }
 impl Shard {
     pub(crate) fn restore(&mut self, record: Restored) {
         match record {
-            // Nobody's session is this node's yet.
+            // A cluster node starts without any sessions of its own.
             Restored::Key { key, value, revision } if self.cx.is_clustered() => {
                 self.record_seen(&CommittedRecord { seq: revision, key, value: Some(value) });
             }
@@ -108,11 +107,11 @@ impl Shard {
         }
     }
 
-    /// Takes one key in; `None` if it makes no sense.
+    /// Restores one key; `None` if it is malformed.
     fn restore_key(&mut self, key: &Key, value: &[u8], revision: Seq) -> Option<()> {
         let (space, tenant, rest) = key.split()?;
         let Some(tenant) = self.cx.tenancy.registry.id(tenant) else {
-            // Of a tenant that this node does not serve now, or of none: left alone.
+            // The key has no tenant, or one that this node does not currently serve. Leave it untouched.
             return Some(());
         };
         if let Some(summaries) = summaries(key, value) {
@@ -140,7 +139,7 @@ impl Shard {
                 }
                 return Some(());
             }
-            // They are not under a tenant's name, so this one is no record of ours.
+            // These spaces never occur under a tenant's name, so the key is invalid.
             Space::Admin | Space::Node | Space::Outbox | Space::Owner => return None,
             Space::Session | Space::Filter | Space::Cursor | Space::Window | Space::Inbound => {}
         }
@@ -190,8 +189,8 @@ impl Shard {
         }
     }
 
-    /// An empty announcement, behind those of all that was restored here: this was it. Groups that are led elsewhere are
-    /// announced from there, once sessions of this shard have joined.
+    /// Sends an empty interest change to tell the other shards that all restored interest has been announced.
+    /// A group led by another shard is announced by that shard, once this shard's sessions have joined it.
     pub(crate) fn tell_restored(&mut self) {
         let token = self.cx.new_token();
         for peer in self.cx.peers() {
@@ -199,7 +198,7 @@ impl Shard {
         }
     }
 
-    /// Makes a session of what was told of it; what is nobody's goes to `orphans`.
+    /// Builds a session from its records. Keys that belong to no current session are added to `orphans`.
     fn put_together(
         &mut self,
         tenant: TenantId,
@@ -213,7 +212,7 @@ impl Shard {
             orphans.extend(parts.keys);
             return None;
         };
-        // What an earlier session of the client left behind, its deletes having failed, is nobody's.
+        // An earlier session of this client can leave records behind if its deletes failed.
         let uid = record.uid;
         let client = client_id.clone();
         let mut stale = |space, parts: &[&[u8]]| {
@@ -241,7 +240,7 @@ impl Shard {
         Some(id)
     }
 
-    /// Makes the session of a client that was brought here, its record as of `claimed`.
+    /// Builds a session that this node has taken over. `claimed` is the revision of its record.
     pub(crate) fn rebuild_from(
         &mut self,
         client: &ClientKey,
@@ -306,7 +305,7 @@ impl Shard {
         if let (true, Some((run, watermark))) = (was_online, watermark)
             && cursor.live == *run
         {
-            // It was at the live edge, and whatever it had not finished by the watermark is in its record.
+            // The session was live, and its cursor lists every delivery that was unfinished at the watermark.
             for (partition, seq) in watermark.iter() {
                 base.raise(partition, seq);
             }
@@ -344,7 +343,7 @@ impl Shard {
         self.add_session(session)
     }
 
-    /// What is owed of a restored filter's retained messages.
+    /// Restores the unfinished retained replay of a filter.
     fn restore_replay(
         &mut self,
         id: SessionId,
@@ -417,8 +416,8 @@ impl Shard {
         }
     }
 
-    /// A session that was connected when the node died lost its connection then; wills and expiry run
-    /// from the restart, because nobody could come back before it.
+    /// Ends a restored session or schedules its deadlines. If it was connected when the node failed, its will
+    /// delay and expiry count from the restart, because the client could not reconnect earlier.
     pub(crate) fn after_restart(&mut self, id: SessionId) {
         let awaited = self.awaits_moved(id);
         let Some(session) = self.cx.plane.session(id) else { return };

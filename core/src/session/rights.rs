@@ -1,5 +1,5 @@
-//! The rights of sessions: made when a client connects and whenever rules change. What a session may not have any
-//! more leaves its queue; what is denied to its client is recorded.
+//! Session permissions, resolved on connect and whenever the rules change. Messages that are no longer
+//! permitted are removed from the queue, and denials are recorded.
 
 use crate::authz::{Access, Denials, Policy, Principal, Request, Verdict, Who, denied::Attempt};
 use crate::codec::{Property, PropsBuf};
@@ -18,7 +18,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The rules of a client; `None` where everything is allowed.
+/// Resolves a client's permissions; `None` if everything is allowed.
 pub(crate) fn rights_of(
     cx: &Context,
     tenant: TenantId,
@@ -32,7 +32,7 @@ pub(crate) fn rights_of(
     (!principal.is_open()).then(|| Box::new(principal))
 }
 
-/// New rules are in use: the rights of all sessions are made anew for whose tenants they say something else.
+/// Resolves the permissions again for all sessions whose tenant's rules differ from `former`.
 pub(crate) fn refresh_rights(cx: &mut Context, former: &Rules) {
     let tenants = cx.tenancy.rules.changed_since(former);
     if tenants.is_none() {
@@ -52,7 +52,7 @@ pub(crate) fn refresh_rights(cx: &mut Context, former: &Rules) {
     }
 }
 
-/// A session has these rights from now on.
+/// Applies new permissions to a session.
 pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Principal>>) {
     let Some(session) = cx.plane.session(id) else { return };
     session.rights = rights;
@@ -61,7 +61,7 @@ pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Pr
     if let Some(conn) = session.conn
         && let Some(conn) = cx.plane.conn(conn)
     {
-        // What is known of its topic was found out under other rights.
+        // The cached verdict is based on the old permissions.
         conn.route = None;
     }
     if online {
@@ -72,7 +72,7 @@ pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Pr
     }
 }
 
-/// Takes out of a session's queue what its client may not receive any more.
+/// Removes the queued messages that the client may no longer receive.
 fn withhold(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.sessions.get_mut(id.idx, id.generation) else { return };
     let Some(rights) = session.rights.as_deref().filter(|r| !r.reads_everything()) else { return };
@@ -104,7 +104,7 @@ fn withhold(cx: &mut Context, id: SessionId) {
     cx.plane.pump(id);
 }
 
-/// Whether a session may get a message, which would come with this QoS. Counts it if not.
+/// Whether a session may receive a message. If not, counts it as dropped at `qos`.
 pub(crate) fn may_receive(cx: &mut Context, session: SessionId, message: &Message, qos: QoS) -> bool {
     let rights = cx.plane.session(session).and_then(|s| s.rights.as_deref());
     let allowed = rights.is_none_or(|r| r.check(&Request::receive(message.topic())).allowed);
@@ -115,7 +115,7 @@ pub(crate) fn may_receive(cx: &mut Context, session: SessionId, message: &Messag
     allowed
 }
 
-/// Notes that a client was denied what it attempted.
+/// Records an authorization denial.
 pub(crate) fn note_denial(
     cx: &mut Context,
     tenant: TenantId,
@@ -133,11 +133,11 @@ pub(crate) fn note_denial(
     denials.note(most, now, &attempt, rules, || policy.reason(verdict));
 }
 
-/// As [`note_denial`], of a session's client.
+/// Like [`note_denial`], for a session's client.
 pub(crate) fn note_denied(cx: &mut Context, id: SessionId, access: Access, topic: &str, verdict: Verdict) {
     let Some(session) = cx.plane.session(id) else { return };
     let tenant = session.mount.tenant();
-    // Taken out for the call, and put back.
+    // Moved out temporarily, because the call borrows the whole context.
     let client_id = core::mem::take(&mut session.client_id);
     note_denial(cx, tenant, &client_id, access, topic, verdict);
     if let Some(session) = cx.plane.session(id) {
@@ -145,25 +145,27 @@ pub(crate) fn note_denied(cx: &mut Context, id: SessionId, access: Access, topic
     }
 }
 
-/// What decided, in words.
+/// Describes the rule behind a denial.
 pub(crate) fn reason_of_denial(cx: &Context, tenant: TenantId, verdict: Verdict) -> String {
     cx.tenancy.rules.of(tenant).as_ref().unwrap_or(&Policy::default()).reason(verdict)
 }
 
-/// A Reason String for a client that wants such [MQTT-3.1.2-29], where clients may know why.
+/// Properties with `why` as the Reason String, if denials may be explained and the client accepts problem
+/// information [MQTT-3.1.2-29].
 pub(crate) fn explanation(cx: &mut Context, id: ConnId, why: &str) -> PropsBuf {
     let mut props = PropsBuf::new();
     let wanted = cx.plane.settings.explain_denials
         && cx.plane.conn(id).is_some_and(|c| c.version.is_v5() && c.problem_info);
     if wanted && props.push(&Property::ReasonString(why)).is_err() {
-        // Longer than a property may be: none then.
+        // Too long for a property, so omit it.
         return PropsBuf::new();
     }
     props
 }
 
 impl Session {
-    /// Whether a shared subscription to `filter`, which is the inner one, can bring the session anything.
+    /// Whether the session may receive through a shared subscription. `filter` excludes the `$share/…`
+    /// prefix.
     pub(crate) fn may_share(&self, filter: &str, qos: QoS) -> bool {
         self.rights.as_deref().is_none_or(|r| r.check(&Request::subscribe(filter, qos)).allowed)
     }

@@ -95,11 +95,11 @@ pub struct Dependents {
 pub struct Planned {
     /// The sessions and groups that may read it, or `None` for all whose subscriptions have started.
     pub only: Option<Vec<SessionUid>>,
-    /// See [`Dependents`].
+    /// Pass these to [`Transfer::stored`] once the message is stored.
     pub dependents: Dependents,
 }
 
-/// See the module.
+/// Plans the transfer of one tenant's sessions and groups, and produces their records for the new store.
 #[derive(Debug)]
 pub struct Transfer {
     tenant: Box<str>,

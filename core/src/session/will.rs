@@ -1,4 +1,4 @@
-//! The will of a connection, and when it goes out.
+//! Will messages and when they are published.
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::Will as WillPacket;
@@ -20,10 +20,10 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// Pause before a will that was refused is tried again, ms.
+/// Delay before retrying a will that the store refused, in ms.
 const RETRY_MS: u64 = 1000;
 
-/// A will message, kept with the session [MQTT-3.1.2-7].
+/// A will message, stored with the session [MQTT-3.1.2-7].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Will {
     pub qos: QoS,
@@ -31,13 +31,13 @@ pub(crate) struct Will {
     pub delay_secs: u32,
     pub expiry_secs: Option<u32>,
     pub topic: Box<str>,
-    /// Forwardable properties, raw, in order [MQTT-3.1.3-10].
+    /// The encoded properties to forward, in their original order [MQTT-3.1.3-10].
     pub props: Box<[u8]>,
     pub payload: Box<[u8]>,
 }
 
 impl Will {
-    /// The will of a CONNECT.
+    /// Copies the will from a CONNECT, capping its delay and expiry.
     pub fn from_packet(will: &WillPacket<'_>, settings: &Settings) -> Will {
         let mut props = Vec::new();
         will.props.forwardable(&mut props);
@@ -52,7 +52,7 @@ impl Will {
         }
     }
 
-    /// The message to publish at `now`: its expiry starts only here (MQTT 5, 3.1.3.2.4).
+    /// Builds the message to publish. Its expiry interval starts at `now` (MQTT 5, 3.1.3.2.4).
     pub fn message(&self, tenant: TenantId, publisher: SessionUid, now: Wall) -> Arc<Message> {
         Message::new(&MessageParts {
             tenant,
@@ -67,7 +67,7 @@ impl Will {
     }
 }
 
-/// Message Expiry Interval under the operator's bound.
+/// Caps a Message Expiry Interval at the configured maximum.
 pub(crate) fn cap_expiry(asked: Option<u32>, settings: &Settings) -> Option<u32> {
     match (asked, settings.message_expiry_max) {
         (asked, 0) => asked,
@@ -77,9 +77,9 @@ pub(crate) fn cap_expiry(asked: Option<u32>, settings: &Settings) -> Option<u32>
 }
 
 impl Shard {
-    /// The one decision on a will that is due: publishes it, at most once. Returns the write that must go
-    /// into the same commit as whatever ends its cause; a will that needs no store is routed at once, but `again`, when it
-    /// may have gone out by a write without an answer.
+    /// Publishes a session's will, at most once. Returns the append, which must be in the same commit as the
+    /// write that removes the will. A will that needs no storage is routed immediately, unless `again`
+    /// indicates that a timed-out write may already have published it.
     pub(crate) fn fire_will(&mut self, id: SessionId, again: bool) -> Vec<Write> {
         let wall = self.cx.plane.now.wall;
         let Some(session) = self.cx.plane.session(id) else { return Vec::new() };
@@ -89,7 +89,7 @@ impl Shard {
         }
         let message = will.message(session.mount.tenant(), session.uid, wall);
         let stored = session.stored.revision.is_some();
-        // Rights may have been taken away between CONNECT and now.
+        // The permission may have been revoked since CONNECT.
         let request = Request::publish(message.topic(), message.qos, message.retain);
         let verdict = Verdict::before_rules(&request)
             .or_else(|| session.rights.as_ref().map(|rights| rights.check(&request)))
@@ -101,13 +101,13 @@ impl Shard {
             return Vec::new();
         }
         if self.is_over_match_budget(message.tenant, message.topic(), message.qos) {
-            // Nobody is there to be told. An absent session that is full gets a will all the same.
+            // There is no client to notify. A full offline backlog, by contrast, does not stop a will.
             let lost = Lost::message(&message, message.qos);
             self.cx.plane.dropped_of(id, Role::Publisher, Drop::MatchBudget, &lost);
             return Vec::new();
         }
-        // With a record in the store, what may go out once alone goes out by the write that says so: a crash in
-        // between would send it again.
+        // If the session is stored, a will that must not be duplicated is published by the commit that
+        // removes it. Otherwise a crash between the two would publish it again.
         let once = stored && (again || message.qos != QoS::AtLeastOnce);
         match self.append_of(&message, once) {
             Some(append) => alloc::vec![Write::Append(append)],
@@ -118,7 +118,7 @@ impl Shard {
         }
     }
 
-    /// A will's delay is over, or there is none.
+    /// Publishes a will if its delay has passed, and otherwise reschedules it.
     pub(crate) fn will_due(&mut self, id: SessionId) {
         let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
         let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return };
@@ -129,7 +129,8 @@ impl Shard {
             return;
         }
         if session.stored.unsure {
-            // First the record alone: only then is it known what a conflict of the will's write means.
+            // Write the record alone first. Until its revision is known, a conflict on the will's commit is
+            // ambiguous.
             session.busy = true;
             let write = persistence::session_write(&mut self.cx, id);
             let class = self.cx.class();
@@ -148,14 +149,14 @@ impl Shard {
         let Some(session) = self.cx.plane.session(id) else { return };
         if session.stored.revision.is_some() {
             session.busy = true;
-            // Will and "it is sent" are one commit, so it goes out once.
+            // One commit publishes the will and removes it from the record, so it is published once.
             writes.push(persistence::session_write(&mut self.cx, id));
         }
         if writes.is_empty() {
             return;
         }
         let class = self.cx.class();
-        // A will that needed no storing is out already, whatever becomes of the record.
+        // A will without an append has already been routed, whether or not the record is stored.
         let op = if stored {
             Op::Will { tenant, session: id, will, again }
         } else {
@@ -164,7 +165,7 @@ impl Shard {
         self.cx.commit(op, writes, class);
     }
 
-    /// Whether a session's will waits for nothing but its sending.
+    /// Whether an offline session has a will whose delay has passed.
     pub(crate) fn will_is_due(&mut self, id: SessionId) -> bool {
         let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
         let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return false };
@@ -172,8 +173,8 @@ impl Shard {
         session.conn.is_none() && session.absence_left(will.delay_secs, hold_secs, now) == 0
     }
 
-    /// The will is stored, or not. What was refused is tried again. What got no answer is, too, where the
-    /// session's record tells the difference: the second try meets a conflict if the first was applied.
+    /// Handles the result of a will's commit. A refused commit is retried. One that timed out is retried only
+    /// if the session has a record, because the retry then conflicts if the first attempt was applied.
     pub(crate) fn will_stored(
         &mut self,
         (tenant, id): (TenantId, SessionId),
@@ -184,7 +185,7 @@ impl Shard {
         if self.cx.is_clustered()
             && matches!(result, CommitResult::Unknown | CommitResult::Refused(Refusal::Conflict { .. }))
         {
-            // Whether it went out stands in the session's record.
+            // The stored session record shows whether the will was published.
             self.doubt_session(id);
             return;
         }
@@ -193,7 +194,7 @@ impl Shard {
             CommitResult::Done { .. } => None,
             CommitResult::Refused(Refusal::Conflict { .. }) => {
                 if again {
-                    // The first try was applied: the record moved by it.
+                    // The first attempt was applied and changed the record's revision.
                     self.away_stored(id, &CommitResult::Unknown);
                     self.away_stored(id, result);
                     return;
@@ -208,7 +209,7 @@ impl Shard {
             && session.conn.is_none()
         {
             session.will = Some(will);
-            // The next write may be another one: rights may be gone, say.
+            // The next write may differ, for example if the permission has been revoked.
             session.stored.unsure |= *result == CommitResult::Unknown;
             if again {
                 self.send_will(id, true);
@@ -220,7 +221,7 @@ impl Shard {
             return;
         }
         if !matches!(result, CommitResult::Done { .. }) {
-            // The session may be over by now.
+            // The session may have ended by now.
             let client_id = self.cx.plane.session(id).map(|s| s.client_id.clone()).unwrap_or_default();
             let who = Party { tenant, role: Role::Publisher, name: &client_id };
             let lost = Lost::packet(&will.topic, will.qos, &will.payload);
@@ -229,7 +230,7 @@ impl Shard {
         self.away_stored(id, result);
     }
 
-    /// Whether a session is one of a client that was moved, and its will still waits for it to come back.
+    /// Whether the session's client was redirected to another node and its will is still held back.
     pub(crate) fn awaits_moved(&mut self, id: SessionId) -> bool {
         let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
         self.cx.plane.session(id).is_some_and(|s| s.awaits_moved(hold_secs, now))
