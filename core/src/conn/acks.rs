@@ -1,34 +1,34 @@
-//! Acknowledgements that wait for the store, in the order of the publishes [MQTT-4.6.0-2], [MQTT-4.6.0-3].
+//! Acknowledgements that wait for the store, kept in publish order [MQTT-4.6.0-2], [MQTT-4.6.0-3].
 
 use crate::authz::Verdict;
 use crate::codec::{AckKind, Reason};
 use crate::sys::Refused;
 use alloc::collections::VecDeque;
 
-/// What is known of one publish.
+/// The outcome of one publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckState {
-    /// The store has not answered.
+    /// The commit is in flight.
     Waiting,
-    /// May leave with this reason code.
+    /// Acknowledge with this reason code.
     Ready(Reason),
-    /// Says that a limit refused the publish.
+    /// A limit refused the publish.
     Refused(Refused),
-    /// Says that a rule forbids the publish.
+    /// An authorization rule denied the publish.
     Denied(Verdict),
 }
 
-/// One acknowledgement.
+/// A PUBACK or PUBREC that has not been sent yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingAck {
     pub packet_id: u16,
     pub kind: AckKind,
     pub state: AckState,
-    /// Number of the publish on this connection.
+    /// Its sequence number in this connection's queue.
     pub number: u64,
 }
 
-/// The queue of one connection.
+/// The pending acknowledgements of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct AckQueue {
     waiting: VecDeque<PendingAck>,
@@ -46,12 +46,12 @@ impl AckQueue {
         self.waiting.is_empty()
     }
 
-    /// True if a publish with this id and kind waits.
+    /// Whether an acknowledgement of this kind and packet ID is pending.
     pub fn contains(&self, kind: AckKind, packet_id: u16) -> bool {
         self.waiting.iter().any(|a| a.kind == kind && a.packet_id == packet_id)
     }
 
-    /// Puts an acknowledgement at the end; returns its number.
+    /// Appends an acknowledgement and returns its number.
     pub fn push(&mut self, kind: AckKind, packet_id: u16, state: AckState) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -59,7 +59,7 @@ impl AckQueue {
         number
     }
 
-    /// The store answered for publish `number`.
+    /// Sets the outcome of publish `number` once its commit has completed.
     pub fn resolve(&mut self, number: u64, reason: Reason) {
         let Some(first) = self.waiting.front() else { return };
         let Some(index) = number.checked_sub(first.number) else { return };
@@ -68,7 +68,7 @@ impl AckQueue {
         }
     }
 
-    /// Takes the next acknowledgement that may leave; its state is never `Waiting`.
+    /// Removes the first acknowledgement unless it is still `Waiting`.
     pub fn pop_ready(&mut self) -> Option<PendingAck> {
         match self.waiting.front()?.state {
             AckState::Waiting => None,

@@ -1,4 +1,5 @@
-//! From an admitted CONNECT to CONNACK: which session, whose, and what must be stored first.
+//! Takes an admitted CONNECT to its CONNACK: selects the session, checks its owner and stores what must be
+//! durable first.
 
 use crate::authz::{Access, Request};
 use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version};
@@ -25,10 +26,11 @@ use crate::tenant::mount::Mount;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Answers that may wait for a client beside the messages that do, bytes: 250,000 of four bytes.
+/// Output allowance for responses, in addition to that for messages, in bytes: about 250,000
+/// acknowledgements.
 const ANSWERS_MAX: usize = 1 << 20;
 
-/// A connector's publishes that may await their acknowledgement.
+/// Maximum number of unacknowledged publishes from a connector.
 const CONNECTOR_WINDOW: u16 = 1000;
 
 /// Clients reject a larger Maximum Packet Size.
@@ -40,7 +42,7 @@ impl Shard {
         let placeholder = SessionId { idx: u32::MAX, generation: u32::MAX };
         let mut conn = Conn::new(id, admission.version, mount, placeholder, self.cx.plane.now);
         let Ok(connect) = admission.packet() else {
-            // The handshake decoded these bytes; if they no longer decode, the driver mixed something up.
+            // The handshake decoded the same bytes, so this is a driver bug.
             self.cx.log(LogEvent::Invariant { what: "admitted CONNECT does not decode" });
             self.cx.effects.push(Effect::Close { conn: id, flush: false });
             return;
@@ -60,7 +62,7 @@ impl Shard {
             return;
         }
         if self.cx.draining {
-            // A CONNACK has no 0x8B.
+            // 0x8B (Server shutting down) is not valid in a CONNACK.
             self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
             return;
         }
@@ -96,7 +98,7 @@ impl Shard {
         conn.hold.clone_from(&admission.leftover);
     }
 
-    /// Finds or makes the session.
+    /// Resumes, replaces or creates the session for a CONNECT.
     pub(crate) fn choose_session(&mut self, id: ConnId, connect: &Connect<'_>, admission: &Admission) {
         let mount = Mount::new(admission.identity.tenant);
         let client_id = &admission.client_id;
@@ -106,7 +108,7 @@ impl Shard {
         if let (Some(rights), Some(will)) = (&rights, &connect.will) {
             let verdict = rights.check(&Request::publish(will.topic, will.qos, will.retain));
             if !verdict.allowed {
-                // A will that could never go out is no will; its client is told before it relies on it.
+                // Refuse a will that could never be published, before the client relies on it.
                 let who = Party { tenant: mount.tenant(), role: Role::Publisher, name: client_id };
                 let lost = Lost::packet(will.topic, will.qos, will.payload);
                 self.cx.plane.dropped(Drop::NotAuthorized, &who, &lost);
@@ -138,7 +140,7 @@ impl Shard {
             }
             old_epoch = session.epoch;
             let (busy, persistent, succeeds) = (session.busy, session.persistent, session.conn);
-            // One whose record is being written is looked at when that is over.
+            // If the record is being written, the quota is checked after that write completes.
             let room = if busy {
                 Room::There
             } else {
@@ -157,19 +159,19 @@ impl Shard {
                 self.disconnect(loser, Reason::SESSION_TAKEN_OVER);
             }
             if let Some(session) = self.cx.plane.session(old).filter(|s| s.busy) {
-                // Its record is being written. The last to ask waits; whoever waited before has lost to it.
+                // The record is being written. Only the latest CONNECT waits; it displaces an earlier one.
                 let waiting = session.waiting.replace((id, Box::new(admission.clone())));
                 if let Some((loser, _)) = waiting {
                     self.refuse_admission(loser, Reason::SERVER_BUSY);
                 }
                 return;
             }
-            // A session of expiry 0 ended just now, with its connection.
+            // A session with expiry 0 has just ended with its connection.
             let (now, awaited) = (self.cx.plane.now, self.awaits_moved(old));
             if let Some(session) = self.cx.plane.session(old) {
                 if connect.clean_start || session.is_over(now) {
-                    // [MQTT-3.1.2-4] A pending will goes out, as the session ends (MQTT 5, 3.1.3.2.2). Not that of a
-                    // client that was sent here from another node.
+                    // [MQTT-3.1.2-4] The session ends, which publishes a pending will (MQTT 5, 3.1.3.2.2),
+                    // unless the client was redirected here from another node.
                     if awaited {
                         session.will = None;
                     }
@@ -193,7 +195,8 @@ impl Shard {
         } else if let Some(old) = chosen
             && self.will_is_due(old)
         {
-            // Its connection ended and its delay is over: that the client is back does not call it back.
+            // The previous connection ended and the will delay has passed, so reconnecting does not cancel
+            // the will.
             fired = self.cx.plane.session(old).and_then(|s| s.will.clone());
             writes = self.fire_will(old, false);
         }
@@ -226,7 +229,7 @@ impl Shard {
         session.conn = Some(id);
         session.away = None;
         session.moved = false;
-        // [MQTT-3.1.3-9] A will whose delay ran is replaced, so never sent.
+        // [MQTT-3.1.3-9] A will whose delay is still running is replaced and never sent.
         let replaced = core::mem::replace(&mut session.will, will);
         let previous = if writes.is_empty() { replaced } else { fired };
         let must_store = session.persistent || session.will.is_some() || session.stored.revision.is_some();
@@ -246,7 +249,8 @@ impl Shard {
         let connecting = Connecting { conn: id, session: session_id, present, admission, previous };
         if must_store {
             let mut put = persistence::session_write(&mut self.cx, session_id);
-            // It takes the place of the record of a session that ends here: no commit may write a key twice.
+            // Merge it with the delete of the discarded session's record, because a commit must not write a
+            // key twice.
             if let Write::Put { key, expect, .. } = &mut put
                 && let Some(at) =
                     writes.iter().position(|w| matches!(w, Write::Delete { key: k, .. } if k == key))
@@ -264,14 +268,14 @@ impl Shard {
         }
     }
 
-    /// A connection that waited for its session's record.
+    /// Retries a CONNECT that waited for its session's record or for quota.
     pub(crate) fn choose_again(&mut self, id: ConnId, admission: Box<Admission>) {
         if self.still_connecting(id) {
             self.arrive(id, admission);
         }
     }
 
-    /// The session's record is stored (or not).
+    /// Handles the result of storing the session record for a CONNECT.
     pub(crate) fn connect_stored(&mut self, connecting: Connecting, result: &CommitResult) {
         let id = connecting.conn;
         let still = self.still_connecting(id);
@@ -316,15 +320,15 @@ impl Shard {
                 if still {
                     self.refuse_admission(id, reason);
                 }
-                // Without an answer the will that was due may have gone out with the record.
+                // After a timeout, the previous will may have been published by the same commit.
                 let previous = connecting.previous.filter(|_| *result != CommitResult::Unknown);
                 self.connect_failed(connecting.session, connecting.present, previous);
             }
         }
     }
 
-    /// Another node was faster with the session's record, or nobody knows whether it was written: what the store holds of
-    /// the client is read before anything else.
+    /// Handles a conflict or timeout on the session record in a cluster. Another node may own the session, so
+    /// it is dropped here and reloaded from the store.
     fn connect_in_doubt(&mut self, connecting: Connecting, result: &CommitResult) {
         let id = connecting.conn;
         if let Some(session) = self.cx.plane.session(connecting.session) {
@@ -343,14 +347,14 @@ impl Shard {
         }
     }
 
-    /// Refuses after admission: CONNACK with the reason, close.
+    /// Refuses an admitted connection: sends a CONNACK with `reason` and closes it.
     pub(crate) fn refuse_admission(&mut self, id: ConnId, reason: Reason) {
         self.refuse_saying(id, reason, Props::EMPTY);
     }
 
-    /// The same with properties.
+    /// Like `refuse_admission`, with CONNACK properties.
     pub(crate) fn refuse_saying(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
-        // One that waited for a session may be on its way out by now, and was counted out.
+        // A connection that waited for a session may already be closing, and must not be subtracted twice.
         if self.cx.plane.conn(id).is_none_or(|conn| conn.phase == Phase::Closing) {
             return;
         }
@@ -375,16 +379,16 @@ impl Shard {
         self.cx.effects.push(Effect::Close { conn: id, flush: true });
     }
 
-    /// CONNACK, and the session runs.
+    /// Sends the CONNACK and starts delivery.
     fn go_online(&mut self, connecting: Connecting) {
         let Connecting { conn: id, session, present, admission, previous: _ } = connecting;
         self.cx.plane.counters.connects += 1;
         let Ok(connect) = admission.packet() else { return };
         if !self.put_connack(id, session, present, &connect, &admission) {
-            // It was never accepted, so its will has no cause.
+            // The connection was never accepted, so its will is not published.
             self.shut(id, false);
             if let Some(made) = self.cx.plane.session(session).filter(|_| !present) {
-                // Nor was it told under which name it could come back.
+                // The client never learned its client ID, so it could not resume the session.
                 made.expiry_secs = 0;
             }
             self.left_while_connecting(session);
@@ -406,7 +410,8 @@ impl Shard {
         self.check_pause(id);
     }
 
-    /// False if the CONNACK is larger than the client takes; then none is written.
+    /// Writes a successful CONNACK. Returns false and writes nothing if it exceeds the client's Maximum
+    /// Packet Size.
     fn put_connack(
         &mut self,
         id: ConnId,
@@ -418,7 +423,7 @@ impl Shard {
         let expiry = self.cx.plane.session(session).map_or(0, |s| s.expiry_secs);
         let mut props = PropsBuf::new();
         let Some(conn) = self.cx.plane.conn(id) else { return false };
-        // As the connection holds them: limits may have changed since.
+        // Use the connection's values, because the limits may have changed since it was admitted.
         let (acks_max, max_packet, aliases) = (conn.acks_max, conn.max_packet_in, conn.aliases_in.max());
         if admission.version == Version::V5 {
             let s = &self.cx.plane.settings;
@@ -475,14 +480,14 @@ impl Shard {
         });
         let mut failed = false;
         self.cx.plane.write(id, |conn| {
-            // [MQTT-3.1.2-24] What cannot be left out and is still too large cannot be said at all.
+            // [MQTT-3.1.2-24] None of these properties can be omitted, so an oversized CONNACK is not sent.
             failed = packet.encoded_len(conn.version) > conn.max_packet_out as usize
                 || packet.encode(conn.version, conn.out.tail()).is_err();
         });
         !failed
     }
 
-    /// Whether a CONNECT may go on; one that may not is answered.
+    /// Whether a CONNECT can proceed now. Sends the refusal if it is over a limit.
     fn has_room(&mut self, id: ConnId, room: &Room) -> bool {
         match room {
             Room::There => true,

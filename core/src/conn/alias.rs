@@ -1,4 +1,4 @@
-//! Topic aliases of one connection, in both directions. They die with it [MQTT-3.3.2-7].
+//! The topic aliases of one connection, in both directions. They end with the connection [MQTT-3.3.2-7].
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -47,7 +47,7 @@ impl AliasesIn {
         Ok(())
     }
 
-    /// What `alias` stands for.
+    /// The topic that `alias` maps to.
     pub fn get(&self, alias: u16) -> Result<&str, AliasError> {
         if alias == 0 || alias > self.max {
             return Err(AliasError::Range);
@@ -56,7 +56,7 @@ impl AliasesIn {
     }
 }
 
-/// Aliases that we set towards the client: the first topics get one, for as long as there are any.
+/// Aliases that the broker assigns. The first topics sent each get one, until none are left.
 #[derive(Debug, Default)]
 pub(crate) struct AliasesOut {
     max: u16,
@@ -65,12 +65,12 @@ pub(crate) struct AliasesOut {
 
 crate::field::fields! { AliasesOut { max, topics } }
 
-/// How a topic goes out.
+/// How a topic is encoded in an outbound PUBLISH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AliasOut {
-    /// Topic alone.
+    /// The topic without an alias.
     None,
-    /// Topic and a fresh alias.
+    /// The topic and a new alias.
     New(u16),
     /// The alias instead of the topic.
     Known(u16),
@@ -94,7 +94,7 @@ impl AliasesOut {
         }
     }
 
-    /// The client has been sent the fresh alias.
+    /// Records that a new alias was sent to the client.
     pub fn sent(&mut self, topic: &str, alias: u16) {
         self.topics.insert(Box::from(topic), alias);
     }

@@ -1,4 +1,4 @@
-//! How connections end: by the client, by us with a reason, or by the network.
+//! Closing connections, whether the client, the broker or the network ends them.
 
 use crate::codec::{
     self, Ack, AckKind, Disconnect, Packet, PacketType, Property, Props, PropsBuf, Reason, Version, Violation,
@@ -18,7 +18,7 @@ use crate::sys::{Cut, Drop};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-/// Bytes of waiting output from which on a consumer is worth cutting.
+/// Minimum pending output, in bytes, for a consumer to be disconnected under memory pressure.
 const CUT_FROM: usize = 16 * 1024;
 
 /// Visits the QoS 0 messages in unprocessed input, up to a DISCONNECT or a malformed packet.
@@ -41,7 +41,8 @@ pub(super) fn each_qos_0(
 }
 
 impl Shard {
-    /// The client broke the protocol: the reason that the specification names, then close [MQTT-4.13.1-1].
+    /// Disconnects a client for a protocol violation, with the reason code that the specification requires
+    /// [MQTT-4.13.1-1].
     pub(crate) fn violation(&mut self, id: ConnId, violation: Violation) {
         self.cx.plane.counters.violations += 1;
         self.cx.log(LogEvent::Violation {
@@ -53,13 +54,13 @@ impl Shard {
         self.disconnect(id, violation.reason);
     }
 
-    /// Ends a connection from our side. An MQTT 5 client hears why [MQTT-3.14.0-1]; for the session it is
-    /// an unclean end.
+    /// Closes a connection from the broker's side. An MQTT 5 client that has its CONNACK receives the reason
+    /// [MQTT-3.14.0-1]. The session treats this as an abnormal disconnect.
     pub(crate) fn disconnect(&mut self, id: ConnId, reason: Reason) {
         self.disconnect_saying(id, reason, Props::EMPTY);
     }
 
-    /// The same with properties, which are left away where the client has no room for them.
+    /// Like `disconnect`, with properties. They are omitted if the packet would be too large for the client.
     pub(crate) fn disconnect_saying(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         if conn.phase == Phase::Closing {
@@ -80,7 +81,7 @@ impl Shard {
         self.end(id, true, true, Disconnected::ByBroker(reason));
     }
 
-    /// Takes the connection from its session and tells the driver to close it once its output is written.
+    /// Detaches the connection from its session, and tells the driver to close it once its output is written.
     pub(crate) fn shut(&mut self, id: ConnId, publish_will: bool) {
         self.end(id, publish_will, true, Disconnected::Lost);
     }
@@ -92,7 +93,7 @@ impl Shard {
         self.leave(id, session, publish_will, how);
     }
 
-    /// The session loses its connection.
+    /// Marks the connection as closing and detaches it from its session.
     fn leave(&mut self, id: ConnId, session: SessionId, publish_will: bool, how: Disconnected) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         let was_online = conn.phase == Phase::Online;
@@ -123,8 +124,8 @@ impl Shard {
         });
     }
 
-    /// Whether a DISCONNECT that takes back the will is among the bytes that arrived and were not handled: the
-    /// client is not to blame that they had to wait [MQTT-3.14.4-3].
+    /// Whether the unprocessed input contains a DISCONNECT that discards the will [MQTT-3.14.4-3]. It counts
+    /// even though the broker had not reached it yet.
     fn said_goodbye(&mut self, id: ConnId, session: SessionId, hold: &[u8]) -> bool {
         let Some(conn) = self.cx.plane.conn(id).filter(|_| !hold.is_empty()) else { return false };
         let (max, version) = (conn.max_packet_in, conn.version);
@@ -143,14 +144,15 @@ impl Shard {
         false
     }
 
-    /// The client sends nothing more.
+    /// Handles the end of the client's stream.
     pub(crate) fn ended(&mut self, id: ConnId) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         conn.ended = true;
         self.end_if_read(id);
     }
 
-    /// Ends a connection whose client sends nothing more, once all its complete packets are processed and answered.
+    /// Closes a connection whose stream has ended, once all its complete packets are processed and
+    /// acknowledged.
     pub(crate) fn end_if_read(&mut self, id: ConnId) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         if conn.ended
@@ -162,7 +164,7 @@ impl Shard {
         }
     }
 
-    /// The socket is gone.
+    /// Frees a connection whose socket has closed.
     pub(crate) fn closed(&mut self, id: ConnId) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         let (phase, session) = (conn.phase, conn.session);
@@ -177,9 +179,9 @@ impl Shard {
         }
     }
 
-    /// Memory is short: an eighth of the QoS 0 consumers with much output waiting are cut, the largest first.
-    /// What waits for them is dropped with them; it was promised to nobody, and a DISCONNECT behind it would
-    /// not get through.
+    /// Sheds load under memory pressure: disconnects an eighth of the QoS 0 consumers with a lot of pending
+    /// output, largest first. That output is discarded, because it has no delivery guarantee and a DISCONNECT
+    /// queued after it would not get through.
     pub(crate) fn relieve(&mut self) {
         let sessions = &self.cx.plane.sessions;
         let mut large: Vec<(usize, ConnId)> = self
@@ -202,7 +204,7 @@ impl Shard {
         }
     }
 
-    /// DISCONNECT from the client.
+    /// Handles a DISCONNECT from the client.
     pub(crate) fn disconnect_in(
         &mut self,
         id: ConnId,
@@ -210,12 +212,13 @@ impl Shard {
         disconnect: &Disconnect<'_>,
     ) -> Result<(), Violation> {
         self.change_expiry(id, session, disconnect)?;
-        // [MQTT-3.14.4-3] 0x04 asks for the will; every other reason from a client but 0x00 is unclean too.
+        // [MQTT-3.14.4-3] Only 0x00 discards the will. 0x04 requests it, and any other reason is abnormal
+        // too.
         self.end(id, disconnect.reason != Reason::SUCCESS, true, Disconnected::ByClient(disconnect.reason));
         Ok(())
     }
 
-    /// The session expiry of a DISCONNECT.
+    /// Applies the Session Expiry Interval of a DISCONNECT.
     fn change_expiry(
         &mut self,
         id: ConnId,
@@ -241,7 +244,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Drains: every client is told, every session is written.
+    /// Disconnects all clients and stores all sessions.
     pub(crate) fn drain(&mut self, reason: Reason) {
         self.cx.draining = true;
         let ids: alloc::vec::Vec<ConnId> = self.cx.plane.conns.iter().flatten().map(|c| c.id).collect();
@@ -255,7 +258,7 @@ impl Shard {
         self.flush_cursors();
     }
 
-    /// Writes the acknowledgement of a publish that is decided.
+    /// Writes the acknowledgement of a publish whose outcome is known.
     pub(crate) fn put_decided(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
         match state {
             AckState::Waiting => {}
@@ -282,8 +285,8 @@ impl Shard {
         }
     }
 
-    /// A refusing PUBACK or PUBREC, with its reason in words where the client has room for them [MQTT-3.4.2-2],
-    /// [MQTT-3.5.2-2]. Only MQTT 5 connections come here.
+    /// Writes a negative PUBACK or PUBREC, with a Reason String if it fits the client's Maximum Packet Size
+    /// [MQTT-3.4.2-2], [MQTT-3.5.2-2]. Only used for MQTT 5.
     fn put_refusing(&mut self, id: ConnId, kind: AckKind, packet_id: u16, reason: Reason, props: &PropsBuf) {
         let props = props.as_props();
         let wanted = !props.is_empty();

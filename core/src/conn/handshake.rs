@@ -1,6 +1,6 @@
-//! From the first byte to an admitted CONNECT: runs where connections are accepted, before any shard
-//! knows of them. Finds out who is there (through authentication as an effect) and so the tenant, the
-//! client id and thereby the shard.
+//! The handshake from the first byte to an admitted CONNECT. It runs in the acceptor, before any shard knows
+//! the connection. It asks its caller to authenticate the client, which yields the tenant. The tenant and the
+//! client ID then determine the shard.
 
 use crate::authz::{Request, Verdict};
 use crate::codec::{
@@ -17,38 +17,38 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What the handshake must know of its listener.
+/// A listener's handshake settings.
 #[derive(Clone, Debug)]
 pub struct HandshakeConfig {
-    /// Limits on the CONNECT.
+    /// The node's settings, against which the CONNECT is checked.
     pub settings: Arc<Settings>,
-    /// Largest first packet, bytes.
+    /// Maximum size of the first packet, in bytes.
     pub max_connect_packet: u32,
-    /// Time for the whole CONNECT, milliseconds.
+    /// Time allowed for the whole handshake, in ms.
     pub connect_deadline_ms: u64,
-    /// Authentication methods (MQTT 5, 4.12) that the authenticator speaks.
+    /// The Authentication Methods (MQTT 5, 4.12) that the authenticator supports.
     pub auth_methods: Arc<[Box<str>]>,
 }
 
-/// What authentication is asked.
+/// A request to the authenticator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthQuestion {
     /// User name and password (either may be absent).
     Password {
-        /// MQTT client id as sent (may be empty).
+        /// The client ID as sent; may be empty.
         client_id: Box<str>,
-        /// User name.
+        /// The User Name from the CONNECT.
         username: Option<Box<str>>,
-        /// Password.
+        /// The Password from the CONNECT.
         password: Option<Bytes>,
-        /// Version of the protocol.
+        /// The client's protocol version.
         version: Version,
         /// Clean Start (3.x: Clean Session).
         clean_start: bool,
     },
     /// A step of enhanced authentication.
     Step {
-        /// MQTT client id as sent (may be empty).
+        /// The client ID as sent; may be empty.
         client_id: Box<str>,
         /// Authentication Method.
         method: Box<str>,
@@ -57,36 +57,36 @@ pub enum AuthQuestion {
     },
 }
 
-/// What authentication answers.
+/// The authenticator's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthAnswer {
-    /// Known; `data` goes into CONNACK or AUTH as Authentication Data.
+    /// The client is authenticated. `data` is sent in the CONNACK or AUTH.
     Accept {
-        /// Who.
+        /// The client's tenant, user and claims.
         identity: Identity,
         /// Authentication Data for the client.
         data: Option<Bytes>,
     },
-    /// Another step: AUTH 0x18 with this data.
+    /// Another step is needed: send AUTH 0x18 with this data.
     Continue {
         /// Authentication Data for the client.
         data: Bytes,
     },
     /// Refused with this MQTT 5 reason code.
     Refuse {
-        /// 0x86, 0x87, 0x88, 0x97, 0x9F …
+        /// For example 0x86, 0x87, 0x88, 0x97 or 0x9F.
         reason: Reason,
     },
 }
 
-/// An admitted connection on its way to its shard.
+/// An authenticated connection, ready to be passed to its shard.
 #[derive(Clone, Debug)]
 pub struct Admission {
-    /// Who it is.
+    /// The client's tenant, user and claims.
     pub identity: Identity,
-    /// The client id, the assigned one if it sent none.
+    /// The client ID, which the broker assigns if the client sent none.
     pub client_id: Box<str>,
-    /// The client id was assigned by us.
+    /// The broker assigned the client ID.
     pub assigned: bool,
     /// Protocol version.
     pub version: Version,
@@ -96,7 +96,7 @@ pub struct Admission {
     pub auth_method: Option<Box<str>>,
     /// Authentication Data for the CONNACK.
     pub auth_data: Option<Bytes>,
-    /// Bytes that came behind the CONNECT.
+    /// Bytes received after the CONNECT.
     pub leftover: Vec<u8>,
 }
 
@@ -142,12 +142,13 @@ const fn not_connect() -> Violation {
     }
 }
 
-/// What the acceptor shall do after a call.
+/// The acceptor's next action.
 #[derive(Debug)]
 pub enum Progress {
-    /// Read on.
+    /// Read more bytes.
     More,
-    /// Ask, then call [`Handshake::authenticated`]. Bytes that arrive meanwhile may be fed as usual.
+    /// Run the authenticator, then call [`Handshake::authenticated`]. Bytes that arrive meanwhile can be
+    /// passed in as usual.
     Ask(AuthQuestion),
     /// Hand the connection to its shard.
     Admit(Box<Admission>),
@@ -159,14 +160,14 @@ pub enum Progress {
 enum State {
     /// Waiting for the whole CONNECT.
     Connect,
-    /// Waiting for an answer of authentication.
+    /// Waiting for the authenticator's response.
     Asked,
     /// Waiting for the client's AUTH.
     Auth,
     Done,
 }
 
-/// The machine; one per connection until it is admitted.
+/// The handshake state machine of one connection.
 #[derive(Debug)]
 pub struct Handshake {
     config: Arc<HandshakeConfig>,
@@ -182,7 +183,7 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// A fresh connection, accepted at `now`.
+    /// Starts the handshake of a connection accepted at `now`.
     #[must_use]
     pub fn new(config: Arc<HandshakeConfig>, now: Mono) -> Handshake {
         let deadline = now.after_millis(config.connect_deadline_ms);
@@ -200,22 +201,23 @@ impl Handshake {
         }
     }
 
-    /// When the connection is to be cut if it is not admitted by then.
+    /// The time at which the connection must be closed if it has not been admitted.
     #[must_use]
     pub const fn deadline(&self) -> Mono {
         self.deadline
     }
 
-    /// Bytes arrived. `rng` names clients that send no id. Replies go to `out`.
+    /// Processes received bytes and appends any reply to `out`. `rng` generates a client ID if the client
+    /// sent none.
     pub fn receive(&mut self, bytes: &[u8], rng: &mut Rng, out: &mut Vec<u8>) -> Progress {
         if matches!(self.state, State::Connect)
             && self.buf.is_empty()
             && bytes.first().is_some_and(|b| *b != 0x10)
         {
-            // [MQTT-3.1.0-1] Decided by the first byte: nothing is buffered for what isn't a CONNECT.
+            // [MQTT-3.1.0-1] The first byte decides, so nothing is buffered unless it starts a CONNECT.
             return self.fail(not_connect());
         }
-        // A peer that talks on while we think about its password is bounded like any first packet.
+        // This also bounds the bytes that a client sends while it is being authenticated.
         if self.buf.len() + bytes.len() > self.config.max_connect_packet as usize + 64 * 1024 {
             return self.fail(Violation {
                 reason: Reason::PACKET_TOO_LARGE,
@@ -291,7 +293,7 @@ impl Handshake {
         Progress::Ask(question)
     }
 
-    /// What can be refused from the CONNECT alone.
+    /// Runs the checks that need only the CONNECT and the node's settings.
     fn check_connect(&self, connect: &Connect<'_>) -> Result<(), Violation> {
         let settings = &self.config.settings;
         let violation = |reason, why, statement| Err(Violation { reason, why, statement });
@@ -336,7 +338,8 @@ impl Handshake {
         if will.topic.len() + will.props.raw().len() + will.payload.len() > settings.max_will_size as usize {
             return violation(Reason::PACKET_TOO_LARGE, "the will is larger than allowed", "");
         }
-        // Mosquitto's bridges announce themselves there, and leave no choice: their will goes nowhere, as what they publish.
+        // Mosquitto bridges always put their will there. Accept it; like their publishes to that topic, it is
+        // dropped later.
         let is_announcement = will.topic.starts_with("$SYS/broker/connection/");
         let request = Request::publish(will.topic, will.qos, will.retain);
         if Verdict::before_rules(&request).is_some() && !is_announcement {
@@ -361,7 +364,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// Authentication answered the last [`Progress::Ask`].
+    /// Continues with the authenticator's response to the last [`Progress::Ask`].
     pub fn authenticated(&mut self, answer: AuthAnswer, out: &mut Vec<u8>) -> Progress {
         if !matches!(self.state, State::Asked) {
             return Progress::More;
@@ -404,7 +407,7 @@ impl Handshake {
         }
     }
 
-    /// The client's next AUTH, or anything else, which is an error here [MQTT-3.1.2-30].
+    /// Processes the client's next AUTH. Any other packet ends the handshake [MQTT-3.1.2-30].
     fn try_auth(&mut self, out: &mut Vec<u8>) -> Progress {
         let cut = codec::cut(&self.buf, self.config.max_connect_packet);
         let frame = match cut {
@@ -456,7 +459,7 @@ impl Handshake {
         }
     }
 
-    /// CONNACK with an error [MQTT-3.2.2-6], without extras, so it fits any Maximum Packet Size.
+    /// Writes a CONNACK with an error code [MQTT-3.2.2-6]. It has no properties, to be as small as possible.
     fn refuse(&self, code: Reason, out: &mut Vec<u8>) {
         put_refusal(code, Props::EMPTY, self.version, self.max_packet_out, out);
     }
@@ -468,8 +471,9 @@ impl Handshake {
     }
 }
 
-/// Writes a refusing CONNACK, unless even that is larger than the client takes [MQTT-3.1.2-24], or the client's
-/// version has no code for the reason (3.1.1, [MQTT-3.2.2-6]). Properties are left away where there is no room for them.
+/// Writes a CONNACK that refuses a connection, omitting the properties if they do not fit. Writes nothing if
+/// it still exceeds `max_packet` [MQTT-3.1.2-24], or if the client's version has no code for the reason
+/// (3.1.1, [MQTT-3.2.2-6]).
 pub fn put_refusal(code: Reason, props: Props<'_>, version: Version, max_packet: u32, out: &mut Vec<u8>) {
     debug_assert!(code.in_connack(), "{code:?} in a CONNACK");
     if !version.is_v5() && code.v3_return_code().is_none() {
@@ -484,7 +488,8 @@ pub fn put_refusal(code: Reason, props: Props<'_>, version: Version, max_packet:
     }
 }
 
-/// A client id nobody else has: 20 characters of the alphabet that every server must accept [MQTT-3.1.3-5], [MQTT-3.1.3-6].
+/// Generates a unique client ID: `mast` and 20 random characters from the set that every server must accept
+/// [MQTT-3.1.3-5], [MQTT-3.1.3-6].
 fn assign_client_id(rng: &mut Rng) -> Box<str> {
     const ALPHABET: &[u8; 32] = b"ABCDEFGHJKLMNPQRSTUVWXYZ23456789";
     let mut id = String::with_capacity(24);
@@ -500,15 +505,15 @@ fn assign_client_id(rng: &mut Rng) -> Box<str> {
     id.into_boxed_str()
 }
 
-/// The shard of a session: by tenant and client id, the same on every node of equal shard count.
-/// `spread` = the tenant uses all shards; otherwise it sits on one.
+/// The shard that owns a session, chosen by hash. Nodes with the same shard count agree on it. With `spread`,
+/// the tenant's clients are distributed over all shards; otherwise they all use one.
 #[must_use]
 pub fn shard_of(tenant: TenantId, client_id: &str, shards: u16, spread: bool) -> crate::ids::ShardIx {
     let mut hash = fnv(0xcbf2_9ce4_8422_2325, &tenant.0.to_be_bytes());
     if spread {
         hash = fnv(hash, client_id.as_bytes());
     }
-    // Finalise: FNV's low bits alone are weak for short keys.
+    // Mix the result, because FNV's low bits are weak for short keys.
     let mixed = Rng::new(hash).next_u64();
     crate::ids::ShardIx((mixed % u64::from(shards.max(1))) as u16)
 }

@@ -1,4 +1,4 @@
-//! A client connection inside its shard: what lives as long as the socket.
+//! The shard's state for one client connection, which lives as long as the socket.
 
 pub(crate) mod events;
 pub mod handshake;
@@ -30,30 +30,30 @@ use crate::time::{Mono, Now, Wall};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Where a connection is in its life.
+/// The lifecycle stage of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// CONNACK waits for the store: nothing is read from the client's stream.
+    /// CONNACK is waiting for the store. No packets are processed.
     Connecting,
-    /// CONNACK is out.
+    /// CONNACK has been sent.
     Online,
-    /// Nothing more is read; the driver was told to close.
+    /// The driver was told to close the socket. Further input is ignored.
     Closing,
 }
 
-/// Where a re-authentication stands (MQTT 5, 4.12.1).
+/// The state of re-authentication (MQTT 5, 4.12.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Reauth {
-    /// None is under way.
+    /// No step is in progress.
     #[default]
     Idle,
-    /// An AUTH waits for its answer.
+    /// An AUTH packet is being checked.
     Asked,
-    /// Another AUTH is next meanwhile; nothing behind it is handled.
+    /// Another AUTH arrived during the check. It and all later packets wait.
     Followed,
 }
 
-/// A connection.
+/// The state of one client connection.
 #[derive(Debug)]
 pub(crate) struct Conn {
     pub id: ConnId,
@@ -62,59 +62,59 @@ pub(crate) struct Conn {
     pub mount: Mount,
     pub session: SessionId,
     pub out: OutBuf,
-    /// Largest output of its own, bytes; see [`Conn::is_deaf`].
+    /// Limit on buffered output in bytes, excluding shared payloads; see [`Conn::is_deaf`].
     pub out_max: usize,
     /// The largest shared payload since the output was last empty. One large message does not make a slow consumer.
     pub out_largest: u32,
-    /// In the dirty list.
+    /// The connection is in the plane's dirty list.
     pub dirty: bool,
     /// The driver was told to stop reading.
     pub paused: bool,
-    /// The driver itself does not read it for now.
+    /// The driver has stopped reading for its own reasons.
     pub unread: bool,
-    /// Bytes not yet processed: an incomplete frame, or whatever came while nothing could be processed.
+    /// Unprocessed input: an incomplete frame, or bytes received while processing was blocked.
     pub hold: Vec<u8>,
-    /// Where its CONNECT stands in the order of a store that several nodes share.
+    /// In a cluster, the position of its CONNECT in the store's order.
     pub arrived: crate::store::position::Seq,
-    /// The client sends nothing more: the connection ends when `hold` is handled.
+    /// The client has closed its side. The connection ends once `hold` is processed.
     pub ended: bool,
-    /// Of the SUBSCRIBE that is next in `hold`, if one is.
+    /// The fence state of the next packet in `hold`.
     pub fence: Fence,
-    /// Silence allowed, µs; 0 = any.
+    /// Maximum time without a packet, in µs; 0 means no limit.
     pub keep_alive_micros: u64,
     pub last_seen: Mono,
-    /// Its CONNECT was admitted then.
+    /// When its CONNECT was admitted.
     pub since: Wall,
-    /// Since when an incomplete packet is known to wait for its rest.
+    /// When the current packet was first seen to be incomplete.
     pub partial_since: Option<Mono>,
-    /// Since when output waits without any progress.
+    /// Since when pending output has made no progress.
     pub stalled_since: Option<Mono>,
-    /// Maximum Packet Size of the client, bytes.
+    /// The client's Maximum Packet Size, in bytes.
     pub max_packet_out: u32,
-    /// The client wants reason strings and user properties [MQTT-3.1.2-29].
+    /// The client accepts Reason Strings and User Properties [MQTT-3.1.2-29].
     pub problem_info: bool,
     pub aliases_in: AliasesIn,
     pub aliases_out: AliasesOut,
-    /// What is known of the topic it published to last.
+    /// Cached results for the topic of its last PUBLISH.
     pub route: Option<Box<RouteCache>>,
     pub acks: AckQueue,
-    /// QoS 1 and 2 publishes received on this connection that are not finished (MQTT 5, 4.9).
+    /// Number of unfinished QoS 1 and 2 publishes received on this connection (MQTT 5, 4.9).
     pub open_publishes: u32,
-    /// Our Receive Maximum towards this client.
+    /// The broker's Receive Maximum for this client.
     pub acks_max: u16,
-    /// Appends of this connection that the store has not answered.
+    /// Number of this connection's appends in flight, per hash of topic and QoS.
     pub appends: Vec<(u64, u32)>,
     pub appends_total: u32,
     pub username: Option<Box<str>>,
-    /// Client id and address, until CONNACK, to report a refusal.
+    /// Client ID and address, kept until CONNACK to log a refusal.
     pub applicant: Option<Box<(Box<str>, Option<core::net::IpAddr>)>>,
-    /// When what the client proved itself with ends.
+    /// When the client's credential expires.
     pub expires: Option<Wall>,
-    /// A stock bridge: its subscriptions act as no-local and retain-as-published.
+    /// A bridge: its subscriptions imply No Local and Retain As Published.
     pub bridge: bool,
     pub auth_method: Option<Box<str>>,
     pub reauth: Reauth,
-    /// Largest packet from the client, as it was told.
+    /// The Maximum Packet Size announced to the client, in bytes.
     pub max_packet_in: u32,
     pub quota: ConnQuota,
     pub pipeline: Pipeline,
@@ -123,7 +123,8 @@ pub(crate) struct Conn {
 }
 
 impl Conn {
-    /// It goes on sending what has to be answered, and reads no answers: it is read no further until it does.
+    /// Whether the client keeps sending requests without reading the responses. Its input is paused until it
+    /// reads them.
     pub fn is_deaf(&self) -> bool {
         self.out.own_len() >= self.out_max
     }

@@ -1,54 +1,54 @@
-//! What waits to be written to one socket: small frames copied together, large payloads shared.
+//! The output buffer of one socket. Small frames are copied into one buffer, and large payloads are shared.
 //!
-//! Copying wins below about 2 KiB, sharing above (measured: 432 against 524 ns per delivery at 1 KiB,
-//! 1103 against 620 ns at 4 KiB).
+//! Copying is faster below about 2 KiB, and sharing above. Measured per delivery, copying against sharing:
+//! 432 against 524 ns at 1 KiB, and 1103 against 620 ns at 4 KiB.
 
 use crate::field::{Field, Sink, Source};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Payloads of this size and up are shared instead of copied, bytes.
+/// Payloads of at least this many bytes are shared instead of copied.
 pub const SHARE_FROM: usize = 2048;
-/// A drained buffer above this capacity is given back when the connection idles, bytes.
+/// An idle connection frees its empty buffer if the capacity exceeds this many bytes.
 const KEEP_CAPACITY: usize = 4096;
 
-/// Bytes in order: copied ones in `small`, and shared blocks that are cut in at an offset of it.
+/// Pending output: copied bytes in `small`, with shared blocks inserted at offsets into it.
 #[derive(Debug, Default)]
 pub struct OutBuf {
     small: Vec<u8>,
-    /// How much of `small` has been written.
+    /// Number of bytes of `small` already written.
     head: usize,
-    /// (offset in `small` where the block follows, block), by offset.
+    /// Shared blocks, each with the offset in `small` at which it is inserted, in order.
     shared: VecDeque<(usize, Bytes)>,
     shared_len: usize,
 }
 
 impl OutBuf {
-    /// Bytes that wait.
+    /// Number of pending bytes.
     #[inline]
     pub fn len(&self) -> usize {
         self.small.len() - self.head + self.shared_len
     }
 
-    /// How many of them are held here alone: all but large payloads, which others hold too.
+    /// Number of pending bytes, excluding shared payloads.
     pub fn own_len(&self) -> usize {
         self.small.len() - self.head
     }
 
-    /// True if nothing waits.
+    /// Whether no bytes are pending.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Where encoders append.
+    /// The buffer to which encoders append.
     #[inline]
     pub fn tail(&mut self) -> &mut Vec<u8> {
         &mut self.small
     }
 
-    /// Appends a payload, copied or shared by its size.
+    /// Appends a copy of a payload.
     #[inline]
     pub fn put_payload(&mut self, payload: &[u8]) {
         self.small.extend_from_slice(payload);
@@ -91,7 +91,7 @@ impl OutBuf {
         }
     }
 
-    /// Forgets the first `n` bytes: they were written.
+    /// Removes the first `n` bytes after they have been written.
     pub fn advance(&mut self, mut n: usize) {
         loop {
             let until = self.shared.front().map_or(self.small.len(), |(offset, _)| *offset);
@@ -120,7 +120,7 @@ impl OutBuf {
         }
     }
 
-    /// Moves the unwritten rest to the front, so that a slow reader's written bytes don't pile up.
+    /// Moves the unwritten bytes to the front, so that written bytes do not accumulate for a slow reader.
     fn compact(&mut self) {
         let cut = self.head;
         self.small.drain(..cut);
@@ -130,21 +130,21 @@ impl OutBuf {
         self.head = 0;
     }
 
-    /// Gives memory back if nothing waits: an idle connection holds no buffer.
+    /// Frees a large buffer if it is empty, to keep idle connections small.
     pub fn shrink_if_idle(&mut self) {
         if self.is_empty() && self.small.capacity() > KEEP_CAPACITY {
             self.small = Vec::new();
         }
     }
 
-    /// Drops all that waits.
+    /// Discards all pending output.
     pub fn clear(&mut self) {
         *self = OutBuf::default();
     }
 }
 
-/// In a recording it has its length alone: the first packet in it may have been sent in part, and where the next begins
-/// is not known. See [`crate::recording::stream::Stream::behind`].
+/// A recording holds only the length, because the first packet may be partly sent and the start of the next
+/// is unknown. See [`crate::recording::stream::Stream::behind`].
 impl Field for OutBuf {
     fn put(&self, out: &mut Sink) {
         let OutBuf { small, head, shared, shared_len: _ } = self;

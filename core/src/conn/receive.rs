@@ -1,4 +1,4 @@
-//! From bytes to packets to their handlers.
+//! Splits received bytes into packets and dispatches them to their handlers.
 
 use crate::codec::{self, Packet, PacketType, Property, PropsBuf, Reason, Version, Violation};
 use crate::conn::handshake::AuthQuestion;
@@ -17,10 +17,10 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Bytes held for a connection that cannot be processed, above which its socket is no longer read.
+/// Reading pauses once a connection that is not yet online has buffered more than this many bytes.
 const HOLD_MAX: usize = 8 * 1024;
-/// Appends of one connection that may be unanswered before its socket is no longer read: bounds QoS 0
-/// publishes that go through the store, which Receive Maximum doesn't cover.
+/// Reading pauses at this many appends in flight per connection. This bounds stored QoS 0 publishes, which
+/// Receive Maximum does not cover.
 const APPENDS_MAX: u32 = 1000;
 
 impl Shard {
@@ -36,8 +36,8 @@ impl Shard {
         }
         let mut bytes = bytes;
         if may_process(conn) {
-            // Only the frame that is held incomplete is completed there; the rest is read in place.
-            // (A whole read copied behind it made 1 KiB messages three times as dear.)
+            // Copy only enough to complete the buffered frame, and process the rest in place. Copying the
+            // whole read tripled the cost of 1 KiB messages.
             bytes = complete_frame(&mut conn.hold, bytes);
             self.process_held(id);
             let Some(conn) = self.cx.plane.conn(id) else { return };
@@ -48,7 +48,7 @@ impl Shard {
                 self.received_in_place(id, bytes);
                 return;
             }
-            // Several frames were held, and the last is incomplete too; or nothing more may be handled.
+            // Either several frames were buffered and the last is also incomplete, or processing is blocked.
             conn.hold.extend_from_slice(bytes);
             self.process_held(id);
             return;
@@ -57,7 +57,7 @@ impl Shard {
         self.check_pause(id);
     }
 
-    /// Processes bytes from where they are, and holds what is left.
+    /// Processes bytes without copying them, and buffers the remainder.
     fn received_in_place(&mut self, id: ConnId, bytes: &[u8]) {
         let used = self.process(id, bytes);
         let rest = &bytes[used..];
@@ -70,7 +70,7 @@ impl Shard {
         self.check_pause(id);
     }
 
-    /// Processes what is held, if it may be.
+    /// Processes buffered input, unless the connection is blocked.
     pub(crate) fn process_held(&mut self, id: ConnId) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         if may_process(conn) && !conn.hold.is_empty() {
@@ -94,7 +94,7 @@ impl Shard {
         self.check_pause(id);
     }
 
-    /// Stops or resumes reading by what the connection still has to digest.
+    /// Pauses or resumes reading, depending on whether the connection is blocked.
     pub(crate) fn check_pause(&mut self, id: ConnId) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         let blocked = !may_process(conn);
@@ -113,7 +113,7 @@ impl Shard {
         self.end_if_read(id);
     }
 
-    /// Handles all complete packets of `buf`; returns how many bytes they were.
+    /// Handles the complete packets in `buf` until one has to wait. Returns the number of bytes consumed.
     fn process(&mut self, id: ConnId, buf: &[u8]) -> usize {
         let mut at = 0;
         loop {
@@ -156,7 +156,7 @@ impl Shard {
                 self.quotas.observe_packet(tenant, frame.total);
             }
             at += frame.total;
-            // Whole packets count as life; a trickle of bytes does not.
+            // Only complete packets reset the keep alive timer; a trickle of bytes does not.
             let now = self.cx.plane.now.mono;
             if let Some(conn) = self.cx.plane.conn(id) {
                 conn.last_seen = now;
@@ -173,7 +173,7 @@ impl Shard {
                 }
             };
             if let Err(violation) = outcome {
-                // What is wrong inside a second CONNECT does not matter, and no DISCONNECT has a reason for it.
+                // Errors inside a second CONNECT are irrelevant, and DISCONNECT has no reason codes for them.
                 let second = frame.first >> 4 == PacketType::Connect as u8;
                 let violation = if second { second_connect() } else { violation };
                 self.violation(id, violation);
@@ -220,7 +220,8 @@ impl Shard {
         }
     }
 
-    /// Re-authentication (MQTT 5, 4.12.1): only where the connection began with a method, and with the same.
+    /// Starts a re-authentication step (MQTT 5, 4.12.1). It must use the Authentication Method of the
+    /// CONNECT.
     fn reauthenticate(&mut self, id: ConnId, auth: &codec::Auth<'_>) -> Result<(), Violation> {
         let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
         let Some(method) = conn.auth_method.clone() else {
@@ -242,7 +243,8 @@ impl Shard {
         Ok(())
     }
 
-    /// A proof may take long to check, so a connection has one checked at a time. Another AUTH waits, and all behind it.
+    /// Checking a credential can be slow, so a connection has one check at a time. Another AUTH waits, as do
+    /// all packets after it.
     fn may_reauthenticate(&mut self, id: ConnId) -> bool {
         let Some(conn) = self.cx.plane.conn(id) else { return false };
         if conn.reauth != Reauth::Idle {
@@ -266,11 +268,11 @@ impl Shard {
                 let expires = identity.expires;
                 let claims = identity.claims;
                 if same != Some((identity.tenant, identity.principal)) {
-                    // Another identity may not slip into a running session.
+                    // Re-authentication must not change the session's tenant or user.
                     self.disconnect(id, Reason::NOT_AUTHORIZED);
                     return;
                 }
-                // The new proof counts from now on.
+                // The new credential's expiry and claims replace the old ones.
                 if let Some(conn) = self.cx.plane.conn(id) {
                     conn.expires = expires;
                 }
@@ -278,7 +280,7 @@ impl Shard {
                 (Reason::SUCCESS, data)
             }
             AuthAnswer::Refuse { reason } => {
-                // [MQTT-4.12.1-2] Some reasons are CONNACK's alone [MQTT-3.14.2-1].
+                // [MQTT-4.12.1-2] Some reason codes are valid only in a CONNACK [MQTT-3.14.2-1].
                 let reason = if reason.in_disconnect() { reason } else { Reason::NOT_AUTHORIZED };
                 self.disconnect(id, reason);
                 return;
@@ -295,11 +297,11 @@ impl Shard {
         }
     }
 
-    /// The proof of a running connection says other things than it did.
+    /// Applies the claims from a re-authentication, and updates the permissions if they changed.
     fn claim_anew(&mut self, id: ConnId, claims: Claims) {
         let Some(session_id) = self.cx.plane.conn(id).map(|c| c.session) else { return };
         let Some(session) = self.cx.plane.session(session_id) else { return };
-        // The address and the listener are the connection's, whatever its proof.
+        // The address and the listener belong to the connection, not to the credential.
         let claims =
             Claims { source: session.claims.source, ..claims }.with_listener(session.claims.listener());
         if session.claims == claims {
@@ -322,10 +324,10 @@ impl Shard {
     }
 }
 
-/// Moves into `hold` what completes its first frame; returns the bytes that are left. A frame whose
-/// length is not readable, or makes no sense, gets what may tell: the decoder judges it then.
+/// Moves the bytes that complete the first frame into `hold`, and returns the rest. If the frame's length is
+/// incomplete or invalid, moves at most a fixed header and leaves the verdict to the decoder.
 fn complete_frame<'a>(hold: &mut Vec<u8>, mut bytes: &'a [u8]) -> &'a [u8] {
-    /// Longest fixed header.
+    /// Maximum length of a fixed header.
     const HEADER: usize = 5;
     while let Some((&byte, rest)) = bytes.split_first()
         && codec::needed(hold).is_none()
@@ -340,7 +342,7 @@ fn complete_frame<'a>(hold: &mut Vec<u8>, mut bytes: &'a [u8]) -> &'a [u8] {
     rest
 }
 
-/// True if the next packet of the connection may be handled now.
+/// Whether the connection's next packet can be processed now.
 pub(crate) fn may_process(conn: &Conn) -> bool {
     conn.phase == Phase::Online
         && conn.quota.wait.is_none()
@@ -352,7 +354,8 @@ pub(crate) fn may_process(conn: &Conn) -> bool {
         && !acks_block(conn)
 }
 
-/// A 3.x client knows no Receive Maximum, so we stop reading where an MQTT 5 client would have to stop sending.
+/// MQTT 3.x has no Receive Maximum, so the broker stops reading where an MQTT 5 client would have to stop
+/// sending.
 fn acks_block(conn: &Conn) -> bool {
     conn.version != Version::V5 && conn.acks.len() >= conn.acks_max as usize
 }
@@ -372,7 +375,7 @@ impl Plane {
         self.session(id).and_then(|s| s.conn).is_some_and(|conn| self.is_online(conn))
     }
 
-    /// Whether the shard knows the connection as online.
+    /// Whether the connection exists and is online.
     pub(crate) fn is_online(&mut self, id: ConnId) -> bool {
         self.conn(id).is_some_and(|c| c.phase == Phase::Online)
     }

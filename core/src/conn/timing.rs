@@ -1,4 +1,5 @@
-//! Keep alive, stalled sockets and expired credentials: one lazy timer per connection that looks at all three.
+//! Connection timeouts. One lazy timer per connection checks keep alive, stalled sockets and credential
+//! expiry.
 
 use crate::codec::Reason;
 use crate::conn::Phase;
@@ -8,9 +9,9 @@ use crate::shard::timers::Timer;
 use crate::sys::Cut;
 use crate::time::Now;
 
-/// Pause before a connection that is overdue, and excused, is looked at again, µs.
+/// Delay before rechecking an overdue connection that is not being read, in µs.
 const AGAIN_MICROS: u64 = 500_000;
-/// How often a connection without keep alive is looked at, µs.
+/// Maximum interval between checks, which applies even without keep alive, in µs.
 const LOOK_MICROS: u64 = 30_000_000;
 
 pub(super) fn arm_idle(cx: &mut Context, id: ConnId) {
@@ -23,11 +24,11 @@ pub(super) fn arm_idle(cx: &mut Context, id: ConnId) {
         due = due.min(conn.last_seen.after_micros(conn.keep_alive_micros));
     }
     if let Some(left) = conn.expires.map(|at| at.millis_since(wall)) {
-        // The wall clock may be set meanwhile: hence the look at it here, at intervals, and no timer of its own.
+        // The wall clock can change, so expiry is rechecked periodically instead of having its own timer.
         due = due.min(now.after_millis(left));
     }
     if due <= now {
-        // Overdue, but its silence is ours (we don't read it): looked at again, not at once.
+        // Overdue only because the broker is not reading it. Wait before the next check to avoid a busy loop.
         due = now.after_micros(AGAIN_MICROS);
     }
     cx.at(due, Timer::Idle(id));
@@ -52,7 +53,7 @@ pub(crate) fn idle_due(cx: &mut Context, id: ConnId) -> Option<Reason> {
         return Some(Reason::NOT_AUTHORIZED);
     }
     let silent = now.micros_since(conn.last_seen);
-    // While we don't read it ourselves, its silence says nothing.
+    // Silence means nothing while the broker is not reading the socket.
     let unread = conn.paused || conn.unread || conn.ended;
     if conn.keep_alive_micros > 0 && silent >= conn.keep_alive_micros && !unread {
         // [MQTT-3.1.2-22]
@@ -60,7 +61,8 @@ pub(crate) fn idle_due(cx: &mut Context, id: ConnId) -> Option<Reason> {
         return Some(Reason::KEEP_ALIVE_TIMEOUT);
     }
     if !conn.hold.is_empty() && !unread {
-        // Counted from when it was first seen incomplete: the silence before it was allowed.
+        // Measured from when the packet was first seen incomplete, because the silence before that was
+        // allowed.
         let since = conn.partial_since.filter(|since| conn.last_seen <= *since);
         if since.is_some_and(|since| now.micros_since(since) >= partial) {
             cx.plane.counters.cuts[Cut::PacketTimeout as usize] += 1;
@@ -78,8 +80,8 @@ pub(crate) fn idle_due(cx: &mut Context, id: ConnId) -> Option<Reason> {
     }
     let stalled = conn.stalled_since.is_some_and(|since| now.micros_since(since) >= stall);
     let (session, deaf) = (conn.session, conn.is_deaf());
-    // A persistent session's socket is not cut before keep alive says so: it loses nothing by waiting. One that is not
-    // read keeps alive for ever.
+    // A persistent session loses nothing by waiting, so its stalled socket is left to keep alive. The
+    // exception is a socket that is no longer read, where keep alive would never fire.
     let persistent = cx.plane.session(session).is_some_and(|s| s.persistent);
     if stalled && (!persistent || deaf) {
         cx.plane.counters.cuts[Cut::Stall as usize] += 1;
