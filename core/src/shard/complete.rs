@@ -1,5 +1,5 @@
-//! Answers from outside, led back to what waited for them. A late answer for an operation whose
-//! deadline was faster finds nothing and is dropped.
+//! Dispatches completions and shard messages to the components that wait for them. A response that arrives
+//! after its operation timed out is ignored.
 
 use crate::ask::read;
 use crate::codec::Reason;
@@ -31,7 +31,7 @@ use crate::sys::drops::{Lost, Party, Role};
 use crate::sys::topics;
 use alloc::vec::Vec;
 
-/// The MQTT 5 reason for what could not be stored.
+/// The MQTT 5 reason code for a commit result.
 pub(crate) fn reason_of(result: &CommitResult) -> Reason {
     match result {
         CommitResult::Done { .. } => Reason::SUCCESS,
@@ -61,9 +61,9 @@ impl Shard {
     }
 
     fn complete(&mut self, op: Op, result: CommitResult) {
-        // Where several nodes want the same, all but one meet a conflict.
+        // When several nodes compete for a record, all but one get a conflict.
         let by_many = matches!(op, Op::Lease | Op::Bring { .. } | Op::Lead { .. } | Op::Unlead { .. });
-        // Its session went to another node meanwhile.
+        // These conflict if the session has moved to another node.
         let of_session = matches!(op, Op::Cursor { .. } | Op::Away { .. } | Op::Amend { .. });
         let contest = (by_many || of_session && self.cx.is_clustered())
             && matches!(result, CommitResult::Refused(Refusal::Conflict { .. }));
@@ -103,7 +103,7 @@ impl Shard {
             Op::Away { session, cursor: false } => self.away_stored(session, &result),
             Op::End { will } => {
                 if let Some(will) = will.filter(|_| !matches!(result, CommitResult::Done { .. })) {
-                    // Its session is no more, and its client's name with it.
+                    // The session has ended, so the client ID is no longer known.
                     let who = Party { tenant: will.tenant, role: Role::Publisher, name: "" };
                     self.cx.plane.dropped(Drop::StoreRefused, &who, &Lost::message(&will, will.qos));
                 }
@@ -229,7 +229,7 @@ impl Shard {
         }
     }
 
-    /// No answer came in time: the outcome is unknown.
+    /// Fails an operation that timed out. The outcome of a commit is then unknown.
     pub(crate) fn overdue(&mut self, id: OpId, op: Op) {
         match op {
             Op::Page { .. }
@@ -252,7 +252,7 @@ impl Shard {
             Op::Auth { conn } => {
                 self.reauthenticated(conn, AuthAnswer::Refuse { reason: Reason::SERVER_BUSY });
             }
-            // A read or a commit: either way the store is asked again.
+            // This can be a read or a commit. Either way, the load is retried.
             Op::Bring { client } => self.brought(client, ReadResult::Failed(Refusal::Unavailable)),
             op => self.complete(op, CommitResult::Unknown),
         }
@@ -355,7 +355,7 @@ impl Shard {
         }
     }
 
-    /// Another shard's interest changed.
+    /// Applies another shard's interest changes and acknowledges them.
     pub(crate) fn interest(&mut self, from: ShardIx, token: u64, changes: Vec<InterestChange>) {
         if changes.is_empty() {
             self.cx.unheard.remove(&from);

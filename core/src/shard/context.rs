@@ -207,7 +207,7 @@ impl Context {
         self.effects.push(Effect::Log(event));
     }
 
-    /// The class that acknowledgements wait for.
+    /// The durability class that acknowledgements wait for.
     pub(crate) fn class(&self) -> Durability {
         self.plane.settings.durability
     }
@@ -243,7 +243,7 @@ impl Context {
         self.membership.as_ref()?.heir(&self.tenants.get(tenant.0 as usize)?.name, client)
     }
 
-    /// This node, if it shares its store with others.
+    /// This node's ID; `None` outside a cluster.
     pub(crate) fn node(&self) -> Option<NodeId> {
         self.membership.as_ref().map(|membership| membership.config().node)
     }

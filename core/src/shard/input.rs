@@ -1,5 +1,4 @@
-//! What goes into a shard and what comes out: the door that the shell, the simulator, the fuzzers and
-//! the tests all use.
+//! A shard's inputs and outputs: the API used by the shell, the simulator, the fuzzers and the tests.
 
 use super::peer::PeerMsg;
 use crate::ask::{Answer, Ask};
@@ -21,185 +20,188 @@ use alloc::vec::Vec;
 /// One event for a shard.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A connection whose CONNECT was admitted. The driver chose `conn`: a slot that is free.
+    /// A connection whose CONNECT was admitted. The driver chooses `conn`, which must be a free slot.
     Admit {
         /// The connection's handle from now on.
         conn: ConnId,
-        /// What the handshake found out.
+        /// The result of the handshake.
         admission: Box<Admission>,
     },
-    /// Bytes arrived. All of them are taken.
+    /// Bytes were received. The shard consumes all of them.
     Received {
-        /// From where.
+        /// The receiving connection.
         conn: ConnId,
-        /// Any cut of the stream.
+        /// The next bytes of the MQTT stream. They may start or end inside a packet.
         bytes: &'a [u8],
     },
-    /// The end of the client's stream, in order: all that it sent was given as [`Input::Received`]. What of it
-    /// still waits is handled first; then the shard closes, by [`Effect::Close`].
+    /// The client's stream ended, and all its bytes were passed as [`Input::Received`]. The shard processes
+    /// any buffered packets and then emits [`Effect::Close`].
     Ended {
-        /// Which.
+        /// The connection whose stream ended.
         conn: ConnId,
     },
-    /// The socket is gone (end of stream, error, or after `Effect::Close`). The slot is free after this.
+    /// The socket is closed: by end of stream, an error or `Effect::Close`. Its slot can then be reused.
     Closed {
-        /// Which.
+        /// The closed connection.
         conn: ConnId,
     },
     /// A message from another shard of this node, in the order it was sent.
     Peer {
-        /// Its sender.
+        /// The sending shard.
         from: ShardIx,
         /// The message.
         msg: PeerMsg,
     },
-    /// Appends were committed; in sequence order.
+    /// Appends were committed. Batches must arrive in sequence order.
     Committed(Arc<Committed>),
-    /// A commit ended.
+    /// An [`Effect::Commit`] completed.
     CommitDone {
-        /// The operation.
+        /// The ID from the effect.
         op: OpId,
-        /// How.
+        /// Whether the commit was applied.
         result: CommitResult,
     },
-    /// A read ended.
+    /// An [`Effect::Read`] completed.
     ReadDone {
-        /// The operation.
+        /// The ID from the effect.
         op: OpId,
-        /// Its answer.
+        /// The data, or the failure.
         result: ReadResult,
     },
-    /// Re-authentication ended.
+    /// An [`Effect::Auth`] completed.
     AuthDone {
-        /// The operation.
+        /// The ID from the effect.
         op: OpId,
-        /// The answer.
+        /// The authenticator's response.
         answer: AuthAnswer,
     },
-    /// A record that the store held at start. Before any connection; ends with [`Restored::End`].
+    /// A record loaded from the store at startup. These precede all connections and end with
+    /// [`Restored::End`].
     Restore(Restored),
-    /// Another node that shares the store has said something to all.
+    /// A broadcast from another node of the cluster.
     Cast {
-        /// Who.
+        /// The sending node.
         from: NodeId,
-        /// What.
+        /// The broadcast message.
         cast: Cast,
     },
-    /// A letter from a shard of another node.
+    /// A sequenced message from a shard of another node.
     Letter {
-        /// Its node.
+        /// The sending node.
         from: NodeId,
-        /// Its number there.
+        /// The sending shard's index on that node.
         shard: ShardIx,
-        /// What it says.
+        /// The message with its link header.
         letter: Letter,
     },
-    /// Time passed: timers are due.
+    /// Advances time and runs the timers that are due.
     Tick,
-    /// New settings, tenants and rules; the old ones stay for what they already admitted. All shards are told of a
-    /// new tenant before the first of its clients is admitted anywhere.
+    /// Applies new settings, tenants and rules. Whatever was admitted under the old ones keeps them. Every
+    /// shard must learn of a new tenant before any shard admits one of its clients.
     Reconfigure {
-        /// The settings.
+        /// The new settings.
         settings: Box<Settings>,
-        /// The tenants, and what holds for each.
+        /// The tenants, with their rules and limits.
         tenancy: Tenancy,
     },
-    /// A question or command of administration; answered by [`Effect::Answer`] with the same token.
+    /// An admin request. The response is an [`Effect::Answer`] with the same token.
     Ask {
-        /// To match the answer.
+        /// Matches the response to this request.
         token: u64,
-        /// What.
+        /// The query or command.
         ask: Ask,
     },
-    /// Memory is short: connections that hold much of it and are owed nothing are cut.
+    /// Sheds load under memory pressure: disconnects clients that have a lot of pending output and no
+    /// delivery guarantee.
     Relieve,
-    /// Send the clients of this node, and those that come, to other nodes; `None`: no longer. Only where there are others.
+    /// Redirects this node's current and new clients to other nodes; `None` cancels that. Ignored outside a
+    /// cluster.
     Move(Option<MoveOrder>),
-    /// Say goodbye to all clients and write what must last; [`Outbox::drained`] tells when that is done.
+    /// Disconnects all clients and stores persistent state. [`Outbox::drained`] reports completion.
     Drain {
-        /// The reason for MQTT 5 clients.
+        /// The reason code sent to MQTT 5 clients.
         reason: crate::codec::Reason,
     },
 }
 
-/// What the driver shall do. Effects are in order; a driver executes them all before the next input.
+/// An action for the driver. It must execute all effects in order before the next input.
 #[derive(Debug)]
 pub enum Effect {
-    /// Close the socket: with a FIN once its output is written, or at once.
+    /// Close a socket, either with a FIN after writing its output or immediately.
     Close {
-        /// Which.
+        /// The connection to close.
         conn: ConnId,
-        /// Write what waits first.
+        /// Write the pending output first.
         flush: bool,
     },
     /// Stop reading this socket.
     Pause {
-        /// Which.
+        /// The connection to pause.
         conn: ConnId,
     },
-    /// Read this socket again.
+    /// Resume reading this socket.
     Resume {
-        /// Which.
+        /// The connection to resume.
         conn: ConnId,
     },
     /// Send a message to another shard.
     Peer {
-        /// To whom.
+        /// The receiving shard, on this node.
         to: ShardIx,
-        /// What.
+        /// The message to deliver as [`Input::Peer`].
         msg: PeerMsg,
     },
-    /// Tell all other nodes that share the store, each of their shards, at most once.
+    /// Broadcast to every shard of every other node, at most once.
     Cast(Cast),
-    /// Send a letter to a shard of another node, at most once.
+    /// Send a sequenced message to a shard of another node, at most once.
     Letter {
-        /// Which node.
+        /// The receiving node.
         to: NodeId,
-        /// Which of its shards.
+        /// The receiving shard's index on that node.
         shard: ShardIx,
-        /// What.
+        /// The message with its link header.
         letter: Letter,
     },
     /// Commit to the store.
     Commit {
-        /// Operation to answer.
+        /// The ID to return in [`Input::CommitDone`].
         op: OpId,
-        /// The parts, all or nothing.
+        /// The writes, applied atomically.
         writes: Vec<Write>,
-        /// When it counts as done.
+        /// The durability required before the commit counts as done.
         class: Durability,
     },
     /// Read from the store.
     Read {
-        /// Operation to answer.
+        /// The ID to return in [`Input::ReadDone`].
         op: OpId,
-        /// What.
+        /// The read request.
         read: Read,
     },
-    /// Ask authentication about an AUTH packet of a running connection.
+    /// Pass an established connection's AUTH packet to the authenticator.
     Auth {
-        /// Operation to answer.
+        /// The ID to return in [`Input::AuthDone`].
         op: OpId,
-        /// Whose.
+        /// The connection that is re-authenticating.
         conn: ConnId,
-        /// The step.
+        /// The authentication step to check.
         question: AuthQuestion,
     },
-    /// This shard's sessions of the tenant need nothing at or below this position any more.
+    /// Report a low-water mark, below which the store may trim the tenant's log.
     Floor {
-        /// Whose.
+        /// The tenant that the mark applies to.
         tenant: TenantId,
-        /// How far.
+        /// This shard needs none of the tenant's messages at or below this position.
         floor: Position,
     },
-    /// The answer to an [`Input::Ask`].
+    /// The response to an [`Input::Ask`].
     Answer {
-        /// From the question.
+        /// The request's token.
         token: u64,
-        /// What.
+        /// The result of the request.
         answer: Answer,
     },
-    /// Something that an operator should see.
+    /// Log an event for the operator.
     Log(LogEvent),
 }
 
@@ -210,7 +212,7 @@ pub enum LogEvent {
     Refused {
         /// Name of its tenant.
         tenant: Box<str>,
-        /// Its client id.
+        /// Its client ID.
         client_id: Box<str>,
         /// Its user name.
         user: Option<Box<str>>,
@@ -219,63 +221,63 @@ pub enum LogEvent {
         /// The reason code of the CONNACK.
         reason: crate::codec::Reason,
     },
-    /// A peer broke the protocol and was disconnected.
+    /// A client violated the protocol and was disconnected.
     Violation {
-        /// Whose connection.
+        /// The offending connection.
         conn: ConnId,
         /// MQTT 5 reason code.
         reason: u8,
-        /// What it did.
+        /// A description of the violation.
         why: &'static str,
-        /// Statement of the specification, if one is named.
+        /// The ID of the violated specification statement; may be empty.
         statement: &'static str,
     },
-    /// A connection was taken over by another with the same client id.
+    /// A connection was taken over by another with the same client ID.
     TakenOver {
-        /// The loser.
+        /// The connection that was displaced.
         conn: ConnId,
     },
-    /// A store operation failed; what waited for it was answered with an error.
+    /// A store operation failed, and the request that waited for it received an error.
     StoreTrouble {
         /// What the operation was for.
         what: &'static str,
-        /// Outcome in a word.
+        /// A short description of the failure.
         outcome: &'static str,
     },
-    /// A stored record could not be understood; it was left in the store and not used.
+    /// A stored record could not be decoded. It was ignored and left in the store.
     BadRecord {
-        /// The record's space.
+        /// The record's key space.
         space: &'static str,
     },
-    /// A rule of the code was broken and one session was ended to contain it.
+    /// An internal invariant was violated. One session may have been ended to contain the damage.
     Invariant {
-        /// Which.
+        /// A description of the violation.
         what: &'static str,
     },
 }
 
-/// What one `poll` gives to the driver.
+/// The output of one `poll`.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// Connections whose output buffer got bytes; each at most once per poll.
+    /// Connections with new output. Each is listed at most once per poll.
     pub dirty: Vec<ConnId>,
-    /// In order.
+    /// The effects to execute, in order.
     pub effects: Vec<Effect>,
     /// In a cluster, the tenants whose shapes changed in this poll. The driver applies them before `effects`. From then on
     /// it may withhold other topics, except for retained updates.
     pub interest: Vec<(TenantId, Shapes)>,
-    /// A drain is complete: nothing waits for the store and no client is left.
+    /// The drain is complete: no store operation is pending and no client is left.
     pub drained: bool,
 }
 
-/// Whether there is more to do now.
+/// Whether a shard has more work after a poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The budget ended first: poll again (after looking at sockets).
+    /// The work budget ran out. Service the sockets, then poll again.
     More,
     /// Nothing to do until an input or `wake`.
     Idle {
-        /// When a timer is due.
+        /// When the next timer is due.
         wake: Option<Mono>,
     },
 }

@@ -53,31 +53,32 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// A shard that did nothing for so long stood still, ms: a timer goes off every [`timers::FLOOR_MS`].
+/// A gap of this many ms between calls means that the process stalled, because a timer fires every
+/// [`timers::FLOOR_MS`].
 const STILL_MS: u64 = 2 * timers::FLOOR_MS;
-/// Messages that may wait for their turn behind a large fan-out before nothing more should come.
+/// Number of entries queued behind a large fan-out above which the shard applies backpressure.
 const WORK_MAX: usize = 4096;
 /// The follow-up buffer is reused up to this capacity.
 const KEPT_FOLLOWUPS: usize = 1024;
-/// The one partition of the embedded store.
+/// The only partition of the embedded store.
 pub(crate) const EMBEDDED: Partition = Partition(0);
 
-/// What a shard is made from.
+/// The parameters of a new shard.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
-    /// This shard.
+    /// This shard's index.
     pub shard: ShardIx,
-    /// Shards of the node.
+    /// Number of shards on the node.
     pub shards: u16,
-    /// Names the node's generation: hashes and random choices follow from it.
+    /// Seeds hashes and random choices, and identifies this run of the node.
     pub seed: u64,
-    /// Seed of the coarse interest keys: the same in all shards of a node.
+    /// Seed of the coarse interest keys. It must be the same for all shards of a node.
     pub interest_seed: u64,
-    /// Settings.
+    /// The node's settings.
     pub settings: Settings,
-    /// Tenants of the node, and what holds for each.
+    /// The node's tenants, with their rules and limits.
     pub tenancy: Tenancy,
-    /// Set if the node shares its store with others.
+    /// Set if the node is part of a cluster.
     pub cluster: Option<ClusterConfig>,
 }
 
@@ -157,7 +158,7 @@ impl Shard {
         }
     }
 
-    /// Takes one input in. Everything that follows from it comes out of [`Shard::poll`].
+    /// Processes one input. [`Shard::poll`] returns the resulting effects.
     pub fn handle(&mut self, now: Now, input: Input<'_>) {
         self.tell_time(now);
         match input {
@@ -203,7 +204,7 @@ impl Shard {
         self.settle();
     }
 
-    /// Does a bounded piece of the waiting work and hands out effects.
+    /// Does a bounded amount of pending work and moves the effects to `out`.
     pub fn poll(&mut self, now: Now, out: &mut Outbox) -> Step {
         self.tell_time(now);
         let mut budget = self.cx.plane.settings.step_budget.max(1);
@@ -227,14 +228,14 @@ impl Shard {
         if self.has_work() { Step::More } else { Step::Idle { wake: self.next_timer() } }
     }
 
-    /// True while so many messages wait for their turn behind a large fan-out that more would only pile up: publishers are not
-    /// to be read, nor mail of other shards.
+    /// Whether too many messages are queued behind a large fan-out. While this is true, the driver should
+    /// read neither publishers nor messages from other shards.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.work.len() > WORK_MAX
     }
 
-    /// The connection that a CONNECT with this client id would replace.
+    /// The connection that a CONNECT with this client ID would take over.
     #[must_use]
     pub fn connection_of(&self, tenant: crate::ids::TenantId, client_id: &str) -> Option<ConnId> {
         let session = *self.cx.tenants.get(tenant.0 as usize)?.clients.get(client_id)?;
@@ -247,12 +248,12 @@ impl Shard {
         self.cx.plane.conns.get(id.idx as usize).and_then(Option::as_ref).map_or(&[], |conn| &conn.hold)
     }
 
-    /// The bytes that wait for a socket.
+    /// A connection's pending output.
     pub fn output(&mut self, conn: ConnId) -> Option<&mut OutBuf> {
         self.cx.plane.conn(conn).map(|c| &mut c.out)
     }
 
-    /// The driver wrote `n` bytes of a connection's output.
+    /// Reports that the driver has written `n` bytes of a connection's output.
     pub fn wrote(&mut self, now: Now, id: ConnId, n: usize) {
         self.tell_time(now);
         self.cx.plane.counters.bytes_out += n as u64;
@@ -269,7 +270,7 @@ impl Shard {
         }
         let (session, paused) = (conn.session, conn.paused);
         if paused {
-            // Perhaps because it took no answers.
+            // It may have been paused because it was not reading its responses.
             self.cx.unhold(id);
         }
         let waits = self
@@ -285,7 +286,8 @@ impl Shard {
         }
     }
 
-    /// Follow-ups, own mail and held bytes until nothing is left that needs no budget.
+    /// Runs all work that needs no budget: buffered input, waiting CONNECTs, messages to this shard and
+    /// follow-ups.
     pub(crate) fn settle(&mut self) {
         loop {
             if let Some(conn) = self.cx.unheld.pop() {
@@ -324,7 +326,7 @@ impl Shard {
 
     fn do_work(&mut self, budget: &mut u32) -> bool {
         if self.persistence.is_flushing() {
-            // First: under overload there is always something else.
+            // The flush goes first, or it would starve under overload.
             self.persistence.step_flush(&mut self.cx, budget);
             return true;
         }
@@ -343,14 +345,15 @@ impl Shard {
         self.cx.ops.is_empty() && self.work.is_empty() && self.cx.plane.conns.iter().all(Option::is_none)
     }
 
-    /// The driver reads a connection no further for now, or again: until then its silence says nothing.
+    /// Reports that the driver has stopped or resumed reading a connection. Keep alive is suspended
+    /// meanwhile.
     pub fn set_unread(&mut self, now: Now, id: ConnId, unread: bool) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
         conn.unread = unread;
         conn.last_seen = now.mono;
     }
 
-    /// True if a connection has published: reading it may bring more to keep.
+    /// Whether a connection has published, so that reading it may increase memory use.
     pub fn has_published(&mut self, id: ConnId) -> bool {
         self.cx.plane.conn(id).is_some_and(|conn| conn.route.is_some())
     }

@@ -1,5 +1,5 @@
-//! Operations that wait for an answer from outside, and what happens then. Each has a deadline: no
-//! answer is an outcome too.
+//! Pending operations and the state needed to complete them. Each has a deadline, so it completes even
+//! without a response.
 
 use crate::ask::Asked;
 use crate::conn::handshake::Admission;
@@ -15,36 +15,36 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// A session's CONNECT whose state must be stored before CONNACK.
+/// A CONNECT whose session must be stored before the CONNACK.
 #[derive(Debug)]
 pub(crate) struct Connecting {
     pub conn: ConnId,
     pub session: SessionId,
     pub present: bool,
     pub admission: Box<Admission>,
-    /// The will that waited before this CONNECT: it stands if the CONNECT fails.
+    /// The will that was pending before this CONNECT. It is restored if the CONNECT fails.
     pub previous: Option<Box<Will>>,
 }
 
-/// The id of a received QoS 2 message on its way to the store.
+/// The packet ID of an inbound QoS 2 message that is being committed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InboundId {
     pub session: SessionId,
     pub packet_id: u16,
-    /// An earlier try of it was never answered.
+    /// An earlier attempt got no response from the store.
     pub again: bool,
 }
 
-/// A retained publish that holds room among its tenant's retained messages: whose, and its topic.
+/// The tenant and topic of a retained publish that has reserved quota.
 pub(crate) type HeldRoom = (TenantId, Box<str>);
 
-/// What an outstanding operation is for.
+/// The purpose of a pending operation.
 #[derive(Debug)]
 pub(crate) enum Op {
-    /// Session record at CONNECT.
+    /// Writes the session record for a CONNECT.
     Connect(Box<Connecting>),
-    /// A publish of a client: `number` in its acknowledgement queue, or none for QoS 0. `key` is the
-    /// (topic, QoS) whose later publishes must not overtake it.
+    /// Commits a client's publish. `number` is its entry in the acknowledgement queue, or `None` for QoS 0.
+    /// `key` hashes its topic and QoS; later publishes with the same key must not overtake it.
     Publish {
         conn: ConnId,
         number: Option<u64>,
@@ -52,66 +52,66 @@ pub(crate) enum Op {
         inbound: Option<InboundId>,
         retained: Option<HeldRoom>,
     },
-    /// PUBREL: the packet id leaves the store before PUBCOMP.
+    /// Deletes a packet ID after PUBREL, before PUBCOMP is sent.
     Release { conn: ConnId, session: SessionId, packet_id: u16 },
-    /// Part of a SUBACK's or UNSUBACK's gate.
+    /// A commit that a pending SUBACK or UNSUBACK waits for.
     Gate { idx: u32, generation: u32 },
-    /// A session's cursor and window, as of `version`; `flush` = the watermark waits for it.
+    /// Writes a session's cursor and window as of `version`. With `flush`, the watermark waits for it.
     Cursor { session: SessionId, version: u64, flush: bool },
-    /// A spilled message of a session.
+    /// Appends a spilled message for a session.
     Spill { session: SessionId },
-    /// A page of the log for a session.
+    /// Reads a page of the log for a session.
     Page { session: SessionId },
-    /// The limits of an absent session, before its first page.
+    /// Applies the offline limits to a session's backlog before its first page is read.
     Bound { session: SessionId },
-    /// What is kept for an absent session.
+    /// Measures an offline session's backlog.
     Backlog { session: SessionId },
     /// Reads the oldest messages of a session that went offline in this epoch.
     Expire { session: SessionId, epoch: u64 },
     /// Counts a session's backlog for the admin request with this token.
     Count { session: SessionId, token: u64 },
-    /// Bodies of in-flight messages after a restart.
+    /// Reloads the bodies of in-flight messages after a restart.
     Revive { session: SessionId },
-    /// The record of a session that went away.
+    /// Writes the record of an offline session.
     Away {
         session: SessionId,
-        /// With the cursor.
+        /// The commit includes the cursor.
         cursor: bool,
     },
-    /// Filters whose records were in doubt, as they are now.
+    /// Rewrites filters whose stored state is unknown.
     Amend { session: SessionId, filters: Vec<Box<str>> },
-    /// The end of a session: its records are deleted, its will goes out.
+    /// Deletes an ended session's records and publishes its will.
     End {
-        /// It goes out with this commit, or not at all.
+        /// Published by this commit or not at all.
         will: Option<Arc<Message>>,
     },
-    /// A will. `again` = an earlier try got no answer.
+    /// Publishes a will. `again` is set if an earlier attempt timed out.
     Will { tenant: TenantId, session: SessionId, will: Box<Will>, again: bool },
-    /// A spilled message of a group.
+    /// Appends a spilled message for a group.
     GroupSpill { idx: u32, generation: u32 },
-    /// A page of the log for a group.
+    /// Reads a page of the log for a group.
     GroupPage { idx: u32, generation: u32 },
-    /// A group's cursor.
+    /// Writes a group's cursor.
     GroupCursor { idx: u32, generation: u32 },
-    /// How far this shard's idle live sessions have come.
+    /// Writes the position that this shard's idle live sessions have reached.
     Watermark,
-    /// Everything written before a CONNECT was admitted has been seen.
+    /// A read barrier: waits until this shard has seen everything written before a CONNECT was admitted.
     Arrive { conn: ConnId, admission: Box<Admission> },
-    /// The same for a SUBSCRIBE.
+    /// A read barrier for a SUBSCRIBE.
     Fence { conn: ConnId },
-    /// A session on its way here from the store.
+    /// Reads or claims a session that this node is taking over.
     Bring { client: ClientKey },
-    /// This shard is to lead a group.
+    /// Claims the leadership of a group for this shard.
     Lead { name: GroupName },
-    /// A group that was led here has ended.
+    /// Removes the record of a group that this shard led and that has ended.
     Unlead { name: GroupName },
-    /// A group's cursor, as its leader writes it where nodes share the store.
+    /// Writes a group's cursor as its leader in a cluster.
     LedCursor { idx: u32, generation: u32, name: GroupName },
-    /// This node is there, or another is not.
+    /// Renews this node's lease, or deletes another node's expired lease.
     Lease,
-    /// What administration asked for.
+    /// Commits the writes of an admin request.
     Asked { token: u64, then: Asked },
-    /// Re-authentication of a connection.
+    /// Re-authenticates a connection.
     Auth { conn: ConnId },
     /// Reads a page of a departed node's sessions.
     Owned { node: NodeId },
@@ -129,7 +129,7 @@ pub(crate) enum Op {
     Payloads(Box<crate::subscribe::payloads::Page>),
 }
 
-/// The outstanding operations.
+/// The pending operations, each with its deadline.
 #[derive(Debug, Default)]
 pub(crate) struct Ops {
     slab: Slab<(Mono, Op)>,
@@ -143,7 +143,7 @@ impl Ops {
         OpId { idx, generation }
     }
 
-    /// The operation, unless its deadline was faster.
+    /// Removes and returns an operation; `None` if it has already timed out.
     pub fn end(&mut self, id: OpId) -> Option<Op> {
         self.slab.remove(id.idx, id.generation).map(|(_, op)| op)
     }
@@ -152,12 +152,12 @@ impl Ops {
         self.slab.len() == 0
     }
 
-    /// How many there are, signs of life aside: those never end.
+    /// Number of pending operations, excluding lease writes, which recur forever.
     pub fn len(&self) -> usize {
         self.slab.iter().filter(|(_, _, (_, op))| !matches!(op, Op::Lease)).count()
     }
 
-    /// Operations whose deadline has come, taken out, in slot order.
+    /// Removes and returns the operations whose deadline has passed, in slot order.
     pub fn overdue(&mut self, now: Mono) -> alloc::vec::Vec<(OpId, Op)> {
         let late: alloc::vec::Vec<(u32, u32)> = self
             .slab

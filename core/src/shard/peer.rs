@@ -1,5 +1,5 @@
-//! Messages between the shards of a node. They are small, ordered per pair of shards, and carry messages
-//! as shared pointers; a message between nodes will carry the same contents.
+//! Messages between shards. They are small, ordered per pair of shards, and carry MQTT messages as shared
+//! pointers. Those for shared subscriptions are also sent between nodes.
 
 use crate::ids::{ConnId, NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::{Message, QoS};
@@ -14,29 +14,29 @@ use alloc::vec::Vec;
 /// Which kind of interest a shard announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum InterestKind {
-    /// Some subscriber here wants live copies.
+    /// A subscriber on the sending shard wants live messages.
     Live,
-    /// Some persistent session or durable group here needs the message in the log.
+    /// A persistent session or durable group on the sending shard needs the messages logged.
     Durable,
 }
 
 /// A change of a shard's coarse interest.
 #[derive(Clone, Debug)]
 pub struct InterestChange {
-    /// Whose topics.
+    /// The tenant that owns the topics.
     pub tenant: TenantId,
     /// Live or durable.
     pub kind: InterestKind,
-    /// The leading levels.
+    /// Identifies the leading levels of the filter.
     pub key: CoarseKey,
-    /// Begins or ends.
+    /// True if the interest begins, false if it ends.
     pub on: bool,
 }
 
-/// Names a shared group: its shard leads it under this number.
+/// Identifies a shared group by its slot on the shard that leads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupRef {
-    /// The leader.
+    /// The shard that leads the group.
     pub leader: ShardIx,
     /// Slot in the leader's table.
     pub idx: u32,
@@ -44,53 +44,54 @@ pub struct GroupRef {
     pub generation: u32,
 }
 
-/// A member session of a group, on whatever shard it lives.
+/// A session that is a member of a group. It can be on any shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberRef {
-    /// Its shard.
+    /// The shard that owns the session.
     pub shard: ShardIx,
-    /// Its session there.
+    /// The session's handle on that shard.
     pub session: SessionId,
-    /// Identity over reuse and restarts.
+    /// The session's unique ID, which is stable across slot reuse and restarts.
     pub uid: SessionUid,
 }
 
-/// A session that joins a group.
+/// A session's request to join a group.
 #[derive(Clone, Debug)]
 pub struct GroupJoin {
-    /// The tenant of session and group.
+    /// The tenant of the session and the group.
     pub tenant: TenantId,
-    /// `$share/<group>/…`.
+    /// The ShareName from `$share/<group>/…`.
     pub group: Box<str>,
-    /// The inner filter.
+    /// The filter without the `$share/<group>/` prefix.
     pub filter: Box<str>,
-    /// Who.
+    /// The joining session.
     pub member: MemberRef,
     /// Maximum QoS of its subscription.
     pub qos: QoS,
-    /// It outlives its connections.
+    /// The session outlives its connections.
     pub persistent: bool,
-    /// How many messages it may hold unacknowledged; 0 = not connected.
+    /// Maximum number of unacknowledged messages that it may hold; 0 if it is not connected.
     pub window: u16,
-    /// Where its subscription starts, if it is restored from the store and not new.
+    /// The start of its subscription if that was restored from the store; `None` for a new one.
     pub start: Option<Position>,
-    /// Its session's record: of two joins of a session the one with the later record tells where it is.
+    /// The revision of the session's record. Of two joins, the one with the later revision has the session's
+    /// current location.
     pub since: Seq,
-    /// QoS 2 messages of groups that it has begun and not finished, by their places in the log.
+    /// The log positions of the QoS 2 group messages that it has started but not finished.
     pub holds: Vec<(Partition, Seq)>,
-    /// Answer with [`PeerMsg::Joined`] carrying this.
+    /// Returned in [`PeerMsg::Joined`].
     pub token: u64,
 }
 
 /// How a delivery to a group member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settled {
-    /// Acknowledged, or sent where no acknowledgement is due.
+    /// Acknowledged, or sent at QoS 0.
     Done,
-    /// Not begun or not acknowledged, and the member gives it back: send it to another.
+    /// The member returns it unsent or unacknowledged, so that another member can receive it.
     Returned,
-    /// The member's session went to another node while the store was told that a QoS 2 message is begun. Whether it was
-    /// stored is seen in what the member holds when it joins from there.
+    /// The session moved to another node while the start of a QoS 2 delivery was being stored. The `holds` of
+    /// its next join show whether that write was applied.
     Unsure,
 }
 
@@ -106,168 +107,169 @@ pub enum PeerMsg {
         /// The subscriber's connection.
         conn: ConnId,
     },
-    /// Does a node that is gone still own sessions among the clients of the receiver?
+    /// Asks or reports whether a departed node still owns sessions that map to the queried shard.
     Remains {
-        /// The node.
+        /// The departed node.
         node: NodeId,
-        /// The answer; `None` asks.
+        /// `None` in the request; the result in the response.
         any: Option<bool>,
     },
-    /// Interest of the sender changed. Answered by `InterestSeen` with the same token. Without changes:
-    /// the sender has told all that it restored.
+    /// The sender's interest changed. The response is `InterestSeen` with the same token. An empty list means
+    /// that the sender has announced all its restored interest.
     Interest {
-        /// To match the answer.
+        /// Matches the response to this request.
         token: u64,
-        /// The changes.
+        /// The changes, in order.
         changes: Vec<InterestChange>,
     },
-    /// To the sender itself, behind all that waits for it: a SUBSCRIBE of the connection waits for this.
+    /// Unblocks a connection's SUBSCRIBE. A shard sends it to itself, after the messages already queued for
+    /// it, or as the response to [`PeerMsg::RetainedLoad`].
     Fence {
-        /// Which.
+        /// The waiting connection.
         conn: ConnId,
     },
-    /// The interest change is in effect here.
+    /// The sender has applied an interest change.
     InterestSeen {
-        /// From the request.
+        /// The request's token.
         token: u64,
     },
-    /// For an absent session of the sender nothing more may be kept, or something again.
+    /// The backlog of one of the sender's offline sessions became full, or has room again.
     Full {
-        /// Whose.
+        /// The session's tenant.
         tenant: TenantId,
-        /// The session.
+        /// The offline session.
         session: SessionUid,
-        /// What it would get.
+        /// Its durable filters.
         filters: Arc<[Box<str>]>,
-        /// It is full.
+        /// Whether the backlog is now full.
         full: bool,
     },
-    /// An unlogged message for whoever matches here.
+    /// An unlogged message for the receiver's matching subscribers.
     Route {
-        /// The message.
+        /// The message to fan out.
         message: Arc<Message>,
     },
-    /// Several such messages, in order.
+    /// Several unlogged messages, in order.
     Routes(Box<RouteBatch>),
-    /// Read retained messages of a tenant whose retained index the receiver holds.
+    /// Requests a page of retained messages from a tenant's home shard.
     RetainedRead {
-        /// Whose.
+        /// The tenant whose messages are read.
         tenant: TenantId,
-        /// Place in the scan, moved along with the answers.
+        /// The scan position. Each response returns it advanced.
         cursor: Box<RetainedCursor>,
         /// Wait until the index has passed this sequence of this partition.
         fence: (Partition, Seq),
-        /// At most so many.
+        /// Maximum number of messages in the page.
         max: u32,
-        /// To match the answer.
+        /// Matches the response to this request.
         token: u64,
     },
     /// A page of retained messages.
     RetainedPage {
-        /// From the request.
+        /// The request's token.
         token: u64,
         /// Where the next page begins.
         cursor: Box<RetainedCursor>,
         /// Messages with their sequence.
         entries: Vec<(Seq, Arc<Message>)>,
-        /// Nothing follows.
+        /// This is the last page.
         done: bool,
     },
-    /// Read single retained messages: bodies of what was in flight when the node died.
+    /// Requests retained messages by topic, to reload the bodies that were in flight when the node failed.
     RetainedGet {
-        /// Whose.
+        /// The tenant whose messages are read.
         tenant: TenantId,
-        /// For which session of the sender.
+        /// The sender's session that needs them.
         session: SessionId,
         /// Wait until the index has passed this sequence of this partition.
         fence: (Partition, Seq),
-        /// Their topics.
+        /// The topics to read.
         names: Vec<Box<str>>,
     },
-    /// What of them there is.
+    /// The requested retained messages that still exist.
     RetainedGot {
-        /// From the request.
+        /// The session from the request.
         session: SessionId,
         /// Messages with their sequence.
         entries: Vec<(Seq, Arc<Message>)>,
     },
-    /// Join, or change what is known of a member.
+    /// Adds a member to a group, or updates an existing member.
     GroupJoin(Box<GroupJoin>),
-    /// The member is in the group.
+    /// The response to a join.
     Joined {
-        /// From the request.
+        /// The request's token.
         token: u64,
-        /// The member.
+        /// The joining session.
         member: SessionId,
         /// The group.
         group: GroupRef,
         /// False if the group is full.
         ok: bool,
     },
-    /// Leave a group for good.
+    /// Removes a member from a group permanently.
     GroupLeave {
         /// The group.
         group: GroupRef,
-        /// Who.
+        /// The leaving member.
         member: MemberRef,
     },
-    /// A member came online (window above 0) or went away (0).
+    /// A member came online (window above 0) or went offline (window 0).
     GroupPresence {
         /// The group.
         group: GroupRef,
-        /// Who.
+        /// The member whose state changed.
         member: MemberRef,
-        /// Its window.
+        /// Maximum number of unacknowledged messages that it may hold.
         window: u16,
     },
-    /// A message for one member.
+    /// Assigns a message to one member.
     GroupDeliver {
         /// The group.
         group: GroupRef,
         /// Number of this delivery in the group.
         delivery: u64,
-        /// Who gets it.
+        /// The receiving member.
         member: MemberRef,
         /// The message.
         message: Arc<Message>,
-        /// Where it is in the log, if it is.
+        /// Its position in the log, if it is logged.
         seq: Option<(Partition, Seq)>,
         /// Effective QoS.
         qos: QoS,
     },
-    /// An absent member shall hand back its unacknowledged QoS 1 messages.
+    /// Asks an offline member to return its unacknowledged QoS 1 messages.
     GroupRecall {
         /// The group.
         group: GroupRef,
-        /// Who.
+        /// The offline member.
         member: MemberRef,
     },
-    /// The group ended here, does not know the member, or mail to the member's shard began anew, so that whatever was told
-    /// about it may be lost. If it is still in the group it joins again.
+    /// Asks a member to join again if it is still subscribed. Sent if the group ended on the sender, if it
+    /// does not know the member, or if the link to the member's shard restarted and may have lost messages.
     GroupAsk {
         /// The group.
         group: GroupRef,
-        /// Who.
+        /// The member that should rejoin.
         member: MemberRef,
     },
-    /// A delivery ended.
+    /// A member reports the end of a delivery.
     GroupSettled {
         /// The group.
         group: GroupRef,
         /// Number of the delivery.
         delivery: u64,
-        /// By whom.
+        /// The reporting member.
         member: MemberRef,
-        /// How.
+        /// Whether the message was delivered or returned.
         outcome: Settled,
     },
-    /// About the limits of a tenant that is spread over the shards.
+    /// Quota accounting for a tenant that is spread over the shards.
     Quota(Box<QuotaMsg>),
     /// Counters of a tenant on the sender's shard, for `$SYS` on its home shard.
     SysReport {
-        /// Whose.
+        /// The tenant that the counters belong to.
         tenant: TenantId,
-        /// See [`crate::sys::TenantCounters`].
+        /// The sender's current values.
         counters: Box<crate::sys::TenantCounters>,
     },
 }

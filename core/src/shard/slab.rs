@@ -1,4 +1,5 @@
-//! A slab with generations: dense slots, reused, each handle good for one occupant.
+//! A generational slab. Slots are dense and reused, and a handle is valid only for the value that it was
+//! issued for.
 
 use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
@@ -45,7 +46,7 @@ impl<T> Slab<T> {
         }
     }
 
-    /// The occupant of `idx`, if it is still the one of `generation`.
+    /// The value at `idx`, unless the handle is stale.
     #[inline]
     pub fn get(&self, idx: u32, generation: u32) -> Option<&T> {
         match self.slots.get(idx as usize) {
@@ -54,7 +55,7 @@ impl<T> Slab<T> {
         }
     }
 
-    /// The occupant of `idx`, if it is still the one of `generation`.
+    /// Like `get`, but mutable.
     #[inline]
     pub fn get_mut(&mut self, idx: u32, generation: u32) -> Option<&mut T> {
         match self.slots.get_mut(idx as usize) {
@@ -63,7 +64,7 @@ impl<T> Slab<T> {
         }
     }
 
-    /// Takes the occupant out and frees the slot.
+    /// Removes the value and frees its slot, unless the handle is stale.
     pub fn remove(&mut self, idx: u32, generation: u32) -> Option<T> {
         let slot = self.slots.get_mut(idx as usize)?;
         if slot.0 != generation {
@@ -76,17 +77,17 @@ impl<T> Slab<T> {
         Some(value)
     }
 
-    /// Occupied slots.
+    /// Number of occupied slots.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// All occupants with index and generation, by index.
+    /// All values with their index and generation, in index order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, u32, &T)> {
         self.iter_from(0)
     }
 
-    /// The same from an index on.
+    /// Like `iter`, starting at index `from`.
     pub fn iter_from(&self, from: u32) -> impl Iterator<Item = (u32, u32, &T)> {
         let slots = self.slots.iter().enumerate().skip(from as usize);
         slots.filter_map(|(i, (g, v))| v.as_ref().map(|v| (i as u32, *g, v)))

@@ -10,7 +10,8 @@ use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
-/// What a shard holds, by kind. Timers of the wheel are not counted: they are lazy and run out by themselves, soon.
+/// The number of objects of each kind in a shard. Timer wheel entries are not counted, because they are never
+/// cancelled and expire soon by themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is named for what it counts")]
 pub struct Census {
@@ -33,7 +34,7 @@ pub struct Census {
 }
 
 impl Shard {
-    /// Counters so far.
+    /// The shard's cumulative counters.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.cx.plane.counters
@@ -45,13 +46,13 @@ impl Shard {
         served.map(|t| (&*t.name, &t.counters))
     }
 
-    /// Name and lost messages of every tenant that was not removed and has lost some.
+    /// Name and drop statistics of every tenant that was not removed and has dropped messages.
     pub fn dropped(&self) -> impl Iterator<Item = (&str, &TenantDrops)> {
         let ids = self.cx.tenancy.registry.ids();
         ids.filter_map(|id| Some((&*self.cx.tenants.get(id.0 as usize)?.name, self.cx.plane.drops.of(id)?)))
     }
 
-    /// Name, limits and use of every tenant that was not removed, as this shard counts them.
+    /// Name, limits and usage of every tenant that was not removed, as counted by this shard.
     pub fn tenant_usage(&self) -> impl Iterator<Item = (&str, crate::sys::TenantUsage)> {
         let named = |id: crate::ids::TenantId| self.cx.tenants.get(id.0 as usize).map(|t| &*t.name);
         self.cx
@@ -61,8 +62,8 @@ impl Shard {
             .filter_map(move |id| Some((named(id)?, self.quotas.usage_of(&self.cx, id)?)))
     }
 
-    /// What a tenant's clients have here, counted anew from connections, sessions, groups and the retained index:
-    /// what [`Shard::tenant_usage`] must say whenever nothing is on its way.
+    /// Recomputes a tenant's usage from this shard's connections, sessions, groups and retained index.
+    /// [`Shard::tenant_usage`] must agree with it whenever no operation is in flight.
     #[must_use]
     pub fn recount(&self, name: &str) -> crate::sys::Usage {
         let mut usage = crate::sys::Usage::default();
@@ -83,8 +84,8 @@ impl Shard {
         usage
     }
 
-    /// A tenant's connections whose clients brought their place along from another node: by as many it may be above its
-    /// limit.
+    /// Number of a tenant's connections that carried their quota slot over from another node. The tenant may
+    /// exceed its connection limit by this many.
     #[must_use]
     pub fn movers(&self, name: &str) -> u64 {
         let id = self.cx.tenancy.registry.id(name);
@@ -92,8 +93,8 @@ impl Shard {
         conns.filter(|c| Some(c.mount.tenant()) == id && c.quota.moved).count() as u64
     }
 
-    /// On the home shard of a tenant with limits that is spread: what the ledger says that all shards have of
-    /// connections, persistent sessions, subscriptions and groups; `None` for a row without a limit.
+    /// The totals over all shards of a tenant's connections, persistent sessions, subscriptions and groups,
+    /// each `None` if it has no limit. Available only on the home shard of a spread tenant with limits.
     #[must_use]
     pub fn ledger(&self, tenant: crate::ids::TenantId) -> Option<[Option<u64>; 4]> {
         if !self.cx.is_spread(tenant) || self.cx.home(tenant) != self.cx.me {
@@ -102,7 +103,7 @@ impl Shard {
         self.quotas.totals(tenant)
     }
 
-    /// How much of everything there is: at the end of all sessions it must be all zeroes.
+    /// Counts the shard's objects. Once all sessions have ended, every count must be zero.
     #[must_use]
     pub fn census(&self) -> Census {
         let (groups, joins) = self.groups.census();
@@ -150,7 +151,8 @@ impl Shard {
         }
     }
 
-    /// The places that this shard's sessions have subscribed to, each with whether its session can take messages now.
+    /// The group memberships that this shard's sessions subscribe to, each with whether the session can
+    /// receive now.
     #[must_use]
     pub fn places_wanted(&self) -> BTreeSet<(Place, bool)> {
         let mut places = BTreeSet::new();
@@ -172,13 +174,14 @@ impl Shard {
         places
     }
 
-    /// The places in groups that this shard leads, each with whether its session gets messages.
+    /// The memberships in the groups that this shard leads, each with whether the leader assigns messages to
+    /// it.
     #[must_use]
     pub fn places_given(&self) -> BTreeSet<(Place, bool)> {
         self.groups.members()
     }
 
-    /// What clients were denied, by tenant.
+    /// The recorded authorization denials, by tenant.
     pub fn denials(&self) -> impl Iterator<Item = (&str, &Denials)> {
         self.cx.tenants.iter().filter_map(|t| Some((&*t.name, t.denials.as_deref()?)))
     }

@@ -1,5 +1,5 @@
-//! What a shard holds of one tenant: indexes, interest, clients. Each tenant has its own, so no look-up
-//! can cross over.
+//! A shard's per-tenant state: indexes, interest and clients. Each tenant has its own, so a lookup cannot
+//! reach another tenant.
 
 use crate::authz::Denials;
 use crate::ids::{SessionId, ShardIx, TenantId};
@@ -23,7 +23,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use hashbrown::HashMap;
 
-/// A retained message and its place in the order of all.
+/// A retained message and its position in the store's order.
 #[derive(Clone, Debug)]
 pub(crate) struct Retained {
     pub partition: Partition,
@@ -31,7 +31,7 @@ pub(crate) struct Retained {
     /// `None` if only the store has it.
     pub message: Option<Arc<Message>>,
     pub size: u32,
-    /// [`Retained::NEVER`] if it does not expire, which is smaller than an `Option`.
+    /// [`Retained::NEVER`] if it does not expire. An `Option` would take more space.
     pub expires: Wall,
 }
 
@@ -59,7 +59,7 @@ impl Subscriber for Refs {
     fn key(&self) {}
 }
 
-/// What another shard wants to hear.
+/// Another shard's interest in a tenant's topics.
 #[derive(Debug)]
 pub(crate) struct RemoteInterest {
     pub live: Interest,
@@ -69,15 +69,15 @@ pub(crate) struct RemoteInterest {
 /// One tenant on one shard.
 #[derive(Debug)]
 pub(crate) struct TenantState {
-    /// Empty: removed.
+    /// Empty if the tenant was removed.
     pub name: Box<str>,
     /// Live subscribers: connected sessions and groups led here.
     pub index: TopicIndex<Sub>,
-    /// Filters of persistent sessions and durable groups, connected or not: what matches is logged.
+    /// Filters of persistent sessions and durable groups, online or offline. Matching messages are logged.
     pub durable: TopicIndex<Refs>,
-    /// Filters of absent sessions whose backlog is counted.
+    /// Filters of offline sessions whose backlog is counted.
     pub away: TopicIndex<Sub>,
-    /// Filters of sessions, on any shard, for which nothing more may be kept.
+    /// Filters of sessions on any shard whose backlog is full.
     pub full: TopicIndex<FullSession>,
     pub own_live: Interest,
     pub own_durable: Interest,
@@ -88,16 +88,16 @@ pub(crate) struct TenantState {
     pub clients: HashMap<Box<str>, SessionId, foldhash::fast::FixedState>,
     /// On the tenant's home shard: its retained messages.
     pub retained: RetainedIndex<Retained>,
-    /// The memory of those among them that are not only in the store.
+    /// Bytes used by the retained messages that are held in memory.
     pub retained_resident: u64,
     pub counters: TenantCounters,
-    /// What its clients were denied; made with the first.
+    /// Recent authorization denials. Allocated on first use.
     pub denials: Option<Box<Denials>>,
     /// On the home shard: what every shard last reported.
     pub sys: SysTree,
-    /// It uses all shards; else it sits on one. Fixed for the life of the process.
+    /// Whether the tenant uses all shards rather than one. Fixed for the life of the process.
     pub spread: bool,
-    /// What its clients have here of what may be limited.
+    /// The tenant's usage of limited resources on this shard.
     pub usage: Usage,
     /// On the home shard: the number and size of the retained messages in a partitioned store.
     pub retained_totals: Option<(u64, u64)>,
@@ -131,7 +131,7 @@ impl TenantState {
         }
     }
 
-    /// Adds a durable subscription to the filter; true if it is the first of its coarse key.
+    /// Adds a durable subscription. Returns the change to announce if it is the first with its coarse key.
     pub fn add_durable(&mut self, filter: &str) -> Option<InterestChange> {
         let refs = self.durable.get(filter, ()).map_or(0, |r| r.0);
         self.durable.insert(filter, Refs(refs + 1));
@@ -185,8 +185,8 @@ impl TenantState {
 }
 
 impl Context {
-    /// Puts tenants and what holds for them in force, and makes the state of new ones. Clients of removed ones are let
-    /// in no more; what is held of them goes with [`crate::ask::Ask::EndTenant`].
+    /// Applies the tenants with their rules and limits, and creates the state of new tenants. Clients of
+    /// removed tenants are refused from now on; [`crate::ask::Ask::EndTenant`] deletes their state.
     pub(super) fn set_tenancy(&mut self, tenancy: Tenancy) {
         let seeds = (self.hash_seed, self.interest_seed);
         for number in self.tenants.len() as u32..tenancy.registry.numbers() {
@@ -212,7 +212,7 @@ impl Context {
         tenant.set_retained(message.topic(), retained);
     }
 
-    /// The state of a mounted topic's tenant: the only way to an index is through the topic itself.
+    /// The state of a mounted topic's tenant.
     #[inline]
     pub(crate) fn of_topic(&mut self, topic: &TenantTopic<'_>) -> Option<&mut TenantState> {
         self.tenants.get_mut(topic.tenant().0 as usize)
@@ -223,7 +223,7 @@ impl Context {
         self.tenants.get_mut(id.0 as usize)
     }
 
-    /// Whether the node serves this tenant: clients of others are not let in.
+    /// Whether the node serves this tenant. Clients of other tenants are refused.
     pub(crate) fn serves(&self, id: TenantId) -> bool {
         self.tenancy.registry.name(id).is_some()
     }
@@ -233,13 +233,14 @@ impl Context {
         crate::conn::handshake::shard_of(id, "", self.shards, false)
     }
 
-    /// The shard of a tenant's client, or group, by its name.
+    /// The shard that owns a tenant's client or group with this name.
     pub(crate) fn shard_for(&self, id: TenantId, name: &str) -> ShardIx {
         let spread = self.tenants.get(id.0 as usize).is_none_or(|t| t.spread);
         crate::conn::handshake::shard_of(id, name, self.shards, spread)
     }
 
-    /// Tells the other shards of changed interest. `Some(token)` if answers will come.
+    /// Sends interest changes to the other shards. Returns the token of their acknowledgements, or `None` if
+    /// nothing was sent.
     pub(crate) fn announce(&mut self, tenant: TenantId, mut changes: Vec<InterestChange>) -> Option<u64> {
         if changes.is_empty() || self.shards == 1 {
             return None;
@@ -276,12 +277,12 @@ impl Context {
         self.shard_for(tenant, &name)
     }
 
-    /// Its use is counted by its home shard, because it is on several.
+    /// Whether the tenant is on several shards, so that its home shard accounts for its usage.
     pub(crate) fn is_spread(&self, tenant: TenantId) -> bool {
         self.shards > 1 && self.tenants.get(tenant.0 as usize).is_some_and(|t| t.spread)
     }
 
-    /// What the tenant uses here.
+    /// The tenant's usage on this shard.
     pub(crate) fn usage(&self, tenant: TenantId) -> Usage {
         self.tenants.get(tenant.0 as usize).map_or_else(Usage::default, |t| {
             let mut usage = t.usage.clone();
@@ -291,7 +292,7 @@ impl Context {
         })
     }
 
-    /// A key of a tenant.
+    /// Builds a store key under a tenant's name.
     pub(crate) fn key(&self, tenant: crate::ids::TenantId, space: Space, parts: &[&[u8]]) -> Key {
         let name = self.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
         Key::new(space, name, parts)

@@ -1,5 +1,5 @@
-//! The shard's timers: lazy entries on one wheel. Nothing there is ever cancelled; whoever fires looks whether
-//! it is still due. What may be weeks away is in [`Absences`](crate::session::absences::Absences).
+//! The shard's timers, all on one wheel. They are never cancelled, so each handler checks whether its work is
+//! still due. Deadlines that can be weeks away are in [`Absences`](crate::session::absences::Absences).
 
 use crate::cluster::links::RESEND_MS;
 use crate::conn::timing;
@@ -16,52 +16,52 @@ use crate::sys::topics;
 use crate::time::Mono;
 use alloc::vec::Vec;
 
-/// What may be due.
+/// The action to run when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timer {
-    /// Silence, or a stalled socket, of a connection.
+    /// Checks a connection's timeouts.
     Idle(ConnId),
-    /// Operations whose answer is overdue.
+    /// Fails the operations that have timed out.
     Sweep,
-    /// Cursors of busy sessions are written.
+    /// Writes the cursors that have moved.
     Flush,
-    /// The log may be cut.
+    /// Reports the log's low-water marks and runs periodic maintenance.
     Floor,
-    /// `$SYS`.
+    /// Publishes the `$SYS` topics.
     Sys,
-    /// A session's failed cursor write.
+    /// Retries a session's failed cursor write or log read.
     Retry(SessionId),
-    /// A group without members waits for those that it had under another leader.
+    /// Ends an empty group's wait for the members that it had under another leader.
     EmptyGroup((u32, u32)),
-    /// The nodes tell each other what tenants use.
+    /// Reports tenant usage to the other nodes.
     Sharing,
-    /// A session was brought here for a connection that may have been refused.
+    /// Checks a session that was loaded for a connection, which may since have been refused.
     Brought(SessionId),
-    /// Joins of groups may be without an answer.
+    /// Checks for group joins that got no response.
     Joins,
-    /// Filters of a session are in doubt.
+    /// Rewrites a session's filters whose stored state is unknown.
     Amend(SessionId),
-    /// What is kept for an absent session is looked at again.
+    /// Measures an offline session's backlog again.
     Backlog(SessionId),
-    /// A member has been away long enough for its messages to move.
+    /// Reassigns the messages of a group member that has been offline for too long.
     Absence { group: (u32, u32), member: u64 },
-    /// Tokens for what waits on a tenant's rates.
+    /// Resumes work that is waiting for a tenant's rate tokens.
     Rates(TenantId),
-    /// Sessions that could not be brought here at once.
+    /// Retries failed session loads, group elections and retained scans.
     Bring,
-    /// This node's sign of life.
+    /// Renews this node's lease.
     Lease,
-    /// Sessions of nodes that are gone.
+    /// Takes over the sessions of departed nodes.
     Inherit,
-    /// Records of groups that ended here are removed again.
+    /// Retries deleting the records of groups that ended on this shard.
     Unlead,
-    /// Letters to other nodes that were not confirmed.
+    /// Retransmits unacknowledged messages to other nodes.
     Letters,
-    /// More clients are to go to other nodes.
+    /// Redirects the next batch of clients to other nodes.
     Move,
 }
 
-/// How often the floor of the log is told to the store, ms.
+/// Interval at which the log's low-water marks are reported to the store, in ms.
 pub(crate) const FLOOR_MS: u64 = 5_000;
 
 impl Shard {
@@ -77,7 +77,7 @@ impl Shard {
         self.persistence.flush(&mut self.cx, |cx| self.groups.flush_cursors(cx));
     }
 
-    /// When something is due next.
+    /// The earliest pending timer or session deadline.
     pub(crate) fn next_timer(&self) -> Option<Mono> {
         self.cx.wheel.next_wake().into_iter().chain(self.absences.next()).min()
     }
@@ -183,11 +183,11 @@ impl Shard {
         }
     }
 
-    /// Tells the store, per tenant, up to where its sessions here need nothing.
+    /// Reports each tenant's low-water mark on this shard to the store.
     pub(crate) fn tell_floors(&mut self) {
         self.groups.delete_memberless(&mut self.cx);
         let head = self.cx.plane.head.clone();
-        // What comes after the head may be for a session that does not exist yet.
+        // Messages after the head may be needed by a session that does not exist yet.
         let mut floors: Vec<Position> = self.cx.tenants.iter().map(|_| head.clone()).collect();
         for (_, _, session) in self.cx.plane.sessions.iter() {
             if session.needs_log()
