@@ -1,5 +1,5 @@
-//! Small unlogged messages on their way to another shard: copied behind each other, so that many messages
-//! cross with the few allocations of one batch instead of two for each that the other thread must free.
+//! Batches small unlogged messages for another shard. They are copied into contiguous buffers, so a whole
+//! batch needs a few allocations, instead of two per message that the other thread must free.
 
 use crate::field::{Field, Sink, Source};
 use crate::ids::{SessionUid, TenantId};
@@ -8,11 +8,12 @@ use crate::time::Wall;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Larger messages travel alone and shared, bytes of payload and properties.
+/// Maximum bytes of payload and properties in a batched message. Larger messages are sent alone, as shared
+/// pointers.
 pub(crate) const BATCHED_MAX: usize = 4096;
-/// A batch leaves when it holds so many bytes.
+/// A batch is sent once it holds this many bytes.
 const FULL_BYTES: usize = 64 * 1024;
-/// A batch leaves when it holds so many messages.
+/// A batch is sent once it holds this many messages.
 const FULL_MESSAGES: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +31,7 @@ struct Entry {
     payload_end: usize,
 }
 
-/// See the module.
+/// Small unlogged messages for one shard, copied into contiguous buffers.
 #[derive(Clone, Debug, Default)]
 pub struct RouteBatch {
     topics: String,
@@ -41,7 +42,7 @@ pub struct RouteBatch {
 }
 
 impl RouteBatch {
-    /// Copies a message in.
+    /// Appends a copy of a message.
     pub(crate) fn push(&mut self, parts: &MessageParts<'_>) {
         if self.entries.is_empty() {
             self.topics.reserve((self.expected * parts.topic.len()).min(FULL_BYTES));
@@ -64,29 +65,28 @@ impl RouteBatch {
         });
     }
 
-    /// Takes all messages out.
+    /// Returns the batch and leaves an empty one in its place.
     pub(crate) fn take_all(&mut self) -> RouteBatch {
         core::mem::replace(self, RouteBatch { expected: self.len(), ..RouteBatch::default() })
     }
 
-    /// Nothing is in it.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Messages in it.
+    /// Number of messages in the batch.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Bytes of its messages.
+    /// Total size of the messages, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len() + self.topics.len()
     }
 
-    /// It should leave now.
+    /// Whether the batch should be sent now.
     pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= FULL_MESSAGES || self.size() >= FULL_BYTES
     }

@@ -1,6 +1,6 @@
-//! What was found out about topics lately: of a connection, about the topic it published to last (devices
-//! publish to few topics, so the checks of its name, the rights and the matching are usually known already);
-//! of a shard, which lists match what comes from other shards and from the log.
+//! Caches of per-topic results. A connection caches the validation, authorization and matching of the last
+//! topic that it published to, because devices publish to few topics. A shard caches the matching subscriber
+//! lists for messages from other shards and from the log.
 
 use crate::authz::Verdict;
 use crate::field::{Field, Sink, Source, put_none, take_new};
@@ -12,24 +12,24 @@ use core::hash::BuildHasher;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-/// Topics that a shard remembers: a power of two.
+/// Number of topics that a shard caches. A power of two.
 const ROUTES: usize = 1024;
-/// Longer names are not remembered, so that the table's size is bounded, bytes.
+/// Maximum length of a cached topic in bytes, which bounds the table's size.
 const NAME_MAX: usize = 256;
 
-/// The cache of one connection: one topic.
+/// A connection's cache, which holds one topic.
 #[derive(Debug, Default)]
 pub(crate) struct RouteCache {
     topic: String,
-    /// Version of settings and rules that the verdict comes from; 0 = nothing is known.
+    /// The version of the settings and rules behind the verdict; 0 if the cache is empty.
     rules: u64,
-    /// Why the publisher may not publish to it, if it may not.
+    /// The denial, if the client may not publish to the topic.
     pub denied: Option<Verdict>,
-    /// That depends on QoS or RETAIN, so it holds for one publish alone.
+    /// The verdict depends on QoS or RETAIN, so it is valid for one publish only.
     pub by_quality: bool,
-    /// Lists of the live index, as of its generation.
+    /// The matching lists of the live index, with the index generation that they are valid for.
     live: Option<(u64, SmallVec<[ListId; 4]>)>,
-    /// Whether the durable index matches, as of its generation.
+    /// Whether the durable index matches, with the index generation that this is valid for.
     durable: Option<(u64, bool)>,
     /// The other shards that may have subscribers, as of a version of their interest.
     peers: Option<(u64, Peers)>,
@@ -40,13 +40,13 @@ crate::field::fields! { RouteCache { topic, rules, denied, by_quality, live, dur
 pub(crate) type Peers = SmallVec<[ShardIx; 8]>;
 
 impl RouteCache {
-    /// True if `topic` is well-formed and what is known holds for it.
+    /// Whether `topic` is cached under this rules version, which implies that it is well-formed.
     #[inline]
     pub fn knows(&self, topic: &str, rules: u64) -> bool {
         self.rules == rules && self.topic == topic
     }
 
-    /// Begins anew for a topic that was checked.
+    /// Resets the cache for a topic that has been validated.
     pub fn learn(&mut self, topic: &str, rules: u64, denied: Option<Verdict>, by_quality: bool) {
         self.topic.clear();
         self.topic.push_str(topic);
@@ -70,7 +70,7 @@ impl RouteCache {
         }
     }
 
-    /// Lists that match, if they are known for this state of the index.
+    /// The matching lists, if they are cached for this index generation.
     #[inline]
     pub fn lists(&self, topic: &str, generation: u64) -> Option<&[ListId]> {
         match &self.live {
@@ -79,32 +79,32 @@ impl RouteCache {
         }
     }
 
-    /// True if the lists of its topic are known for this state of the index.
+    /// Whether the matching lists are cached for this index generation.
     #[inline]
     pub fn knows_lists(&self, generation: u64) -> bool {
         matches!(&self.live, Some((known, _)) if *known == generation)
     }
 
-    /// True if it is known for this state of the index whether a durable subscription matches its topic.
+    /// Whether the durable match is cached for this index generation.
     #[inline]
     pub fn knows_durable(&self, generation: u64) -> bool {
         matches!(self.durable, Some((known, _)) if known == generation)
     }
 
-    /// Remembers the lists of its topic.
+    /// Caches the matching lists if `topic` is the cached topic.
     pub fn set_lists(&mut self, topic: &str, generation: u64, lists: &[ListId]) {
         if self.rules != 0 && self.topic == topic {
             self.live = Some((generation, SmallVec::from_slice(lists)));
         }
     }
 
-    /// Whether a durable subscription matches, if that is known for this state of the index.
+    /// Whether a durable subscription matches, if that is cached for this index generation.
     #[inline]
     pub fn durable(&self, topic: &str, generation: u64) -> Option<bool> {
         self.durable.filter(|(known, _)| *known == generation && self.topic == topic).map(|(_, d)| d)
     }
 
-    /// Remembers it.
+    /// Caches the durable match if `topic` is the cached topic.
     pub fn set_durable(&mut self, topic: &str, generation: u64, durable: bool) {
         if self.rules != 0 && self.topic == topic {
             self.durable = Some((generation, durable));
@@ -112,7 +112,7 @@ impl RouteCache {
     }
 }
 
-/// A topic that came without its publisher's connection.
+/// The matching lists for a topic whose publisher is not at hand.
 #[derive(Debug, Default)]
 struct Route {
     tenant: u32,
@@ -123,16 +123,16 @@ struct Route {
 
 crate::field::fields! { Route { tenant, topic, generation, lists } }
 
-/// The shard's table: one place for each topic, the last to come stays.
+/// The shard's direct-mapped cache. A topic evicts the previous one in its slot.
 #[derive(Debug)]
 pub(crate) struct RouteTable {
     seed: u64,
     hasher: FixedState,
-    /// Empty until the first topic comes.
+    /// Allocated on first use.
     routes: Vec<Route>,
 }
 
-/// Written down with what it knows: to match anew may count as over the budget.
+/// The cached routes are serialized too, because matching again could change the over-budget counter.
 impl Field for RouteTable {
     fn put(&self, out: &mut Sink) {
         let RouteTable { seed, hasher: _, routes } = self;
@@ -146,7 +146,7 @@ impl Field for RouteTable {
 }
 
 impl RouteTable {
-    /// Empty; `seed` places the topics.
+    /// Creates an empty table. `seed` keys the hash that selects a topic's slot.
     pub fn new(seed: u64) -> RouteTable {
         RouteTable { seed, hasher: FixedState::with_seed(seed), routes: Vec::new() }
     }
@@ -155,7 +155,7 @@ impl RouteTable {
         self.hasher.hash_one(topic) as usize % ROUTES
     }
 
-    /// Lists that match, if they are known for this state of the tenant's index.
+    /// The matching lists, if they are cached for this generation of the tenant's index.
     #[inline]
     pub fn lists(&self, tenant: TenantId, topic: &str, generation: u64) -> Option<&[ListId]> {
         let route = self.routes.get(self.place(topic))?;
@@ -163,7 +163,7 @@ impl RouteTable {
         known.then_some(&*route.lists)
     }
 
-    /// Remembers them.
+    /// Caches a topic's matching lists.
     pub fn set(&mut self, tenant: TenantId, topic: &str, generation: u64, lists: &[ListId]) {
         if topic.len() > NAME_MAX {
             return;

@@ -1,5 +1,5 @@
-//! From a message to its subscribers. Small fan-outs run at once; a huge one is a job that `poll`
-//! resumes, and everything behind it waits its turn, so that order holds for every subscriber.
+//! Delivers a message to its subscribers. A small fan-out runs immediately. A large one becomes a job that
+//! `poll` runs in steps, and later messages queue behind it to preserve the order for every subscriber.
 
 use crate::cluster::cast::Cast;
 use crate::ids::{ConnId, SessionUid, ShardIx};
@@ -19,19 +19,19 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-/// Up to so many subscribers are served without a job.
+/// Maximum number of subscribers served without a job.
 const AT_ONCE: usize = 2048;
 
-/// Messages that wait for their fan-out, in order.
+/// An entry in the fan-out queue.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// Appends that were committed, from `next` on.
+    /// Committed appends, starting at index `next`.
     Committed { batch: Arc<Committed>, next: usize },
-    /// An unlogged message that came while a job ran.
+    /// An unlogged message that arrived while the queue was not empty.
     Offer { message: Arc<Message> },
     /// A connection whose next packet waits for the fan-outs queued before this entry.
     Resume { conn: ConnId },
-    /// A fan-out under way.
+    /// A fan-out in progress.
     Job {
         message: Arc<Message>,
         pos: Option<(Partition, Seq)>,
@@ -42,8 +42,8 @@ pub(crate) enum Work {
 }
 
 impl Shard {
-    /// Routes an unlogged message: to subscribers here, and to other shards with interest. Tells whether
-    /// anybody may be interested.
+    /// Routes an unlogged message to local subscribers, interested shards and other nodes. Returns false only
+    /// if it certainly has no subscriber.
     pub(crate) fn route(&mut self, item: &mut Outgoing<'_>) -> bool {
         let clustered = self.cx.has_other_nodes();
         if clustered {
@@ -84,7 +84,7 @@ impl Shard {
         !peers.is_empty()
     }
 
-    /// Messages from another shard.
+    /// Fans out a batch of unlogged messages from another shard.
     pub(crate) fn routed_all(&mut self, batch: &RouteBatch) {
         for parts in batch.iter() {
             if self.work.is_empty() {
@@ -95,7 +95,7 @@ impl Shard {
         }
     }
 
-    /// An unlogged message from another shard.
+    /// Fans out an unlogged message from another shard or node.
     pub(crate) fn routed(&mut self, message: Arc<Message>) {
         if self.work.is_empty() {
             self.fan_out(&mut Outgoing::shared(&message, None));
@@ -104,7 +104,7 @@ impl Shard {
         }
     }
 
-    /// Delivers to all subscribers of this shard, or begins a job. Tells whether there was any.
+    /// Delivers to this shard's subscribers, or starts a job that does. Returns whether there are any.
     fn fan_out(&mut self, item: &mut Outgoing<'_>) -> bool {
         let mounted = if is_planted(Planted::MountForgotten) { 0 } else { item.parts.tenant.0 };
         let Some(tenant) = self.cx.tenants.get(mounted as usize) else { return false };
@@ -123,7 +123,8 @@ impl Shard {
             lists.extend_from_slice(known);
         } else {
             let visited = tenant.index.matches(topic, &mut lists);
-            // Its publisher's shard let it pass, and it may be stored: over the budget or not, it is delivered.
+            // The publisher's shard accepted the message and it may be stored, so it is delivered even over
+            // budget.
             self.cx.plane.counters.match_over_budget +=
                 u64::from(visited > self.cx.plane.settings.max_match_nodes);
             match cache {
@@ -134,7 +135,7 @@ impl Shard {
         let total: usize = lists.iter().map(|l| tenant.index.list(*l).len()).sum();
         let single = lists.len() == 1;
         if single && total <= AT_ONCE {
-            // The usual case: nobody can be met twice.
+            // Fast path: a single list has no subscriber twice.
             let mut groups: SmallVec<[(u32, u32); 2]> = SmallVec::new();
             for sub in tenant.index.list(lists[0]) {
                 match sub.key.target() {
@@ -192,7 +193,7 @@ impl Shard {
         }
     }
 
-    /// Does a piece of the waiting fan-out.
+    /// Runs the first entry of the fan-out queue, within the budget.
     pub(crate) fn step_fanout(&mut self, budget: &mut u32) {
         let Some(work) = self.work.pop_front() else { return };
         match work {
@@ -228,7 +229,8 @@ impl Shard {
                 self.work.push_front(Work::Committed { batch, next });
                 return;
             }
-            // Records that stand between the messages: a group's members, a session's owner.
+            // Apply the records committed before this message first, such as group members and session
+            // owners.
             let before =
                 next.checked_sub(1).and_then(|last| batch.entries.get(last)).map_or(Seq(0), |e| e.seq);
             self.records_between(&batch, before, entry.seq);
@@ -250,7 +252,7 @@ impl Shard {
                 self.fan_out(&mut item);
                 let began_job = self.work.len() > before;
                 if began_job {
-                    // The job is in front; the rest of the batch follows behind it.
+                    // The job is at the front of the queue, and the rest of the batch must follow it.
                     self.work.insert(1, Work::Committed { batch, next });
                     return;
                 }
@@ -266,16 +268,17 @@ impl Shard {
         self.scans.answer_early_gets(&mut self.cx);
     }
 
-    /// Takes in the shared records of a batch that lie between two of its messages.
+    /// Applies a batch's shared records whose sequence is between `after` and `upto`.
     fn records_between(&mut self, batch: &Committed, after: Seq, upto: Seq) {
-        // Asked for each message: the records are ascending, so nothing is walked in vain.
+        // This runs for each message. The records are sorted, so a binary search avoids rescanning them.
         let first = batch.records.partition_point(|r| r.seq <= after);
         for record in batch.records[first..].iter().take_while(|r| r.seq < upto) {
             self.record_seen(record);
         }
     }
 
-    /// The tenant's home shard keeps its retained messages; commits come in sequence order, so the last one stands.
+    /// Updates the retained index on the tenant's home shard. Commits arrive in sequence order, so the last
+    /// one wins.
     fn set_retained(&mut self, partition: Partition, seq: Seq, message: &Arc<Message>) {
         if self.cx.home(message.tenant) != self.cx.me {
             return;
@@ -298,7 +301,8 @@ impl Shard {
     }
 }
 
-/// What one subscription grants; `None` for the publisher's own message under No Local [MQTT-3.8.3-3].
+/// The delivery options of one subscription; `None` for the publisher's own message under No Local
+/// [MQTT-3.8.3-3].
 #[inline]
 fn grant_of(sub: &Sub, sessions: &Slab<Session>, publisher: SessionUid, retain: bool) -> Option<Grant> {
     if sub.no_local()
@@ -314,8 +318,8 @@ fn grant_of(sub: &Sub, sessions: &Slab<Session>, publisher: SessionUid, retain: 
     Some(Grant { qos: sub.qos(), retain: retain && sub.retain_as_published(), sub_ids })
 }
 
-/// Overlapping subscriptions of one session become one copy with all identifiers, at the highest QoS
-/// [MQTT-3.3.4-2], [MQTT-3.3.4-3]. `subs` is sorted by key.
+/// Merges a session's overlapping subscriptions into one delivery with the highest QoS and all Subscription
+/// Identifiers [MQTT-3.3.4-2], [MQTT-3.3.4-3]. `subs` must be sorted by key.
 fn merge(
     subs: &[Sub],
     sessions: &Slab<Session>,

@@ -1,5 +1,4 @@
-//! A PUBLISH from a client: what is refused, what must be stored before its acknowledgement, what is
-//! routed at once.
+//! Handles a client's PUBLISH: refuses it, stores it before acknowledging it, or routes it immediately.
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{AckKind, Publish, Reason, Version, Violation};
@@ -44,7 +43,8 @@ fn max_unreleased(conn: &Conn) -> usize {
     conn.pipeline.releases() + if conn.version.is_v5() { windows } else { windows.max(V3_BURST) }
 }
 
-/// What can be refused from packet and settings alone.
+/// Runs the checks that need only the packet and the settings. With `known`, the topic has already been
+/// validated.
 pub(crate) fn check_publish(
     settings: &Settings,
     publish: &Publish<'_>,
@@ -134,7 +134,7 @@ impl Shard {
         publish: &Publish<'_>,
         topic: &str,
     ) -> Result<(), Violation> {
-        // Taken out for the time of this publish, and put back below.
+        // The shard holds the connection's cache for the duration of this publish.
         self.route_now = self.cx.plane.conn(id).and_then(|c| c.route.take());
         let outcome = self.publish_cached(id, session_id, publish, topic);
         let cache = self.route_now.take();
@@ -196,7 +196,7 @@ impl Shard {
         let pending =
             publish.qos == QoS::ExactlyOnce && conn.acks.contains(AckKind::PubRec, publish.packet_id);
         if publish.qos > QoS::AtMostOnce {
-            // QoS 1 counts until PUBACK, QoS 2 until PUBCOMP, on this connection alone (MQTT 5, 4.9).
+            // QoS 1 counts until PUBACK and QoS 2 until PUBCOMP, on this connection only (MQTT 5, 4.9).
             let over_window = version == Version::V5 && conn.open_publishes >= u32::from(conn.acks_max);
             if over_window || stores_id && unreleased >= max_unreleased(conn) {
                 self.quotas.count_limit_hit(mount.tenant(), Row::ReceiveMaximum);
@@ -209,8 +209,8 @@ impl Shard {
             conn.open_publishes += 1;
         }
         if publish.qos == QoS::ExactlyOnce && (known || pending) {
-            // [MQTT-4.3.3-10] Ours already: acknowledge, deliver no second time. If its append is still
-            // unanswered, that answer brings the PUBREC.
+            // [MQTT-4.3.3-10] A duplicate: acknowledge it without delivering it again. If the original's
+            // append is still in flight, its completion sends the PUBREC.
             if !pending {
                 self.ack_now(id, AckKind::PubRec, publish.packet_id, Reason::SUCCESS);
             }
@@ -249,8 +249,9 @@ impl Shard {
         Ok(())
     }
 
-    /// A forbidden publish: MQTT 5 has a code, 3.x only success or closing [MQTT-3.3.5-2 of 3.1.1]; like
-    /// other brokers we let the client live and drop the message. QoS 0 has no answer in any version.
+    /// Responds to an unauthorized publish. MQTT 5 has a reason code for it. MQTT 3.x can only acknowledge or
+    /// close [MQTT-3.3.5-2 of 3.1.1]; like other brokers, mast acknowledges and drops the message. QoS 0 gets
+    /// no response.
     fn deny(&mut self, id: ConnId, version: Version, publish: &Publish<'_>, verdict: Verdict) {
         let kind = match publish.qos {
             QoS::AtMostOnce => return,
@@ -262,7 +263,7 @@ impl Shard {
         self.decide_now(id, kind, publish.packet_id, state);
     }
 
-    /// An acknowledgement that waits for nothing but its predecessors.
+    /// Sends an acknowledgement as soon as the earlier ones have been sent.
     fn ack_now(&mut self, id: ConnId, kind: AckKind, packet_id: u16, reason: Reason) {
         self.decide_now(id, kind, packet_id, AckState::Ready(reason));
     }
@@ -276,8 +277,8 @@ impl Shard {
         }
     }
 
-    /// A limit refuses the publish, of which nothing is stored or delivered: 0x97 for MQTT 5; 3.x has no
-    /// code, so the connection ends; QoS 0 is dropped and counted.
+    /// Refuses a publish because of a limit; nothing is stored or delivered. MQTT 5 gets 0x97. MQTT 3.x has
+    /// no such code, so the connection is closed. QoS 0 is dropped and counted.
     fn refuse(
         &mut self,
         (id, session): (ConnId, SessionId),
@@ -299,7 +300,7 @@ impl Shard {
         }
     }
 
-    /// What forbids to take a client's publish, seen from its topic.
+    /// The limit that refuses a publish to this topic, if any.
     fn refused_by_limit(&mut self, tenant: TenantId, topic: &str, qos: QoS) -> Option<Refused> {
         if self.is_over_match_budget(tenant, topic, qos) {
             return Some(Refused::MatchBudget);
@@ -308,8 +309,8 @@ impl Shard {
             .then_some(Refused::OfflineFull)
     }
 
-    /// True if the indexes of this shard visit too many nodes for the topic. Costs two comparisons when the
-    /// connection's last publish was to the same topic; what is found stays in the cache for what follows.
+    /// Whether matching the topic visits too many nodes of this shard's indexes. The matches are cached for
+    /// the later steps, so a repeat of the connection's last topic costs two comparisons.
     pub(crate) fn is_over_match_budget(&mut self, tenant: TenantId, topic: &str, qos: QoS) -> bool {
         let budget = self.cx.plane.settings.max_match_nodes;
         let may_log = self.may_log(qos);
@@ -343,7 +344,7 @@ impl Shard {
         visited > budget
     }
 
-    /// A publish that may go: to the store first, or straight to its subscribers.
+    /// Checks the limits for an authorized publish, then commits it or routes it directly to its subscribers.
     fn accept(&mut self, id: ConnId, session_id: SessionId, packet_id: u16, parts: MessageParts<'_>) {
         let kind = match parts.qos {
             QoS::AtMostOnce => None,
@@ -375,7 +376,7 @@ impl Shard {
             && parts.qos == QoS::AtMostOnce
             && offline::is_offline_full(&mut self.cx, parts.tenant, parts.topic)
         {
-            // Nobody can be told. Who is here gets it.
+            // QoS 0 cannot be refused, so only online subscribers receive it.
             let lost = Lost::parts(&parts, parts.qos);
             self.cx.plane.dropped_of(session_id, Role::Publisher, Drop::OfflineLimit, &lost);
             log = false;
@@ -383,7 +384,7 @@ impl Shard {
         let persistent =
             self.cx.plane.session(session_id).is_some_and(|s| s.persistent && s.stored.revision.is_some());
         let durable_id = parts.qos == QoS::ExactlyOnce && persistent;
-        // A stored id and its message are one write, or a second try could deliver it twice.
+        // A stored packet ID must be committed with its message, or a retry could deliver the message twice.
         if !(log || parts.retain || held_up || durable_id) {
             if parts.qos == QoS::ExactlyOnce
                 && let Some(session) = self.cx.plane.session(session_id)
@@ -397,8 +398,8 @@ impl Shard {
             }
             return;
         }
-        // In the store anyway: then a live subscriber that is behind reads it from the log, in its place. As
-        // an overflow of its own it would come after what is logged behind it.
+        // The message is committed anyway, so log it for live subscribers that are behind. If it were spilled
+        // instead, it would follow messages that were logged after it.
         let log = log || parts.qos > QoS::AtMostOnce && self.wants_live(parts.tenant.0 as usize, parts.topic);
         let mut writes = Vec::with_capacity(2);
         let append = Append {
@@ -420,7 +421,8 @@ impl Shard {
                 let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
                 let uid = session.uid;
                 let parts: [&[u8]; 2] = [client_id.as_bytes(), &inbound_tail(uid, packet_id)];
-                // The message and its id are one write: it can neither be appended twice nor be forgotten.
+                // The message and its packet ID are committed atomically, so the message is neither
+                // duplicated nor lost.
                 writes.push(Write::Put {
                     key: self.cx.key(tenant, Space::Inbound, &parts),
                     value: bytes::Bytes::from_static(&[1]),
@@ -449,13 +451,13 @@ impl Shard {
         }
     }
 
-    /// MQTT 5 tells that nobody listens (a success); others hear success.
+    /// The success code for a publish. Only MQTT 5 can report that no subscriber matched.
     fn reason_matched(&mut self, id: ConnId, matched: bool) -> Reason {
         let v5 = self.cx.plane.conn(id).is_some_and(|c| c.version == Version::V5);
         if matched || !v5 { Reason::SUCCESS } else { Reason::NO_MATCHING_SUBSCRIBERS }
     }
 
-    /// The store answered for a publish.
+    /// Handles the result of a publish's commit.
     pub(crate) fn publish_stored(
         &mut self,
         id: ConnId,
@@ -469,8 +471,8 @@ impl Shard {
             self.quotas.retain_failed(&mut self.cx, tenant, &topic);
         }
         let mut reason = reason_of(result);
-        // An earlier try of the same id may be in the store, whatever became of this one.
-        // The first part can only fail where nodes share the store: the session is another's by now.
+        // An earlier attempt with the same packet ID may be stored, whatever happened to this one. Part 0 can
+        // conflict only in a cluster, where it means that another node now owns the session.
         let lost =
             inbound.is_some() && matches!(result, CommitResult::Refused(Refusal::Conflict { part: 0, .. }));
         let unknown = lost
@@ -478,13 +480,14 @@ impl Shard {
             || inbound.is_some_and(|i| i.again)
                 && matches!(result, CommitResult::Refused(r) if !matches!(r, Refusal::Conflict { .. }));
         if let (CommitResult::Refused(Refusal::Conflict { .. }), Some(_), false) = (result, inbound, lost) {
-            // The id is in the store: the message is ours already.
+            // The packet ID is already stored, so this is a duplicate of an accepted message.
             reason = Reason::SUCCESS;
         }
         if let Some(InboundId { session, packet_id, .. }) = inbound
             && let Some(session) = self.cx.plane.session(session)
         {
-            // [MQTT-4.3.3-9] Refused: the id may be used for another message. Unknown: stays unsure.
+            // [MQTT-4.3.3-9] After a refusal, the ID may be reused for another message. After an unknown
+            // outcome, it stays unsure.
             if !unknown {
                 session.inbound_unsure.remove(&packet_id);
             }
@@ -508,8 +511,8 @@ impl Shard {
                     self.cx.plane.dropped_of(session, Role::Publisher, Drop::StoreRefused, &lost);
                 }
             }
-            // No code says "unknown": the client's retry under the same id decides. A 3.x client has no
-            // codes at all, so its connection ends instead of a lie.
+            // No reason code means "unknown", so disconnect and let the client's retry with the same ID
+            // decide. MQTT 3.x has no failure codes at all, so disconnect rather than report success.
             Some(_) if (unknown && inbound.is_some()) || (reason.is_error() && !v5) => {
                 self.disconnect(id, Reason::UNSPECIFIED_ERROR);
                 return;
@@ -526,7 +529,7 @@ impl Shard {
         self.cx.unhold(id);
     }
 
-    /// What may not overtake each other: publishes of one connection with equal topic and QoS.
+    /// The key of the publishes of one connection that must stay in order: those with the same topic and QoS.
     fn order_key(&self, topic: &str, qos: QoS) -> u64 {
         use core::hash::{BuildHasher, Hash, Hasher};
         let mut hasher = foldhash::fast::FixedState::with_seed(self.cx.hash_seed).build_hasher();
@@ -539,14 +542,15 @@ impl Shard {
         qos > QoS::AtMostOnce || self.cx.plane.settings.keep_qos0
     }
 
-    /// True if a persistent session or a durable group, on any shard, wants messages of this topic kept.
+    /// Whether a persistent session or a durable group on any shard may need this topic logged.
     pub(crate) fn wants_log(&mut self, tenant: usize, topic: &str) -> bool {
         if self.cx.is_clustered() {
-            // Who wants it on other nodes is not known.
+            // The subscriptions on other nodes are unknown.
             return true;
         }
         if !self.cx.unheard.is_empty() || self.groups.is_rejoining() {
-            // After a start, until the other shards have told what they restored, and groups are there again.
+            // After startup, log everything until the other shards have announced their interest and the
+            // groups have rejoined.
             return true;
         }
         let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
@@ -569,7 +573,7 @@ impl Shard {
         tenant.remote.iter().any(|r| !r.durable.is_empty() && r.durable.may_match(topic))
     }
 
-    /// True if a connected session or a group, on any shard, may want messages of this topic.
+    /// Whether a connected session or a group on any shard may subscribe to this topic.
     fn wants_live(&mut self, tenant: usize, topic: &str) -> bool {
         let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
         let known = self.route_now.as_ref().and_then(|c| c.lists(topic, tenant.index.generation()));
@@ -584,7 +588,8 @@ impl Shard {
         here || tenant.remote.iter().any(|r| !r.live.is_empty() && r.live.may_match(topic))
     }
 
-    /// The append of a message of our own (a will), if it needs one or `always` gets one.
+    /// Builds the append for a message that the broker publishes (a will), if it needs storing or `always` is
+    /// set.
     pub(crate) fn append_of(&mut self, message: &Arc<Message>, always: bool) -> Option<Append> {
         let retain = message.retain && self.quotas.may_retain_will(&mut self.cx, message);
         let tenant = message.tenant.0 as usize;
@@ -620,7 +625,7 @@ impl Shard {
                     self.cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);
                 }
             }
-            // No PUBCOMP: the client keeps the id and releases it again on its next connection.
+            // Send no PUBCOMP. The client keeps the packet ID and repeats the PUBREL on its next connection.
             CommitResult::Refused(_) | CommitResult::Unknown => {
                 self.disconnect(conn, Reason::UNSPECIFIED_ERROR)
             }

@@ -1,4 +1,4 @@
-//! A message's way in: checks, storing, fan-out.
+//! The publish path: validation, storage and fan-out.
 
 pub mod batch;
 pub(crate) mod cache;
