@@ -1,5 +1,5 @@
-//! What a connection may: the node's settings under its tenant's limits. Computed at CONNECT; what the client was
-//! told then holds for as long as it is connected, where the table says so.
+//! A connection's capabilities: the node's settings, capped by its tenant's limits. They are computed at
+//! CONNECT. Where the limits table says so, the announced values apply for the whole connection.
 
 use crate::codec::{Connect, Version};
 use crate::conn::handshake::Admission;
@@ -12,7 +12,7 @@ use crate::settings::Settings;
 use crate::shard::context::Context;
 use crate::tenant::limits::{Limit, Row};
 
-/// See the module.
+/// The effective protocol limits and features for one tenant's connections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caps {
     pub max_packet: u32,
@@ -25,7 +25,7 @@ pub(crate) struct Caps {
     pub session_expiry: u32,
     keep_alive_min: u16,
     keep_alive_max: u16,
-    /// The maximum is the tenant's: it holds for clients, too, that cannot be told.
+    /// Apply the maximum even to MQTT 3.x clients, which cannot be informed of it.
     strict_keep_alive: bool,
 }
 
@@ -58,9 +58,9 @@ impl Quotas {
 }
 
 impl Caps {
-    /// Keep alive under the operator's bounds, seconds; a client that wants none gets the greatest. Before MQTT 5 a
-    /// client cannot be told of a shorter one, so its own holds (3.1.1, [MQTT-3.1.2-24]), unless its tenant's limit
-    /// says that silence may not last longer.
+    /// The granted keep alive in seconds, within the configured bounds. A client that requests none gets the
+    /// maximum. An MQTT 3.x client cannot be informed of a shorter value, so it keeps its own (3.1.1,
+    /// [MQTT-3.1.2-24]) unless the maximum is strict, as a tenant's limit always is.
     pub fn keep_alive(&self, version: Version, asked: u16) -> u16 {
         let granted = match (asked, self.keep_alive_max) {
             (asked, 0) => asked,
@@ -71,7 +71,7 @@ impl Caps {
         if granted == 0 { 0 } else { granted.max(self.keep_alive_min) }
     }
 
-    /// Session expiry of a CONNECT, seconds.
+    /// The session expiry granted to a CONNECT, in seconds.
     pub fn expiry(&self, connect: &Connect<'_>, admission: &Admission, settings: &Settings) -> u32 {
         // Mosquitto 2.0's MQTT 5 bridge resumes its session but never sends an interval.
         let implied = !connect.clean_start
@@ -83,7 +83,7 @@ impl Caps {
     }
 }
 
-/// Session expiry that a CONNECT asks for, seconds.
+/// The session expiry that a CONNECT requests, in seconds.
 pub(crate) fn asked_expiry(connect: &Connect<'_>, v3_expiry: u32) -> u32 {
     match connect.version {
         Version::V5 => connect.props.session_expiry().unwrap_or(0),
@@ -92,7 +92,7 @@ pub(crate) fn asked_expiry(connect: &Connect<'_>, v3_expiry: u32) -> u32 {
     }
 }
 
-/// Whether a keep alive is out of a limit's range; none is longer than any.
+/// Whether a requested keep alive violates a limit. A value of 0 counts as infinite.
 pub(crate) fn keep_alive_over(row: Row, limit: Limit, asked: u16) -> bool {
     match row {
         Row::KeepAliveMin => asked != 0 && u64::from(asked) < limit.value,

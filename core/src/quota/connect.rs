@@ -1,4 +1,4 @@
-//! CONNECT against its tenant's limits: looked at once, before anything of the session is touched.
+//! Checks a CONNECT against its tenant's limits, before the session is changed.
 
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
@@ -12,19 +12,19 @@ use crate::tenant::limits::Row;
 use crate::topic;
 use alloc::boxed::Box;
 
-/// What becomes of a CONNECT.
+/// The result of a CONNECT's quota check.
 pub(crate) enum Room {
-    /// It may go on.
+    /// The CONNECT can proceed.
     There,
-    /// The home shard is asked; it is taken up again with the answer.
+    /// A request to the home shard is pending. The CONNECT is retried after the response.
     Asked,
-    /// CONNACK with this.
+    /// Refuse it with this reason code.
     Refused(Reason),
 }
 
 impl Quotas {
-    /// Whether the tenant has room for a connection, and for the persistent session if it makes one.
-    /// `succeeds` = the connection whose place it takes; `persistent` = the session is there, and persistent.
+    /// Acquires quota for a connection, and for its persistent session if it creates one. `succeeds` is the
+    /// connection that it takes over. `persistent` is true if a persistent session already exists.
     pub(crate) fn room_for(
         &mut self,
         cx: &mut Context,
@@ -48,11 +48,11 @@ impl Quotas {
             && let Some(conn) = cx.plane.conn(id)
             && core::mem::take(&mut conn.quota.session_slot)
         {
-            // It has waited, and its session is there by now.
+            // The session was created while this connection waited, so its reservation is not needed.
             self.release_session(cx, tenant);
         }
         let has_place = cx.plane.conn(id).is_some_and(|c| c.quota.slot);
-        // One that waited for its session may have a place of its own; then the loser gives its own back.
+        // A connection that waited may already hold a slot. The displaced connection then releases its own.
         let inherits =
             !has_place && succeeds.and_then(|loser| cx.plane.conn(loser)).is_some_and(|c| c.quota.slot);
         let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
@@ -89,7 +89,7 @@ impl Quotas {
         Room::There
     }
 
-    /// A token for a CONNECT; false if there is none.
+    /// Takes a token from the CONNECT rate. Returns false if the limit refuses it.
     pub(super) fn take_connect(&mut self, cx: &mut Context, tenant: TenantId) -> bool {
         let now = cx.plane.now.mono;
         let Some(quota) = self.quota(tenant) else { return true };
@@ -101,7 +101,7 @@ impl Quotas {
         !quota.hit(Row::ConnectsPerSecond, observe)
     }
 
-    /// What a connection had goes back.
+    /// Releases all quota that a connection holds.
     pub(crate) fn release_conn(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId) {
         let Some(conn) = cx.plane.conn(id) else { return };
         let slot = core::mem::take(&mut conn.quota.slot);
@@ -121,7 +121,7 @@ impl Quotas {
         }
     }
 
-    /// A session that outlives its connections ended.
+    /// Releases the quota of a persistent session that has ended.
     pub(crate) fn release_session(&self, cx: &mut Context, tenant: TenantId) {
         if let Some(state) = cx.tenant(tenant) {
             state.usage.persistent_sessions = state.usage.persistent_sessions.saturating_sub(1);
@@ -129,7 +129,7 @@ impl Quotas {
         self.release(cx, tenant, Row::PersistentSessions, 1);
     }
 
-    /// The session of a connection is persistent from now on: it takes the place that its connection has.
+    /// Charges a session that has become persistent, using its connection's reservation if there is one.
     pub(crate) fn session_persists(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
         let had = cx.plane.conn(id).is_some_and(|c| core::mem::take(&mut c.quota.session_slot));
         if had {
@@ -141,7 +141,7 @@ impl Quotas {
         self.charge(cx, tenant, Row::PersistentSessions, 1);
     }
 
-    /// The will against the tenant's limits: the handshake, which does not know the tenant, saw the node's.
+    /// Checks the will against the tenant's limits. The handshake could check only the node's.
     fn check_will(&mut self, tenant: TenantId, connect: &Connect<'_>) -> Result<(), Reason> {
         let Some(will) = &connect.will else { return Ok(()) };
         let Some(quota) = self.quota(tenant) else { return Ok(()) };
@@ -158,7 +158,7 @@ impl Quotas {
         Ok(())
     }
 
-    /// Counts what a CONNECT asks beyond limits that shorten it.
+    /// Counts limit hits for a session expiry or keep alive that is adjusted rather than refused.
     fn count_connect(&mut self, cx: &mut Context, tenant: TenantId, connect: &Connect<'_>) {
         let v3_expiry = cx.plane.settings.v3_session_expiry;
         let Some(quota) = self.quota(tenant) else { return };
@@ -173,7 +173,7 @@ impl Quotas {
     }
 }
 
-/// The places are the connection's from now on.
+/// Assigns the granted slots to the connection.
 pub(super) fn occupy(cx: &mut Context, id: ConnId, tenant: TenantId, wants: &Wants) {
     let (mut connections, mut sessions) = (0, 0);
     if let Some(conn) = cx.plane.conn(id) {
@@ -192,7 +192,7 @@ pub(super) fn occupy(cx: &mut Context, id: ConnId, tenant: TenantId, wants: &Wan
     }
 }
 
-/// A connection takes the place of one that loses its session to it.
+/// Transfers the slot of a displaced connection to its successor.
 fn inherit(cx: &mut Context, loser: ConnId, id: ConnId) {
     if let Some(conn) = cx.plane.conn(loser) {
         conn.quota.slot = false;
@@ -202,7 +202,7 @@ fn inherit(cx: &mut Context, loser: ConnId, id: ConnId) {
     }
 }
 
-/// The answer to a CONNECT for which there is nothing left of a row.
+/// The CONNACK reason code for an exhausted limit.
 pub(crate) const fn refusal_of(row: Row) -> Reason {
     match row {
         Row::ConnectsPerSecond => Reason::CONNECTION_RATE_EXCEEDED,

@@ -1,6 +1,6 @@
-//! Deliveries against their tenant's rates. A session without tokens keeps its messages in its queue, in turn with
-//! others of the tenant; what does not fit there goes the way of every slow consumer: to the log, or, with QoS 0,
-//! nowhere.
+//! Tenant delivery rate limits. A session without tokens keeps its messages queued and takes turns with the
+//! tenant's other sessions. If its queue fills, it is treated like any slow consumer: messages are left in
+//! the log, or dropped if they are QoS 0.
 
 use crate::conn::Conn;
 use crate::ids::{ConnId, TenantId};
@@ -21,15 +21,15 @@ pub(crate) struct Deliveries {
     tenant: TenantId,
     messages: Option<Rate>,
     bytes: Option<Rate>,
-    /// Connections whose next message, of so many bytes, has no tokens; in order.
+    /// Connections waiting for tokens, with the size of their next message in bytes, in arrival order.
     waiting: VecDeque<(ConnId, u64)>,
-    /// Hits that the tenant's own counters have not got yet, by rate: enforced, observed.
+    /// Limit hits not yet added to the tenant's counters: for each rate, enforced and observed.
     hits: [[u64; 2]; 2],
 }
 
 crate::field::fields! { Deliveries { tenant, messages, bytes, waiting, hits } }
 
-/// By the tenant's number; `None` = no limit.
+/// Indexed by tenant ID; `None` if the tenant has no delivery limit.
 pub(crate) type DeliveryRates = Vec<Option<Box<Deliveries>>>;
 
 const ROWS: [Row; 2] = [Row::DeliveriesPerSecond, Row::DeliveryBytesPerSecond];
@@ -39,8 +39,8 @@ impl Deliveries {
         [self.messages.as_mut(), self.bytes.as_mut()]
     }
 
-    /// Microseconds until there are tokens for a message of so many bytes; `None`: they are there. What is missing is
-    /// noted in the rates.
+    /// Microseconds until there are tokens for a message of this size; `None` if there are now. Records any
+    /// shortfall in the rates.
     fn wait(&mut self, bytes: u64, now: Mono) -> Option<u64> {
         let rates = self.rates().into_iter().zip([1, bytes]);
         let enforced = rates.filter_map(|(rate, n)| Some((rate.filter(|r| !r.observe)?, n)));
@@ -48,7 +48,7 @@ impl Deliveries {
     }
 }
 
-/// Whether a message may be sent to a session now: takes its tokens, or puts the connection in the queue for them.
+/// Takes the tokens for a delivery and returns true, or queues the connection for tokens and returns false.
 pub(crate) fn take(
     rates: &mut DeliveryRates,
     conn: &mut Conn,
@@ -71,7 +71,7 @@ pub(crate) fn take(
     if ready {
         for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
             match rate {
-                // What waits is looked at again: a rate that only counts counts what passes, once.
+                // A waiting message is checked repeatedly, so an observed rate counts it only when it passes.
                 Some(rate) if rate.observe => hit[1] += u64::from(!rate.watch(n, now)),
                 Some(rate) => rate.take(n),
                 None => {}
@@ -93,7 +93,7 @@ pub(crate) fn take(
     ready
 }
 
-/// Takes the tokens of a message that is sent whatever there is.
+/// Takes the tokens for a message that is sent even if none are available.
 pub(crate) fn charge(rates: &mut DeliveryRates, parts: &MessageParts<'_>, now: Mono) {
     let Some(Some(own)) = rates.get_mut(parts.tenant.0 as usize) else { return };
     let amounts = [1, (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64];
@@ -147,7 +147,7 @@ impl Plane {
 }
 
 impl Quotas {
-    /// Sessions wait for tokens, or a lease is due.
+    /// Schedules a wake-up for sessions that wait for tokens, and requests any leases that are needed.
     pub(crate) fn tokens_missed(&mut self, cx: &mut Context, tenant: TenantId) {
         let now = cx.plane.now.mono;
         let Some(Some(own)) = cx.plane.rates.get_mut(tenant.0 as usize) else { return };
@@ -166,7 +166,7 @@ impl Quotas {
         self.request_leases(cx, tenant);
     }
 
-    /// Lets sessions go on that wait for tokens, each with its share of what there is.
+    /// Resumes the sessions that wait for tokens, each with an equal share of those available.
     pub(crate) fn wake_deliveries(&mut self, cx: &mut Context, tenant: TenantId) {
         let now = cx.plane.now.mono;
         let at = tenant.0 as usize;
@@ -182,7 +182,7 @@ impl Quotas {
             }
             let Some(Some(own)) = cx.plane.rates.get_mut(at) else { return };
             if own.wait(bytes, now).is_some() {
-                // What it lacks comes together because nobody behind it takes any.
+                // Tokens accumulate for it because later sessions cannot take any.
                 own.waiting.push_front((id, bytes));
                 break;
             }
@@ -195,7 +195,7 @@ impl Quotas {
         let Some(slot) = cx.plane.rates.get_mut(at) else { return };
         let Some(own) = slot else { return };
         if own.waiting.is_empty() && own.messages.is_none() && own.bytes.is_none() {
-            // The limits were taken away.
+            // The limits were removed.
             *slot = None;
             return;
         }
@@ -205,7 +205,7 @@ impl Quotas {
     }
 }
 
-/// Hits of deliveries that were not handed over yet.
+/// Delivery limit hits not yet added to the tenant's counters.
 pub(super) fn delivery_hits(cx: &Context, tenant: TenantId) -> [(Row, [u64; 2]); 2] {
     let own = cx.plane.rates.get(tenant.0 as usize).and_then(Option::as_ref);
     let hits = own.map_or([[0; 2]; 2], |o| o.hits);

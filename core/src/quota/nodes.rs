@@ -1,8 +1,10 @@
-//! Limits of tenants over the nodes of a cluster. Each node tells the others what its clients use, and lets in what the
-//! others leave; of a rate it takes what the others do not use, and never less than its part.
+//! Tenant limits across the nodes of a cluster. Each node broadcasts its usage and admits clients up to what
+//! the other nodes leave. It takes the part of a rate that the others do not use, and never less than an
+//! equal share.
 //!
-//! What a node lets in is known to the others after [`TELL_MS`] and the way there. So much longer than its limit, and no
-//! more, a count may become while several nodes let clients in at once; and a rate until they know of each other.
+//! Other nodes learn of new usage after [`TELL_MS`] plus the network delay. A count can exceed its limit only
+//! by what several nodes admit within that time, and a rate only until the nodes have received each other's
+//! reports.
 
 use crate::cluster::cast::Cast;
 use crate::ids::{NodeId, TenantId};
@@ -18,27 +20,27 @@ use crate::time::Mono;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// How often nodes tell what changed, ms.
+/// Interval at which nodes report changed usage, in ms.
 const TELL_MS: u64 = 250;
-/// How often they tell it again, µs: one who says nothing has nothing.
+/// Interval at which unchanged usage is repeated, in µs. A node without a report counts as using nothing.
 const AGAIN: u64 = 2_000_000;
-/// What was not repeated for so long is over, µs.
+/// A report that is not repeated expires after this many µs.
 const FORGET: u64 = 5_000_000;
-/// Tenants that one cast tells of.
+/// Maximum number of tenants in one broadcast.
 const AT_ONCE: usize = 512;
-/// Rates that nodes share: CONNECTs, and those that a ledger leases.
+/// Number of rates shared between nodes: the CONNECT rate and the leased rates.
 const RATES: usize = 5;
 
-/// What the clients of one tenant use on one node.
+/// One tenant's usage on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Used {
     /// Connections, persistent sessions, subscriptions and shared groups.
     pub counted: [u64; 4],
-    /// CONNECTs, publishes, their bytes, deliveries and theirs, per second.
+    /// Per second: CONNECTs, publishes, publish bytes, deliveries and delivery bytes.
     pub rates: [u64; RATES],
 }
 
-/// What is known of a tenant's use on the other nodes.
+/// A tenant's usage as reported by the other nodes, and this node's last report.
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
     others: BTreeMap<NodeId, (Mono, Used)>,
@@ -49,7 +51,7 @@ pub(crate) struct Nodes {
 crate::field::fields! { Nodes { others, told, told_at } }
 
 impl Quota {
-    /// How much of a counted row there is on the other nodes.
+    /// The other nodes' total usage of a counted row.
     pub fn elsewhere(&self, row: Row) -> u64 {
         let index = COUNTED.iter().position(|r| *r == row);
         index.map_or(0, |index| self.nodes.others.values().map(|(_, used)| used.counted[index]).sum())
@@ -57,7 +59,7 @@ impl Quota {
 }
 
 impl Quotas {
-    /// The rate that decides for this node.
+    /// The bucket that enforces a rate for this whole node.
     fn master_rate<'a>(
         &'a mut self,
         cx: &'a mut Context,
@@ -76,7 +78,7 @@ impl Quotas {
         }
     }
 
-    /// Tells what the clients here use, and takes what the others leave.
+    /// Broadcasts this node's usage, and adjusts its rates to what the other nodes leave.
     pub(crate) fn report_due(&mut self, cx: &mut Context) {
         let now = cx.plane.now.mono;
         let Some(membership) = &cx.membership else { return };
@@ -99,7 +101,7 @@ impl Quotas {
         schedule_report(cx);
     }
 
-    /// The same for one tenant. `Some` = what there is to tell.
+    /// Adjusts one tenant's rates. Returns its usage if a report is due.
     fn share_limits(&mut self, cx: &mut Context, tenant: TenantId, nodes: u64, now: Mono) -> Option<Used> {
         let mut used = Used::default();
         for (index, row) in core::iter::once(Row::ConnectsPerSecond).chain(LEASED).enumerate() {
@@ -128,7 +130,7 @@ impl Quotas {
         Some(used)
     }
 
-    /// Another node has told.
+    /// Records another node's usage report.
     pub(crate) fn usage_reported(&mut self, cx: &mut Context, from: NodeId, told: &[(TenantId, Used)]) {
         let now = cx.plane.now.mono;
         for (tenant, used) in told {
@@ -147,7 +149,7 @@ impl Quotas {
         }
     }
 
-    /// A node is gone, and its connections with it.
+    /// Discards the usage of a departed node.
     pub(crate) fn forget_node(&mut self, node: NodeId) {
         for quota in self.tenants.iter_mut().flatten() {
             quota.nodes.others.remove(&node);
@@ -155,7 +157,7 @@ impl Quotas {
     }
 }
 
-/// Nodes begin to tell each other.
+/// Schedules the next usage report.
 pub(crate) fn schedule_report(cx: &mut Context) {
     cx.at(cx.plane.now.mono.after_millis(TELL_MS), Timer::Sharing);
 }

@@ -1,5 +1,5 @@
-//! Single packets against their tenant's limits: publishes that come too fast wait in the socket, and what a limit
-//! forbids is refused with the code that the specification has for it.
+//! Checks individual packets against their tenant's limits. Publishes over a rate wait in the socket.
+//! Anything that a limit forbids is refused with the reason code from the specification.
 
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
 use crate::ids::{ConnId, SessionId, TenantId};
@@ -19,12 +19,12 @@ use alloc::string::String;
 pub(crate) struct Round {
     tenant: TenantId,
     left: usize,
-    /// Publishes that each may send.
+    /// Number of publishes that each may send.
     share: u32,
 }
 
 impl Quota {
-    /// Whether a switch forbids something. Counts it if so.
+    /// Whether an enforced limit disables a feature. Counts a hit even if the limit is only observed.
     pub fn is_off(&mut self, row: Row) -> bool {
         match self.limits.get(row) {
             Some(limit) if limit.value == 0 => self.hit(row, limit.observe),
@@ -32,7 +32,7 @@ impl Quota {
         }
     }
 
-    /// The rates of publishes, and what a PUBLISH of so many bytes takes of each.
+    /// The publish rates, each with the tokens that a PUBLISH of this size needs.
     fn publish_rates(&mut self, bytes: u64) -> [(Row, &mut Option<Rate>, u64); 2] {
         [
             (Row::PublishesPerSecond, &mut self.publishes, 1),
@@ -40,8 +40,8 @@ impl Quota {
         ]
     }
 
-    /// Microseconds until there are tokens for a PUBLISH of so many bytes; `None`: they are there. What is missing is
-    /// noted in the rates.
+    /// Microseconds until there are tokens for a PUBLISH of this size; `None` if there are now. Records any
+    /// shortfall in the rates.
     fn publish_wait(&mut self, bytes: u64, now: Mono) -> Option<u64> {
         let rates = self.publish_rates(bytes).into_iter();
         let enforced = rates.filter_map(|(_, rate, n)| Some((rate.as_mut().filter(|r| !r.observe)?, n)));
@@ -50,7 +50,7 @@ impl Quota {
 }
 
 impl Quotas {
-    /// Whether a packet of a limited connection must wait where it is: for tokens, or for the home shard's word.
+    /// Whether a packet must stay in the input buffer to wait for tokens or for the home shard's response.
     pub(crate) fn must_wait(
         &mut self,
         cx: &mut Context,
@@ -68,7 +68,8 @@ impl Quotas {
         kind == PacketType::Subscribe as u8 && self.awaits_filter_quota(cx, id, session, tenant, frame)
     }
 
-    /// The home shard is asked about a retained publish.
+    /// Requests quota for a retained publish from the home shard if necessary. Returns true while that is
+    /// pending.
     fn awaits_retained_quota(&mut self, cx: &mut Context, id: ConnId, frame: &codec::Frame<'_>) -> bool {
         let Some(conn) = cx.plane.conn(id).filter(|_| frame.first & 1 == 1) else { return false };
         let (tenant, version) = (conn.mount.tenant(), conn.version);
@@ -87,7 +88,7 @@ impl Quotas {
         self.request_retained(cx, id, tenant, &name, size)
     }
 
-    /// Whether a publish is over its tenant's rates. Then the connection waits, in turn with others.
+    /// Takes the tokens for a publish, or queues the connection and returns true if a rate is exhausted.
     fn throttled(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId, bytes: u64) -> bool {
         let now = cx.plane.now.mono;
         let turn = cx.plane.conn(id).map_or(0, |c| c.quota.turn);
@@ -106,7 +107,7 @@ impl Quotas {
             }
         }
         let Some(row) = over else {
-            // One that waits is looked at again: a rate that only counts counts what passes, once.
+            // A waiting packet is checked repeatedly, so an observed rate counts it only when it passes.
             let mut observed = [None; 2];
             for (slot, (row, rate, n)) in observed.iter_mut().zip(quota.publish_rates(bytes)) {
                 match rate {
@@ -125,7 +126,7 @@ impl Quotas {
             return false;
         };
         if turn == 0 {
-            // One that was woken in vain was counted before.
+            // A connection that is still in its turn was counted when it first had to wait.
             quota.hit(row, false);
         }
         quota.waiting.push_back((id, bytes));
@@ -167,7 +168,7 @@ impl Quotas {
         }
     }
 
-    /// Arms the timer, or asks for a lease, for those who still wait.
+    /// Sets the timer, or requests a lease, for the publishers that are still waiting.
     pub(crate) fn schedule_publishers(&mut self, cx: &mut Context, tenant: TenantId) {
         let now = cx.plane.now.mono;
         let Some(quota) = self.quota(tenant) else { return };
@@ -177,7 +178,7 @@ impl Quotas {
         self.request_leases(cx, tenant);
     }
 
-    /// The home shard is asked for room for new filters.
+    /// Requests quota for new filters from the home shard if necessary. Returns true while that is pending.
     fn awaits_filter_quota(
         &mut self,
         cx: &mut Context,
@@ -211,7 +212,7 @@ impl Quotas {
         true
     }
 
-    /// Takes room for a new filter; false if there is none.
+    /// Acquires quota for a new filter. Returns false if none is left.
     pub(crate) fn take_filter(
         &mut self,
         cx: &mut Context,
@@ -231,13 +232,13 @@ impl Quotas {
         there
     }
 
-    /// A SUBSCRIBE was handled: room that it did not need goes back.
+    /// Releases the quota that a SUBSCRIBE was granted but did not use.
     pub(crate) fn release_filters(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
         let left = cx.plane.conn(id).and_then(|c| c.quota.filters.take()).unwrap_or(0);
         self.release(cx, tenant, Row::Subscriptions, u64::from(left));
     }
 
-    /// A filter against the limits of its shape; lowers the QoS to what is granted at most.
+    /// Checks a filter against the tenant's size and feature limits, and caps its QoS.
     pub(crate) fn check_filter(
         &mut self,
         tenant: TenantId,
@@ -264,7 +265,7 @@ impl Quotas {
         Ok(())
     }
 
-    /// A publish against the limits of its shape.
+    /// Checks a publish against the tenant's topic, QoS and retain limits.
     pub(crate) fn check_limited(
         &mut self,
         cx: &mut Context,
@@ -291,7 +292,8 @@ impl Quotas {
             let why = "RETAIN, but retain is off for the tenant";
             return violation(Reason::RETAIN_NOT_SUPPORTED, why, "MQTT-3.2.2-14");
         }
-        // These hold as the client was told; what only counts is looked at here.
+        // These two are enforced elsewhere, as announced in the CONNACK. Only observed limits are counted
+        // here.
         if let Some(limit) = quota.limits.get(Row::ReceiveMaximum).filter(|l| l.observe)
             && publish.qos > QoS::AtMostOnce
             && (if v5 { open } else { acks }) >= limit.value
@@ -306,14 +308,14 @@ impl Quotas {
         Ok(())
     }
 
-    /// Counts a packet that is larger than a limit that only counts.
+    /// Counts a hit if a packet exceeds an observed size limit.
     pub(crate) fn observe_packet(&mut self, tenant: TenantId, total: usize) {
         if self.limit(tenant, Row::PacketSize).is_some_and(|l| l.observe) {
             self.over(tenant, Row::PacketSize, total as u64);
         }
     }
 
-    /// A client was refused, or made to wait, for what it was told at CONNECT.
+    /// Counts a hit of a limit that was enforced elsewhere, such as one announced in the CONNACK.
     pub(crate) fn count_limit_hit(&mut self, tenant: TenantId, row: Row) {
         if let Some(quota) = self.quota(tenant)
             && quota.limits.get(row).is_some_and(|l| !l.observe)
@@ -323,7 +325,7 @@ impl Quotas {
     }
 }
 
-/// Size of the message that a publish will be.
+/// The size of the message that a PUBLISH becomes, in bytes.
 fn size_of_publish(publish: &Publish<'_>, topic: &str) -> u64 {
     let mut props = alloc::vec::Vec::new();
     let props = if publish.props.forwardable_is_all() {

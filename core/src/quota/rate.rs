@@ -1,5 +1,5 @@
-//! A token bucket on passed time: one second's worth may come at once. Integers only: a token is a million parts,
-//! so a rate per second is a number of parts per microsecond.
+//! A token bucket that allows a burst of one second's worth. It uses only integers: a token is a million
+//! parts, so tokens per second equal parts per microsecond.
 
 use crate::time::Mono;
 
@@ -8,20 +8,20 @@ const PARTS: i64 = 1_000_000;
 /// The bucket of one rate.
 #[derive(Clone, Debug)]
 pub(crate) struct Rate {
-    /// Tokens per second, and most that it holds.
+    /// Tokens per second, and also the bucket's capacity.
     limit: u64,
-    /// It only counts.
+    /// The limit is counted but not enforced.
     pub observe: bool,
-    /// In parts; below 0 after something larger than the bucket.
+    /// The fill level in parts. Negative after taking more than the bucket held.
     level: i64,
     at: Mono,
-    /// It is filled by leases from the tenant's home shard, not by time.
+    /// The bucket is filled by leases from the tenant's home shard instead of by time.
     pub leased: bool,
-    /// A lease is on its way.
+    /// A lease request is pending.
     pub asked: bool,
-    /// Tokens that are missed.
+    /// Number of tokens to request in the next lease.
     pub want: u64,
-    /// Taken since `counted`.
+    /// Tokens taken since `counted`.
     taken: u64,
     counted: Mono,
 }
@@ -29,13 +29,13 @@ pub(crate) struct Rate {
 crate::field::fields! { Rate { limit, observe, level, at, leased, asked, want, taken, counted } }
 
 impl Rate {
-    /// Full, filled by time.
+    /// A full bucket that refills over time.
     pub fn new(limit: u64, observe: bool, now: Mono) -> Rate {
         let level = limit as i64 * PARTS;
         Rate { limit, observe, level, at: now, leased: false, asked: false, want: 0, taken: 0, counted: now }
     }
 
-    /// Empty, filled by leases.
+    /// An empty bucket that is filled by leases.
     pub fn leased(limit: u64, observe: bool, now: Mono) -> Rate {
         Rate {
             limit,
@@ -50,7 +50,7 @@ impl Rate {
         }
     }
 
-    /// Another limit holds; what is in the bucket stays, as far as it fits.
+    /// Changes the limit, keeping the tokens that fit the new capacity.
     pub fn change(&mut self, limit: u64, observe: bool, now: Mono) {
         self.refill(now);
         self.limit = limit;
@@ -71,46 +71,47 @@ impl Rate {
         }
     }
 
-    /// What must be there for `n`: more than the bucket holds passes when it is full.
+    /// The level needed for `n` tokens. A request above the capacity passes when the bucket is full.
     fn need(&self, n: u64) -> i64 {
         n.min(self.limit) as i64 * PARTS
     }
 
-    /// Whether `n` may pass now. What is missing is noted in `want`.
+    /// Whether `n` tokens can be taken now. Records any shortfall in `want`.
     pub fn is_ready(&mut self, n: u64, now: Mono) -> bool {
         self.refill(now);
         let missing = self.need(n) - self.level;
         if missing <= 0 {
             return true;
         }
-        // A lease is for more than one message, a twentieth of a second's worth.
+        // Lease at least a twentieth of a second's worth, rather than tokens for one message.
         self.want = ((missing as u64).div_ceil(PARTS as u64)).max(self.limit / 20).min(self.limit.max(1));
         false
     }
 
-    /// Microseconds until `n` may pass, if time alone decides.
+    /// Microseconds until `n` tokens can be taken, if the bucket refills over time.
     pub fn wait(&self, n: u64) -> u64 {
         let missing = (self.need(n) - self.level).max(0) as u64;
         missing.div_ceil(self.limit.max(1)).max(1)
     }
 
-    /// Takes `n`, whatever is there.
+    /// Takes `n` tokens, even if the level becomes negative.
     pub fn take(&mut self, n: u64) {
         self.taken = self.taken.saturating_add(n);
         self.level = self.level.saturating_sub((n as i64).saturating_mul(PARTS));
     }
 
-    /// Tokens per second that were taken since the last call.
+    /// The average tokens per second taken since the last call.
     pub fn spent(&mut self, now: Mono) -> u64 {
         let micros = now.micros_since(self.counted).max(1);
         self.counted = now;
         core::mem::take(&mut self.taken).saturating_mul(1_000_000) / micros
     }
 
-    /// For a rate that only counts: takes `n` if it is there. False if it is not: `n` is over the rate.
+    /// Takes `n` tokens if they are available, and returns false otherwise. A leased bucket always returns
+    /// true.
     pub fn watch(&mut self, n: u64, now: Mono) -> bool {
         if self.leased {
-            // Settled with the home shard: what is over comes back with its answer.
+            // The home shard settles the debt, and reports any excess in its response.
             self.take(n);
             self.want = (-self.level).max(0) as u64 / PARTS as u64;
             return true;
@@ -122,15 +123,15 @@ impl Rate {
         ready
     }
 
-    /// A lease arrived.
+    /// Adds the tokens of a lease.
     pub fn add(&mut self, tokens: u64) {
         self.asked = false;
         self.level = self.level.saturating_add(tokens as i64 * PARTS).min(self.full());
-        // What passed meanwhile is settled too, also if nothing follows it.
+        // Debt incurred meanwhile is settled too, even if no further message arrives.
         self.want = if self.observe { (-self.level).max(0) as u64 / PARTS as u64 } else { 0 };
     }
 
-    /// Whole tokens that are there.
+    /// Number of whole tokens available.
     pub fn tokens(&mut self, now: Mono) -> u64 {
         self.refill(now);
         (self.level / PARTS).max(0) as u64

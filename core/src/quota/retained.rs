@@ -1,5 +1,5 @@
-//! Retained messages against their tenant's limits. The index is on the tenant's home shard; what is on its way to
-//! the store holds its room there, so that many publishes at once cannot pass together.
+//! Tenant limits on retained messages. The index is on the tenant's home shard. Messages that are being
+//! committed reserve their quota there, so that concurrent publishes cannot exceed the limit together.
 
 use crate::conn::Phase;
 use crate::ids::{ConnId, TenantId};
@@ -12,30 +12,30 @@ use crate::shard::tenants::{Retained, TenantState};
 use crate::tenant::limits::Row;
 use alloc::boxed::Box;
 
-/// Retained publishes of one topic that are on their way.
+/// The reservation for one topic's retained publishes that are being committed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Retaining {
-    /// How many.
+    /// Number of publishes.
     pub count: u32,
-    /// Size of the largest.
+    /// Size of the largest, in bytes.
     pub size: u64,
-    /// Topics that they add: one or none.
+    /// 1 if the topic is new, otherwise 0.
     pub new: u64,
-    /// Bytes that they add.
+    /// Number of bytes that they add to the tenant's usage.
     pub more: u64,
 }
 
-/// The home shard's word about a retained publish.
+/// The home shard's response for a retained publish.
 #[derive(Clone, Debug)]
 pub(crate) struct Answered {
     pub topic: Box<str>,
     pub size: u64,
-    /// It holds room.
+    /// Quota was reserved.
     pub held: bool,
     pub refused: bool,
 }
 
-/// What mast itself retains (`$SYS`) is no client's.
+/// Whether a topic counts towards the limits. The broker's own `$SYS` topics do not.
 fn counts(topic: &str) -> bool {
     !topic.starts_with("$SYS")
 }
@@ -52,7 +52,7 @@ impl TenantState {
         self.counters.retained = self.retained_usage().0;
     }
 
-    /// Puts a retained message in its place.
+    /// Sets a retained message and updates the usage.
     pub(crate) fn set_retained(&mut self, topic: &str, retained: Retained) {
         let size = u64::from(retained.size);
         self.retained_resident += retained.resident_bytes();
@@ -66,7 +66,7 @@ impl TenantState {
         self.recount_retained();
     }
 
-    /// Takes a retained message away.
+    /// Removes a retained message and updates the usage.
     pub(crate) fn remove_retained(&mut self, topic: &str) {
         let old = self.retained.remove(topic);
         self.retained_resident -= old.as_ref().map_or(0, Retained::resident_bytes);
@@ -77,7 +77,7 @@ impl TenantState {
         self.recount_retained();
     }
 
-    /// What of a message would be new: a topic or none, and how many bytes.
+    /// The number of topics and bytes that a message would add.
     fn adds(&self, topic: &str, size: u64) -> (u64, u64) {
         match self.retained.get(topic) {
             Some(old) => (0, size.saturating_sub(u64::from(old.size))),
@@ -92,8 +92,8 @@ impl Quotas {
             || self.limit(tenant, Row::RetainedBytes).is_some()
     }
 
-    /// On the home shard: whether a retained message fits, with all that is on its way. One that adds nothing
-    /// does, also where there is too much already.
+    /// On the home shard: whether a retained message fits the limits, including all reservations. A message
+    /// that adds nothing always fits, even if the tenant is over its limit.
     fn fits_retained(&mut self, cx: &mut Context, tenant: TenantId, topic: &str, size: u64) -> bool {
         let Some(state) = cx.tenants.get_mut(tenant.0 as usize) else { return true };
         let (new, more) = state.adds(topic, size);
@@ -108,7 +108,7 @@ impl Quotas {
         !refused
     }
 
-    /// On the home shard: holds room for a retained message. Whether it does, and whether there is none.
+    /// On the home shard: reserves quota for a retained message. Returns `(held, refused)`.
     pub(super) fn hold_retained(
         &mut self,
         cx: &mut Context,
@@ -131,7 +131,7 @@ impl Quotas {
         (true, false)
     }
 
-    /// What the messages of a topic that are on their way add, now.
+    /// Recomputes a topic's reservation against the current index.
     fn recount_retaining(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
         let Some(state) = cx.tenants.get_mut(tenant.0 as usize) else { return };
         let size = self.quota_ref(tenant).and_then(|q| q.retaining.get(topic)).map_or(0, |r| r.size);
@@ -147,7 +147,7 @@ impl Quotas {
         }
     }
 
-    /// On the home shard: a retained message is in the index, or never will be.
+    /// On the home shard: releases a reservation once its message is in the index or has failed.
     pub(crate) fn unretain(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
         let Some(quota) = self.quota(tenant) else { return };
         let Some(retaining) = quota.retaining.get_mut(topic) else { return };
@@ -155,7 +155,7 @@ impl Quotas {
         self.recount_retaining(cx, tenant, topic);
     }
 
-    /// A retained message that held room was not stored.
+    /// Releases the reservation of a retained message that was not stored.
     pub(crate) fn retain_failed(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
         if cx.home(tenant) == cx.me {
             self.unretain(cx, tenant, topic);
@@ -164,14 +164,15 @@ impl Quotas {
         }
     }
 
-    /// Room that was held for a publish that did not come.
+    /// Releases a reservation that no publish used.
     pub(super) fn release_retained(&mut self, cx: &mut Context, tenant: TenantId, answered: &Answered) {
         if answered.held {
             self.retain_failed(cx, tenant, &answered.topic);
         }
     }
 
-    /// Asks the home shard about a retained publish, before it is handled; true if the answer is not there yet.
+    /// Requests quota from the home shard before a retained publish is processed. Returns true while the
+    /// response is pending.
     pub(super) fn request_retained(
         &mut self,
         cx: &mut Context,
@@ -201,7 +202,8 @@ impl Quotas {
         true
     }
 
-    /// Room for a retained publish: whether it is held until the message is stored; an error if there is none.
+    /// Acquires quota for a retained publish. Returns whether a reservation is held until the message is
+    /// stored, or an error if a limit refuses it.
     pub(crate) fn retain_room(
         &mut self,
         cx: &mut Context,
@@ -221,8 +223,8 @@ impl Quotas {
         if refused { Err(()) } else { Ok(held) }
     }
 
-    /// A will that would be one too many is delivered and not retained. It is looked at where the index is; the
-    /// home shard of a spread tenant takes the wills of other shards as they come.
+    /// Whether a will may be retained. One that exceeds the limits is delivered but not retained. Only the
+    /// home shard has the index, so wills on a spread tenant's other shards are not checked.
     pub(crate) fn may_retain_will(&mut self, cx: &mut Context, message: &Message) -> bool {
         let (tenant, size) = (message.tenant, message.size() as u64);
         !message.retain
