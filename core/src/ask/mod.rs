@@ -1,7 +1,8 @@
-//! Questions of administration to a shard, and small commands: sessions, subscriptions, retained messages, and the
-//! end of a tenant. Each is a bounded piece of work; longer ones go on from the place that the answer names.
-//! Every question names its tenant: nothing of another one can come back. Only [`Ask::DropSums`], [`Ask::Connections`]
-//! and [`Ask::Nodes`] are about all: they bring bare numbers, for administration itself.
+//! Admin queries and commands for a shard: sessions, subscriptions, retained messages and tenant deletion.
+//! Each request does a bounded amount of work; a longer task continues from the position in the response. A
+//! request names its tenant and never returns another tenant's data. Only [`Ask::DropSums`],
+//! [`Ask::Connections`] and [`Ask::Nodes`] cover all tenants; they return only numbers, for the admin layer's
+//! own use.
 
 #[doc(hidden)]
 pub mod inspect;
@@ -31,42 +32,43 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// Sessions that one question looks at, at most.
+/// Maximum number of sessions that one request examines.
 const LOOKED_AT: usize = 4096;
-/// Retained names that one question looks at, at most.
+/// Maximum number of retained topics that one request examines.
 const NAMES_LOOKED_AT: u32 = 4096;
 
-/// Which sessions are asked for; an empty one is all.
+/// Selects sessions. The default matches all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionFilter {
-    /// The client id begins so.
+    /// Matches client IDs with this prefix.
     pub client_prefix: Box<str>,
-    /// The user that owns it.
+    /// Matches sessions owned by this user.
     pub user: Option<Box<str>>,
-    /// With a connection, or without.
+    /// Matches only online (true) or offline (false) sessions.
     pub connected: Option<bool>,
 }
 
-/// A question or command.
+/// An admin query or command.
 #[derive(Clone, Debug)]
 pub enum Ask {
     #[doc(hidden)]
     Inspect(inspect::Inspection),
-    /// Nothing; the answer tells that everything before was taken in.
+    /// Does nothing. The response confirms that all earlier inputs have been handled.
     Fence,
-    /// How many clients are connected, of all tenants. Answered with [`Answer::Connections`].
+    /// Counts the connections of all tenants. Answered with [`Answer::Connections`].
     Connections,
-    /// Who shares the store. Answered with [`Answer::Nodes`]; [`Answer::Missing`]: nobody, it is this node's own.
+    /// Lists the cluster's nodes. Answered with [`Answer::Nodes`], or with [`Answer::Missing`] on a single
+    /// node.
     Nodes,
-    /// Sessions from slot `from` on. Answered with [`Answer::Sessions`].
+    /// Lists a page of sessions. Answered with [`Answer::Sessions`].
     Sessions {
-        /// Whose.
+        /// The tenant to query.
         tenant: TenantId,
-        /// Where to begin.
+        /// The session slot at which to start.
         from: u32,
-        /// At most so many.
+        /// Maximum number of sessions in the page.
         max: u32,
-        /// Which.
+        /// The sessions to include.
         filter: SessionFilter,
     },
     /// Like [`Ask::Session`], but counts the session's messages in the log: `lag` is their number, and `queued` and
@@ -74,224 +76,225 @@ pub enum Ask {
     SessionWithBacklog {
         /// The session's tenant.
         tenant: TenantId,
-        /// The client id.
+        /// The client ID.
         client: Box<str>,
     },
     /// Counts the offline sessions that are not yet taken over from departed nodes. Answered with [`Answer::Left`].
     Orphans,
-    /// One session. Answered with [`Answer::Session`].
+    /// Describes one session. Answered with [`Answer::Session`].
     Session {
-        /// Whose.
+        /// The session's tenant.
         tenant: TenantId,
-        /// The client id.
+        /// The client ID.
         client: Box<str>,
     },
-    /// The subscriptions of a session, in the order of their filters. Answered with [`Answer::Subscriptions`].
+    /// Lists a session's subscriptions in filter order. Answered with [`Answer::Subscriptions`].
     Subscriptions {
-        /// Whose.
+        /// The session's tenant.
         tenant: TenantId,
-        /// The client id.
+        /// The client ID.
         client: Box<str>,
-        /// Begin behind this filter.
+        /// Start after this filter.
         after: Option<Box<str>>,
-        /// At most so many.
+        /// Maximum number of subscriptions in the page.
         max: u32,
     },
-    /// Ends a client's connection with this reason (3.x: without a word). For the session it is an unclean end.
+    /// Disconnects a client. The session treats this as an abnormal disconnect.
     Disconnect {
-        /// Whose.
+        /// The client's tenant.
         tenant: TenantId,
-        /// The client id.
+        /// The client ID.
         client: Box<str>,
-        /// For MQTT 5 clients.
+        /// Sent to an MQTT 5 client. An MQTT 3.x connection is just closed.
         reason: Reason,
     },
-    /// Ends the session of a client that is not connected: its will goes out, as at the end of every session. The
-    /// answer comes once that is stored.
+    /// Ends an offline session, which publishes any pending will. The response follows once that is stored.
     EndSession {
-        /// Whose.
+        /// The session's tenant.
         tenant: TenantId,
-        /// The client id.
+        /// The client ID.
         client: Box<str>,
     },
-    /// Retained messages, asked on the tenant's home shard. Answered with [`Answer::Retained`].
+    /// Lists retained messages. Must be sent to the tenant's home shard. Answered with [`Answer::Retained`].
     Retained {
-        /// Whose.
+        /// The tenant to query.
         tenant: TenantId,
-        /// Which, and where to begin.
+        /// The filter and the position at which to start.
         cursor: Box<RetainedCursor>,
-        /// At most so many.
+        /// Maximum number of messages in the page.
         max: u32,
     },
-    /// Removes the retained message of a topic, as an empty retained publish does; asked on the home shard. The answer
-    /// comes once that is stored.
+    /// Removes a topic's retained message, like an empty retained publish. Must be sent to the tenant's home
+    /// shard. The response follows once that is stored.
     RemoveRetained {
-        /// Whose.
+        /// The topic's tenant.
         tenant: TenantId,
         /// The topic.
         topic: Box<str>,
     },
-    /// Counters of the tenant on this shard.
+    /// Reads the tenant's counters on this shard.
     Usage {
-        /// Whose.
+        /// The tenant to query.
         tenant: TenantId,
     },
-    /// Limits of the tenant, and what it has of them on this shard. Answered with [`Answer::Limits`].
+    /// Reads the tenant's limits and its usage on this shard. Answered with [`Answer::Limits`].
     Limits {
-        /// Whose.
+        /// The tenant to query.
         tenant: TenantId,
     },
-    /// What clients of the tenant were denied on this shard. Answered with [`Answer::Denials`].
+    /// Lists the tenant's authorization denials on this shard. Answered with [`Answer::Denials`].
     Denials {
-        /// Whose.
+        /// The tenant to query.
         tenant: TenantId,
     },
-    /// What clients of the tenant lost on this shard. Answered with [`Answer::Drops`].
+    /// Reads the tenant's drop statistics on this shard. Answered with [`Answer::Drops`].
     Drops {
-        /// Whose.
+        /// The tenant to query.
         tenant: TenantId,
     },
-    /// How many messages the clients of each tenant lost on this shard. Answered with [`Answer::DropSums`].
+    /// Counts each tenant's dropped messages on this shard. Answered with [`Answer::DropSums`].
     DropSums,
-    /// A piece of a tenant's end: disconnects clients, ends sessions without their wills, removes retained messages.
-    /// Asked again and again until nothing is left; only of a tenant whose clients are not let in any more. Answered,
-    /// once what it did is stored, with [`Answer::Left`]. When all shards have nothing left, all are asked once more:
-    /// a client of a later one may have left a retained message on an earlier one. Where nodes share the store, only what
-    /// they hold in memory ends: all that is stored under the tenant's name is removed at once when all are through.
+    /// Runs one step of a tenant's deletion: disconnects clients, ends sessions without their wills and
+    /// removes retained messages. Answered with [`Answer::Left`] once the step is stored.
+    ///
+    /// Send it only after the tenant's clients are being refused, and repeat it until nothing is left. When
+    /// all shards are empty, send it to each once more: a client on one shard may have left a retained
+    /// message on a shard that finished earlier. In a cluster it clears only memory; the tenant's stored data
+    /// is removed in one operation after all nodes have finished.
     EndTenant {
-        /// Whose.
+        /// The tenant being deleted.
         tenant: TenantId,
     },
-    /// Lets go of what is still held of a tenant that has ended: groups, interest, counters. Asked when nothing is left
-    /// of it on any node.
+    /// Frees a deleted tenant's remaining state: groups, interest and counters. Send it once nothing of the
+    /// tenant is left on any node.
     ForgetTenant {
-        /// Whose.
+        /// The deleted tenant.
         tenant: TenantId,
     },
 }
 
-/// The answer.
+/// The response to an [`Ask`].
 #[derive(Clone, Debug)]
 pub enum Answer {
     #[doc(hidden)]
     Inspected(inspect::Inspected),
-    /// It is done.
+    /// The request succeeded.
     Done,
-    /// There is none such.
+    /// The requested object does not exist.
     Missing,
-    /// Clients that are connected or on their way in.
+    /// Number of clients that are connected or connecting.
     Connections(u64),
-    /// The nodes that share the store, as far as this one was told.
+    /// The cluster's nodes, as far as this node knows.
     Nodes {
-        /// This one.
+        /// This node.
         own: NodeId,
-        /// Those that are there, this one among them.
+        /// The nodes that hold a lease, including this one.
         there: Vec<NodeId>,
     },
-    /// The client is connected, or its record is being written: not now.
+    /// Not possible now, for example because the client is connected or its record is being written.
     Busy,
-    /// The store did not take it: refused, or no answer in time.
+    /// The store refused the operation or timed out.
     Failed(CommitResult),
     /// A page of sessions, and where the next page begins.
     Sessions {
-        /// In the order of their slots.
+        /// The sessions, in slot order.
         sessions: Vec<SessionInfo>,
-        /// `None`: these were the last.
+        /// The slot at which to continue; `None` on the last page.
         next: Option<u32>,
     },
     /// One session.
     Session(Box<SessionInfo>),
     /// A page of subscriptions.
     Subscriptions {
-        /// In the order of their filters.
+        /// The subscriptions, in filter order.
         subscriptions: Vec<SubscriptionInfo>,
-        /// More follow.
+        /// Whether more subscriptions follow.
         more: bool,
     },
     /// A page of retained messages.
     Retained {
-        /// In the order of their topics.
+        /// The messages, in topic order.
         messages: Vec<Arc<Message>>,
-        /// Where the next page begins; `None`: these were the last.
+        /// Where to continue; `None` on the last page.
         next: Option<Box<RetainedCursor>>,
     },
-    /// Counters.
+    /// A tenant's counters on this shard.
     Usage(Box<TenantCounters>),
-    /// Limits, and what there is of them.
+    /// A tenant's limits, usage and limit hits on this shard.
     Limits(Box<TenantUsage>),
-    /// What was denied, in no order that matters.
+    /// A tenant's recent denials, in no particular order.
     Denials(Vec<Denied>),
-    /// What was dropped; `None`: nothing.
+    /// A tenant's drop statistics; `None` if nothing was dropped.
     Drops(Option<Box<TenantDrops>>),
-    /// Of the tenants that lost any.
+    /// The number of dropped messages of each tenant that has any.
     DropSums(Vec<(TenantId, u64)>),
-    /// What is left of an ending tenant here.
+    /// The work that remains on this shard, for example in a tenant's deletion.
     Left {
-        /// Sessions, and on the home shard retained messages.
+        /// Number of sessions, plus retained messages on the home shard.
         count: u64,
     },
 }
 
-/// What is told of a session.
+/// A snapshot of a session, for the admin API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionInfo {
-    /// The client id.
+    /// The client ID.
     pub client: Box<str>,
-    /// The user that owns it; `None` = anonymous.
+    /// The user that owns it; `None` if anonymous.
     pub user: Option<Box<str>>,
     /// Its connection, if it has one.
     pub connection: Option<ConnectionInfo>,
-    /// Since when it is away.
+    /// When it went offline.
     pub away_since: Option<Wall>,
     /// It outlives its connections.
     pub persistent: bool,
     /// Selects its backlog limits.
     pub client_type: ClientType,
-    /// Session Expiry Interval, seconds; `u32::MAX` = never.
+    /// Session Expiry Interval in seconds; `u32::MAX` means never.
     pub expiry_secs: u32,
-    /// Subscriptions.
+    /// Number of subscriptions.
     pub subscriptions: u32,
-    /// Messages that were sent and are not acknowledged.
+    /// Number of messages sent but not yet acknowledged.
     pub inflight: u32,
-    /// How many of them the client takes at once.
+    /// The limit on `inflight`.
     pub inflight_max: u16,
-    /// QoS 2 messages received and not released.
+    /// Number of QoS 2 messages received but not yet released.
     pub inbound: u32,
-    /// Messages that wait in memory.
+    /// Number of messages queued in memory.
     pub queued: u32,
-    /// Their bytes.
+    /// Size of the queued messages, in bytes.
     pub queued_bytes: u64,
-    /// It reads from the log: this many entries of the node's log, of all tenants, lie between it and the newest.
+    /// If it is reading from the log, its distance from the head. This counts the log entries of all tenants.
     pub lag: Option<u64>,
     /// It has a will.
     pub will: bool,
-    /// How often it was connected.
+    /// Increases with each connection.
     pub epoch: u64,
     /// How its last connection on this node ended.
     pub last_disconnect: Option<Disconnected>,
 }
 
-/// What is told of a connection.
+/// A snapshot of a connection, for the admin API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionInfo {
-    /// The driver's handle, by which it knows the address.
+    /// The driver's handle, with which it can look up the address.
     pub id: ConnId,
     /// Protocol version.
     pub version: Version,
-    /// Keep alive, seconds; 0 = none.
+    /// Keep alive in seconds; 0 if disabled.
     pub keep_alive: u32,
-    /// Its CONNECT was admitted then.
+    /// When its CONNECT was admitted.
     pub since: Wall,
-    /// When what it proved itself with ends.
+    /// When its credential expires.
     pub expires: Option<Wall>,
-    /// Bytes that wait for its socket.
+    /// Pending output, in bytes.
     pub out_bytes: u64,
 }
 
-/// What is told of a subscription.
+/// A snapshot of a subscription, for the admin API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscriptionInfo {
-    /// As the client wrote it.
+    /// The filter as the client sent it.
     pub filter: Box<str>,
     /// Its options.
     pub options: SubOptions,
@@ -383,12 +386,12 @@ impl Shard {
         }
     }
 
-    /// Commits what was asked for; the answer follows the store's.
+    /// Commits the writes of an admin request. The response is sent when the commit completes.
     pub(crate) fn commit_asked(&mut self, token: u64, then: Asked, writes: Vec<Write>) {
         self.cx.commit(Op::Asked { token, then }, writes, Durability::Synced);
     }
 
-    /// What was asked for is stored (or not).
+    /// Responds to an admin request whose commit has completed.
     pub(crate) fn asked_stored(&mut self, token: u64, then: Asked, result: &CommitResult) {
         let answer = match (result, then) {
             (CommitResult::Done { .. }, Asked::Once) => Answer::Done,
@@ -436,11 +439,11 @@ impl Shard {
     }
 }
 
-/// What follows once something that was asked for is stored.
+/// Selects the response to an admin request once its commit succeeds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Asked {
-    /// It is done.
+    /// The request is complete.
     Once,
-    /// A piece of this tenant's end is done.
+    /// One step of this tenant's deletion is complete.
     Tenant(TenantId),
 }

@@ -1,4 +1,4 @@
-//! The reading questions.
+//! Read-only admin queries.
 
 use crate::ask::{
     Answer, ConnectionInfo, LOOKED_AT, NAMES_LOOKED_AT, SessionFilter, SessionInfo, SubscriptionInfo,
@@ -22,7 +22,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{Bound, ControlFlow};
 
-/// Payload bytes in one page of retained messages, about.
+/// Approximate limit on the payload bytes in one page of retained messages.
 const PAGE_BYTES: usize = 1 << 20;
 
 impl SessionFilter {

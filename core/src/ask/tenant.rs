@@ -1,6 +1,7 @@
-//! The end of a tenant, in pieces: its clients are told, its sessions end without their wills, its retained messages
-//! are removed, and then nothing of it is held. Nodes that share a store leave the store to whoever leads the end: all that
-//! lies there under the tenant's name goes in one piece, also what nodes have left that are gone.
+//! Deletes a tenant in steps: disconnects its clients, ends its sessions without their wills, removes its
+//! retained messages and frees its state. In a cluster, shards leave the store to the node that coordinates
+//! the deletion. It removes everything under the tenant's name at once, including the records of departed
+//! nodes.
 
 use crate::ask::Asked;
 use crate::codec::Reason;
@@ -13,9 +14,9 @@ use crate::store::port::{Append, Expect, Write};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Sessions that one piece ends.
+/// Maximum number of sessions ended per step.
 const SESSIONS: usize = 256;
-/// Retained messages that one piece removes.
+/// Maximum number of retained messages removed per step.
 const TOPICS: usize = 1024;
 
 /// The append that removes a retained message [MQTT-3.3.1-6].
@@ -34,9 +35,10 @@ pub(super) fn burial(tenant: TenantId, topic: &str) -> Append {
 }
 
 impl Shard {
-    /// A piece of the end. It begins once all that this shard was told of is in force, so that a retained message on
-    /// its way is seen; and it always commits something, behind everything that the tenant's clients here have given
-    /// to the store: when it is answered, the home shard was told of all that.
+    /// Runs one step of the deletion. It waits until this shard has applied all announced commits, so that it
+    /// sees retained messages in transit. It always commits something, ordered after all commits of the
+    /// tenant's clients on this shard. By the time of the response, the home shard has therefore been
+    /// notified of those.
     pub(crate) fn end_tenant(&mut self, token: u64, tenant: TenantId) {
         if self.commits.delivered < self.commits.announced {
             self.commits.asked.push((self.commits.announced, token, tenant));
@@ -62,17 +64,18 @@ impl Shard {
         let mut writes = Vec::new();
         for id in ids {
             let Some(session) = self.cx.plane.session(id) else { continue };
-            // A will of a tenant that is no more is nobody's.
+            // A deleted tenant's wills are discarded.
             session.will = None;
             let (conn, waiting) = (session.conn, session.waiting.take());
             if let Some((waiting, _)) = waiting {
-                // A CONNACK has no 0x98.
+                // 0x98 (Administrative action) is not valid in a CONNACK.
                 self.refuse_admission(waiting, Reason::NOT_AUTHORIZED);
             }
             if let Some(conn) = conn {
                 self.disconnect(conn, Reason::ADMINISTRATIVE_ACTION);
             }
-            // It may have ended with its connection; or its record is being written, and the next piece ends it.
+            // The session may have ended with its connection. If its record is being written, the next step
+            // ends it.
             if self.cx.plane.session(id).is_some_and(|s| !s.busy && s.conn.is_none()) {
                 writes.extend(self.end_session_writes(id));
             }
@@ -90,7 +93,7 @@ impl Shard {
         let mut writes = Vec::new();
         for topic in topics {
             if topic.starts_with('$') {
-                // The broker's own are in no store.
+                // The broker's own topics are not stored.
                 state.retained.remove(&topic);
             } else {
                 writes.push(Write::Append(burial(tenant, &topic)));
