@@ -1,7 +1,7 @@
-//! Bringing a session here from the store: for its client that connects here, or because the node that had it is gone.
+//! Takes a session over from the store, because its client has connected here or its node has departed.
 //!
-//! The record is read and written again under this node's name, on condition that it is the one that was read. From
-//! then on the former owner can write nothing of the session, so what is read next is all there is.
+//! The record is read and then rewritten with this node as the owner, conditional on the revision that was
+//! read. The previous owner can then no longer write, so a second read returns the session's final state.
 
 use crate::cluster::ClientKey;
 use crate::codec::{Connect, Reason};
@@ -20,27 +20,27 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A session on its way here.
+/// A session takeover in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Bringing {
-    /// The connection that wants it.
+    /// The connection that is waiting for the session.
     waiting: Option<(ConnId, Box<Admission>)>,
-    /// The record is ours, as of this revision.
+    /// The revision at which this node claimed the record.
     claimed: Option<Seq>,
-    /// The store is asked.
+    /// A store operation is in flight.
     asked: bool,
-    /// The client was connected to the other node until now, or just before.
+    /// The client was connected to the other node until now or very recently.
     moves: bool,
 }
 
 crate::field::fields! { Bringing { waiting, claimed, asked, moves } }
 
-/// Time that nodes take to tell each other how many connections a tenant has, ms.
+/// Time for a change in a tenant's connection count to reach the other nodes, in ms.
 const JUST_MS: u64 = 500;
 
 impl Shard {
-    /// A CONNECT was admitted. Whether its session is somewhere is known for sure once this shard has seen all that was
-    /// written before.
+    /// Locates the session for an admitted CONNECT. In a cluster, the owner is certain only once this shard
+    /// has seen all earlier writes.
     pub(crate) fn arrive(&mut self, id: ConnId, admission: Box<Admission>) {
         // If the barrier fails, the CONNECT is still newer than everything this shard has seen.
         let seen = self.cx.plane.head.get(crate::shard::EMBEDDED);
@@ -68,7 +68,8 @@ impl Shard {
         }
     }
 
-    /// The barrier was passed; `None`: the store cannot tell, and what this node knows has to do.
+    /// Continues a CONNECT after its read barrier. If `found` is `None`, the read failed and only local
+    /// knowledge is available.
     pub(crate) fn arrived(&mut self, id: ConnId, admission: Box<Admission>, found: Option<(Seq, bool)>) {
         let (at, stored) = found.unzip();
         if !self.still_connecting(id) {
@@ -79,7 +80,7 @@ impl Shard {
             return;
         }
         let client: ClientKey = (admission.identity.tenant, Box::from(&*admission.client_id));
-        // It may have come here while this waited.
+        // The session may have moved here during the read.
         let owned = self.is_owned(&client);
         if let (Some(conn), Some(at)) = (self.cx.plane.conn(id), at) {
             conn.arrived = at;
@@ -102,8 +103,8 @@ impl Shard {
         self.choose(id, &admission);
     }
 
-    /// A CONNECT at a node that is cut off. Only a session that nobody keeps can begin here. All others hear so at once, and
-    /// find what they want at another node sooner.
+    /// Handles a CONNECT while this node is cut off from the store. Only a session that needs no storage can
+    /// start. Other clients are refused immediately, so that they try another node sooner.
     fn arrive_alone(&mut self, id: ConnId, admission: &Admission) {
         let tenant = admission.identity.tenant;
         let client: ClientKey = (tenant, Box::from(&*admission.client_id));
@@ -129,14 +130,14 @@ impl Shard {
         }
     }
 
-    /// Whether a client's session is here, under a record of this node.
+    /// Whether a client's session is on this shard and has a stored record.
     fn is_owned(&mut self, client: &ClientKey) -> bool {
         let here = self.cx.session_of(client).and_then(|id| self.cx.plane.session(id));
         here.is_some_and(|s| s.stored.revision.is_some())
     }
 
     fn choose(&mut self, id: ConnId, admission: &Admission) {
-        // Its tenant may have ended while this waited for the store.
+        // The tenant may have been deleted while the CONNECT waited for the store.
         if self.still_connecting(id) && !self.cx.serves(admission.identity.tenant) {
             self.refuse_admission(id, Reason::NOT_AUTHORIZED);
             return;
@@ -146,7 +147,8 @@ impl Shard {
         }
     }
 
-    /// Sees to it that a client's session comes here, if there is one that nobody has, or a connection wants it.
+    /// Starts taking over a client's session. It is claimed only if it is orphaned or a connection is waiting
+    /// for it.
     pub(crate) fn bring(&mut self, client: ClientKey, waiting: Option<(ConnId, Box<Admission>)>) {
         let Some(cluster) = &mut self.cluster else { return };
         let bringing = cluster.bringing.entry(client.clone()).or_default();
@@ -154,7 +156,7 @@ impl Shard {
         if let Some(waiting) = waiting
             && let Some((loser, _)) = bringing.waiting.replace(waiting)
         {
-            // The last to ask waits; whoever waited before has lost to it.
+            // Only the latest CONNECT waits; it displaces an earlier one.
             self.refuse_admission(loser, Reason::SERVER_BUSY);
         }
         if begins {
@@ -162,14 +164,14 @@ impl Shard {
         }
     }
 
-    /// The same in a moment: what the store holds of it is not known now.
+    /// Like `bring`, after a short delay. Used when the session's stored state is uncertain.
     pub(crate) fn bring_later(&mut self, client: ClientKey) {
         let Some(cluster) = &mut self.cluster else { return };
         cluster.bringing.entry(client).or_default();
         self.cx.arm_retry();
     }
 
-    /// What has to be tried again.
+    /// Retries failed group elections and session takeovers.
     pub(crate) fn bring_due(&mut self) {
         self.groups.retry_elections(&mut self.cx);
         let Some(cluster) = &mut self.cluster else { return };
@@ -180,7 +182,8 @@ impl Shard {
         }
     }
 
-    /// Nothing of a tenant that ends comes here any more. What the store is asked for just now is dropped when it answers.
+    /// Cancels the takeovers of a tenant that is being deleted. Those with an operation in flight end when it
+    /// completes.
     pub(crate) fn bring_none(&mut self, tenant: TenantId) {
         let idle = self.cluster.iter().flat_map(|c| &c.bringing);
         let idle = idle.filter(|(client, bringing)| client.0 == tenant && !bringing.asked);
@@ -205,7 +208,7 @@ impl Shard {
         self.cluster.as_mut()?.bringing.get_mut(client)
     }
 
-    /// What the store holds of the client.
+    /// Handles the result of reading a client's records.
     pub(crate) fn brought(&mut self, client: ClientKey, result: ReadResult) {
         let Some(bringing) = self.bringing(&client) else { return };
         bringing.asked = false;
@@ -250,7 +253,7 @@ impl Shard {
                 let id = self.rebuild_from(&client, records, claimed);
                 self.bring_ended(&client, id);
             }
-            // Somebody else was faster.
+            // Another writer changed the record after the claim.
             (Some((value, revision)), Some(_)) => {
                 if let Some(bringing) = self.bringing(&client) {
                     bringing.claimed = None;
@@ -260,11 +263,12 @@ impl Shard {
         }
     }
 
-    /// A session of the client came to be here while the store was asked. True if it goes, for the one in the store.
+    /// Resolves the conflict with a local session that was created during the read. Returns true if it yields
+    /// to the stored one.
     fn makes_way(&mut self, client: &ClientKey, id: SessionId) -> bool {
         let here = self.cx.plane.session(id).map(|s| (s.busy, s.stored.revision.is_some()));
         match here {
-            // A CONNECT is with the store, and one of the two will be refused there: after that it is clear.
+            // A CONNECT is being stored. The store will refuse either it or the claim, so retry afterwards.
             Some((true, _)) => {
                 self.cx.arm_retry();
                 false
@@ -281,7 +285,7 @@ impl Shard {
         }
     }
 
-    /// Writes the record under this node's name.
+    /// Rewrites the session record with this node as its owner.
     fn claim(&mut self, client: ClientKey, key: Key, value: &Bytes, revision: Seq) {
         let (wall, shard) = (self.cx.plane.now.wall, self.cx.me.0);
         let Some(me) = self.cx.node() else { return };
@@ -299,11 +303,11 @@ impl Shard {
         }
         let wanted = self.bringing(&client).is_some_and(|b| b.waiting.is_some());
         if !wanted && record.node != me && !self.inherits(&client, record.node) {
-            // It is in good hands.
+            // Another node owns the session or will inherit it.
             self.bring_ended(&client, None);
             return;
         }
-        // Its client was sent here, and maybe faster than the word that it left there.
+        // A redirected client can arrive before its old node has recorded the disconnect.
         record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
         let previous =
             key.split().filter(|_| self.cx.is_partitioned() && record.node != me).map(|(_, tenant, name)| {
@@ -316,14 +320,14 @@ impl Shard {
         let put = Write::Put { key, value: record.encode(), expect: Expect::Revision(revision) };
         if let Some(bringing) = self.bringing(&client) {
             bringing.asked = true;
-            // A wall clock that was set back tells nothing.
+            // If the wall clock was set back, the time offline is unknown.
             bringing.moves = wall >= away_since && wall.millis_since(away_since) < JUST_MS;
         }
         let class = self.cx.class();
         self.cx.commit(Op::Bring { client }, previous.into_iter().chain([put]).collect(), class);
     }
 
-    /// The record is ours, or not.
+    /// Handles the result of claiming a session record.
     pub(crate) fn claimed(&mut self, client: ClientKey, result: &CommitResult) {
         let Some(bringing) = self.bringing(&client) else { return };
         bringing.asked = false;
@@ -337,7 +341,7 @@ impl Shard {
         }
     }
 
-    /// The store is in trouble: the client hears so, and what began is finished when it can be.
+    /// Refuses the waiting client after a store failure, and schedules a retry of the takeover.
     fn bring_failed(&mut self, client: &ClientKey) {
         let waiting = self.bringing(client).and_then(|b| b.waiting.take());
         if let Some((conn, _)) = waiting {
@@ -353,7 +357,7 @@ impl Shard {
         }
     }
 
-    /// The session is here (`id`), or there is none to be brought.
+    /// Finishes a takeover. `id` is the loaded session, or `None` if there was none to load.
     fn bring_ended(&mut self, client: &ClientKey, id: Option<SessionId>) {
         let Some(cluster) = &mut self.cluster else { return };
         let bringing = cluster.bringing.remove(client);
@@ -384,15 +388,15 @@ impl Shard {
         }
     }
 
-    /// A session was brought here for a connection. If that was refused, the session is away, and here from now on.
+    /// Treats a session as offline on this node if the connection for which it was loaded was refused.
     pub(crate) fn brought_for(&mut self, id: SessionId) {
         if self.cx.plane.session(id).is_some_and(|s| s.conn.is_none() && !s.busy) {
             self.after_restart(id);
         }
     }
 
-    /// A write of a session's record had no answer, or met another: what the store holds of the session is found out
-    /// by reading it. Its connection, if it has one, ends.
+    /// Drops a session and reloads it from the store, after a write of its record timed out or conflicted.
+    /// Closes its connection, if it has one.
     pub(crate) fn doubt_session(&mut self, id: SessionId) {
         let Some(client) = self.cx.client_of(id) else { return };
         self.bring_later(client);

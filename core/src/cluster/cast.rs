@@ -1,5 +1,5 @@
-//! What nodes tell each other besides the store's records: at most once, to all that are there. Nothing that was promised
-//! depends on it.
+//! Broadcasts between nodes, outside the store. They reach all live nodes at most once, so no guarantee
+//! depends on them.
 
 use crate::ids::TenantId;
 use crate::message::Message;
@@ -9,22 +9,23 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// A message to all other nodes. The driver gives it to every shard of each.
+/// A broadcast to all other nodes. The driver passes it to each of their shards.
 #[derive(Clone, Debug)]
 pub enum Cast {
-    /// An unlogged message (QoS 0) for whoever matches.
+    /// An unlogged (QoS 0) message for all matching subscribers.
     Route(Arc<Message>),
-    /// A client is connected here with a session that is in no store: whoever has it from before lets it go.
+    /// A client with an unstored session has connected to the sender. A node with an older session for it
+    /// drops that session.
     Claim {
-        /// Whose.
+        /// The client's tenant.
         tenant: TenantId,
-        /// Its client id.
+        /// The client ID.
         client: Box<str>,
         /// The user that owns the session.
         principal: Option<Box<str>>,
-        /// Where its CONNECT stands in the store's order.
+        /// The position of its CONNECT in the store's order.
         at: Seq,
     },
-    /// What the clients of tenants use on the sender, for limits that hold for all nodes together.
+    /// Tenant usage on the sender, for cluster-wide limits.
     Used(Vec<(TenantId, Used)>),
 }

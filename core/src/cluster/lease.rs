@@ -28,11 +28,11 @@ use bytes::Bytes;
 
 /// Format of a node's record.
 const FORMAT: u8 = 1;
-/// Behind it: the node sends its clients to others.
+/// The flag after the format byte that marks a draining node.
 const LEAVING: u8 = 1;
-/// Sessions that a shard takes over at a time.
+/// Maximum number of concurrent session takeovers per shard.
 const AT_ONCE: usize = 128;
-/// How often it looks for more, ms.
+/// Interval between checks for sessions to take over, in ms.
 const TAKE_MS: u64 = 100;
 /// The same interval while there is nothing to take over before a grace period ends.
 const IDLE_MS: u64 = 1000;
@@ -58,7 +58,7 @@ impl Shard {
         }
     }
 
-    /// The shard that speaks for the node.
+    /// Whether this shard renews the node's lease.
     fn speaks(&self) -> bool {
         self.cx.is_clustered() && self.cx.me == ShardIx(0)
     }
@@ -181,7 +181,7 @@ impl Shard {
         }
     }
 
-    /// Takes over sessions of nodes that are gone.
+    /// Takes over the sessions of departed nodes that are due.
     pub(crate) fn inherit_due(&mut self) {
         self.read_owned();
         let now = self.cx.plane.now.mono;
@@ -203,7 +203,7 @@ impl Shard {
             .take(room)
             .map(|(client, _)| client.clone())
             .collect();
-        // Of whom nobody has anything left there is nothing to wait for.
+        // A departure can end once the node owns no more sessions.
         let owners: alloc::collections::BTreeSet<NodeId> =
             cluster.elsewhere.values().map(|e| e.owner).chain(cluster.sweeps.owners()).collect();
         let Some(membership) = &mut self.cx.membership else { return };

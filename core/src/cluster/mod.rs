@@ -1,10 +1,11 @@
-//! What a shard knows of the other nodes that share its store: who owns which session, who is there, how far their idle
-//! sessions have come. All of it comes from the store's one order of records, which every node follows, so nobody has to
-//! be asked and all agree (docs/adr/0005).
+//! A shard's view of the other nodes in its cluster: which are live, which own each session, and their
+//! watermarks. All of it is derived from the store's total order of records, which every node follows, so the
+//! nodes agree without querying each other (docs/adr/0005).
 //!
-//! A session is on one node at a time. Its client may come back to any: that node writes the session's record under
-//! its own name, on condition that nobody else did meanwhile, and reads the rest ([`bring`]). The former owner sees the
-//! record go by and lets go. Whatever it had under way is refused, since every write of a session depends on its record.
+//! One node owns a session at a time, but its client can reconnect to any node. That node claims the session
+//! with a conditional write of its record, and then reads the rest ([`bring`]). The previous owner sees the
+//! new record and drops the session. Its writes in flight are refused, because they are conditional on the
+//! old record.
 
 use crate::cluster::membership::Membership;
 use crate::shard::ops::Op;
@@ -49,19 +50,19 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// How a node takes part.
+/// A node's cluster settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// This node.
+    /// This node's ID.
     pub node: NodeId,
-    /// A node that was not heard of for so long is gone, ms.
+    /// A node that has not renewed its lease for this many ms is considered dead.
     pub lease_ms: u64,
-    /// How long the sessions of a node that is gone wait for it or their clients, before another takes them over and sends
-    /// their wills, ms.
+    /// How long a dead node's sessions wait for it or their clients to return, in ms. Another node then takes
+    /// them over and publishes their wills.
     pub grace_ms: u64,
 }
 
-/// Watermarks of one shard's life that are remembered: one a second is written.
+/// Number of watermarks kept per shard run. About one is written per second.
 const MARKS_KEPT: usize = 64;
 
 /// A session that another node owns.
@@ -100,13 +101,13 @@ impl Cluster {
         self.bringing.keys()
     }
 
-    /// The last watermark of a shard's run that was written before `seq`: a later one may have passed messages that came
-    /// when the session was no longer there.
+    /// The last watermark of a shard's run that was written before `seq`. A later one may cover messages that
+    /// arrived after the session had left that shard.
     pub fn mark_before(&self, run: u64, seq: Seq) -> Option<&Position> {
         self.marks.get(&run)?.iter().rev().find(|(at, _)| *at < seq).map(|(_, position)| position)
     }
 
-    /// A tenant has ended on all nodes.
+    /// Drops the state of a tenant that has been deleted on all nodes.
     pub fn forget_tenant(&mut self, tenant: TenantId) {
         self.elsewhere.retain(|client, _| client.0 != tenant);
         self.bringing.retain(|client, _| client.0 != tenant);
@@ -122,7 +123,7 @@ impl Cluster {
 }
 
 impl Shard {
-    /// A shared record was written, here or on another node.
+    /// Applies a shared record that this or another node has committed.
     pub(crate) fn record_seen(&mut self, record: &CommittedRecord) {
         let Some((space, tenant, rest)) = record.key.split() else { return };
         match space {
@@ -236,7 +237,7 @@ impl Shard {
         }
     }
 
-    /// A session's record says who owns it; `None` = the session ended.
+    /// Handles a change of a session's record. `owner` is `None` if the session ended.
     fn owner_seen(&mut self, client: ClientKey, owner: Option<Elsewhere>, seq: Seq) {
         let me = self.cx.node();
         self.groups.settle_orphans(&mut self.cx, &client, owner.map(|session| session.uid));
@@ -248,13 +249,15 @@ impl Shard {
             }
             let (ours, brings) = (owner.is_some(), cluster.bringing.contains_key(&client));
             match here.and_then(|id| self.cx.plane.session(id)) {
-                // A write that was given up came late: the session is this node's, and nobody here knows it.
+                // A write that timed out was applied after all: this node owns the session but has not loaded
+                // it.
                 None if ours && !brings => self.bring_later(client),
-                // The same, and its client has come again meanwhile: the record goes when this session ends.
+                // As above, but the client has reconnected since. Adopt the revision, so that the record is
+                // deleted when this session ends.
                 Some(session) if ours && !session.busy && session.stored.revision.is_none() => {
                     session.stored.revision = Some(seq);
                 }
-                // Another node took it and ended it, and of the two writes only the last was heard.
+                // Another node took the session over and ended it, and only the second write was seen.
                 Some(session)
                     if !ours
                         && !session.busy
@@ -265,7 +268,7 @@ impl Shard {
                         self.lose_session(id);
                     }
                 }
-                // The record is gone: nothing is left for the end of this session to remove.
+                // The record is deleted, so this session has nothing to remove when it ends.
                 Some(session) if !ours && !session.busy && !session.persistent => {
                     session.stored.revision = session.stored.revision.filter(|revision| *revision > seq);
                 }
@@ -273,13 +276,13 @@ impl Shard {
             }
             return;
         };
-        // While a CONNECT is with the store, its answer will tell.
+        // If a CONNECT is being stored, its result decides the ownership.
         let connects = |s: &crate::session::Session| s.busy && s.conn.is_some();
         let known = here
             .and_then(|id| self.cx.plane.session(id))
             .map(|s| (s.stored.revision, s.stored.since, connects(s)));
         if known.is_some_and(|(revision, since, _)| revision.unwrap_or(since) > seq) {
-            // It came here after that.
+            // The local session is newer than this record.
             return;
         }
         if let Some(cluster) = &mut self.cluster {
@@ -309,7 +312,7 @@ impl Shard {
         }
     }
 
-    /// A session is another node's: it goes from here without a trace in the store, and without its will.
+    /// Drops a session that another node owns, without writing to the store or publishing its will.
     pub(crate) fn lose_session(&mut self, id: SessionId) {
         let Some(session) = self.cx.plane.session(id) else { return };
         session.will = None;
@@ -319,7 +322,7 @@ impl Shard {
         session.busy = false;
         let mut groups = Vec::new();
         if session.persistent {
-            // It goes on elsewhere, and is a member of its groups from there.
+            // The session continues on the other node and keeps its group memberships.
             groups.extend(session.subscriptions.values_mut().filter_map(|s| s.group.take()));
         }
         let (persistent, uid, conn) = (session.persistent, session.uid, session.conn);
@@ -335,11 +338,12 @@ impl Shard {
         if persistent {
             sharing::return_unsent(&mut self.cx, id, Settled::Unsure);
         }
-        // Unless it ended with its connection.
+        // Does nothing if the session already ended with its connection.
         let writes = self.end_session_writes(id);
         debug_assert!(writes.is_empty(), "nothing of it is ours to write");
         if persistent {
-            // Nor does it leave a group that it was joining: its place there is the other node's now.
+            // It does not leave the groups that it was joining either. Those memberships now belong to the
+            // other node.
 
             let group = GroupRef { leader: self.cx.me, idx: 0, generation: 0 };
             for token in self.groups.pending_joins(id) {
@@ -354,7 +358,8 @@ impl Shard {
         }
     }
 
-    /// A session's record was written here, as `last`. False if another node has written it since: it is gone then.
+    /// Checks ownership after this node wrote a session's record at revision `last`. If another node has
+    /// written it since, drops the session and returns false.
     pub(crate) fn still_owned(&mut self, id: SessionId, last: Seq) -> bool {
         let Some(client) = self.cx.client_of(id) else { return true };
         let Some(cluster) = &mut self.cluster else { return true };
@@ -383,12 +388,13 @@ impl Shard {
         true
     }
 
-    /// A connection that was admitted and waits for its session.
+    /// Whether a connection is admitted and still waiting for its session.
     pub(crate) fn still_connecting(&mut self, id: ConnId) -> bool {
         self.cx.plane.conn(id).is_some_and(|c| c.phase == crate::conn::Phase::Connecting)
     }
 
-    /// A session that no record tells of is online: other nodes must not have its client too.
+    /// Broadcasts that a client without a stored session is online here, so that other nodes drop their
+    /// connection for it.
     pub(crate) fn claim_client(&mut self, id: SessionId) {
         let Some(session) = self.cx.plane.session(id).filter(|s| s.stored.revision.is_none()) else { return };
         let (tenant, client, at) = (session.mount.tenant(), session.client_id.clone(), session.stored.since);
@@ -399,7 +405,7 @@ impl Shard {
         }
     }
 
-    /// Another node has said something.
+    /// Handles a broadcast from another node.
     pub(crate) fn cast_heard(&mut self, from: NodeId, cast: Cast) {
         match cast {
             Cast::Route(message) => self.routed(message),
@@ -412,12 +418,13 @@ impl Shard {
                 };
                 let online: Option<ConnId> = session.conn;
                 let is_older = (session.stored.since, me) < (at, from);
-                // Only the user that owns a session may take it over (MQTT 5, 5.4.2): of two users the later one goes.
+                // Only the user that owns a session may take it over (MQTT 5, 5.4.2). If the users differ,
+                // the later connection loses.
                 let is_taken_over = is_older == (session.principal == principal);
                 if is_taken_over {
                     self.lose_session(id);
                 } else if online.is_some() {
-                    // It did not hear of ours.
+                    // The other node missed this node's claim, so repeat it.
                     self.claim_client(id);
                 }
             }

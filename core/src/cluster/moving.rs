@@ -1,5 +1,6 @@
-//! Moving a node's clients to other nodes, before it stops. The others hear of it by the node's record before the first
-//! client is told: a session that comes from there was sent away, so its will waits as for a node that is gone.
+//! Redirects a node's clients to other nodes before it stops. The node's lease announces this before the
+//! first client is disconnected. Other nodes therefore know that such a client was redirected, and hold its
+//! will back as after a node failure.
 
 use crate::codec::{Property, PropsBuf};
 use crate::conn::Phase;
@@ -12,27 +13,28 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// How often a piece of the clients is moved, ms.
+/// Interval between batches of redirected clients, in ms.
 pub(super) const MOVE_MS: u64 = 50;
 
-/// An order to move the clients of this node to others, and to let none in.
+/// A request to redirect this node's clients to other nodes and to refuse new ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveOrder {
-    /// Their connections are ended evenly over so long, ms.
+    /// The disconnects are spread evenly over this many ms.
     pub within_ms: u64,
-    /// Addresses of other nodes: each MQTT 5 client is told one of them (Server Reference). May be empty.
+    /// Addresses of other nodes. Each MQTT 5 client receives one as its Server Reference. May be empty.
     pub references: Arc<[Box<str>]>,
 }
 
-/// How far it is.
+/// The progress of a drain.
 #[derive(Debug, Default)]
 pub(crate) struct Moving {
     order: Option<MoveOrder>,
-    /// When the first could be moved, and how many there were. `None`: other nodes do not know yet.
+    /// When the drain started, and the number of connections at that time. `None` until the lease has
+    /// announced it.
     begun: Option<(Mono, u64)>,
     moved: u64,
 
-    /// Counts the references that were told.
+    /// Number of Server References sent, for round-robin selection.
     told: usize,
 }
 
@@ -43,7 +45,7 @@ impl Moving {
         (self.order, self.begun) = (order, None);
     }
 
-    /// Whether clients go elsewhere.
+    /// Whether clients are being redirected.
     pub fn is_on(&self) -> bool {
         self.order.is_some()
     }
@@ -73,7 +75,7 @@ impl Moving {
         Some(ids)
     }
 
-    /// Where the next client is sent: one node after the other.
+    /// The Server Reference for the next client, chosen round-robin.
     pub(super) fn next_reference(&mut self, cx: &mut Context) -> PropsBuf {
         let mut props = PropsBuf::new();
 
@@ -96,7 +98,8 @@ impl Session {
         away.is_some_and(|away| away.left_of(hold_secs, now) > 0)
     }
 
-    /// Milliseconds that are left of `secs` seconds of absence, after which its will goes out or it ends.
+    /// Milliseconds until the session has been offline for `secs` seconds. A redirected client with a will
+    /// gets at least `hold_secs`.
     pub fn absence_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
         let secs = if self.moved && self.will.is_some() { secs.max(hold_secs) } else { secs };
         self.away.map_or(0, |away| away.left_of(secs, now))

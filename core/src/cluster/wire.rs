@@ -1,4 +1,5 @@
-//! Mail between nodes as bytes. Tenants travel by name, since their numbers are a node's own; the first byte is the format.
+//! The wire format of inter-node messages. The first byte is the format version. Tenants are sent by name,
+//! because their IDs are local to a node.
 
 use crate::cluster::cast::Cast;
 use crate::cluster::mail::Letter;
@@ -16,23 +17,23 @@ use alloc::vec::Vec;
 
 const FORMAT: u8 = 1;
 
-/// What one node sends to others.
+/// An inter-node message.
 #[derive(Clone, Debug)]
 pub enum Mail {
-    /// To all.
+    /// A broadcast to all other nodes.
     Cast(Cast),
-    /// To one shard of one.
+    /// A sequenced message to one shard of one node.
     Letter {
         /// The sending shard.
         from: ShardIx,
         /// The receiving shard.
         to: ShardIx,
-        /// What it says.
+        /// The message with its link header.
         letter: Letter,
     },
 }
 
-/// The bytes of a node's mail; `None` if it is about a tenant that is no more.
+/// Encodes a message from `node`. `None` if its tenant has been removed.
 #[must_use]
 pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>> {
     let mut out = Out::default();
@@ -54,7 +55,7 @@ pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>>
         Mail::Cast(Cast::Used(told)) => {
             out.u8(3);
             for (tenant, used) in told {
-                // Its tenant may have ended meanwhile.
+                // The tenant may have been deleted meanwhile.
                 let Some(name) = registry.name(*tenant) else { continue };
                 out.bytes(name.as_bytes());
                 used.counted.iter().chain(&used.rates).for_each(|n| out.u64(*n));
@@ -80,8 +81,8 @@ pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>>
     Some(out.0)
 }
 
-/// Reads mail, and whose it is; `None` if it makes no sense to this version, or is about a tenant that this node does not
-/// serve.
+/// Decodes a message and its sender. `None` if it is malformed, has an unknown format or refers to a tenant
+/// that this node does not serve.
 #[must_use]
 pub fn decode(raw: &[u8], registry: &Registry) -> Option<(NodeId, Mail)> {
     let mut input = In(raw);
@@ -116,7 +117,7 @@ pub fn decode(raw: &[u8], registry: &Registry) -> Option<(NodeId, Mail)> {
                 for n in used.counted.iter_mut().chain(&mut used.rates) {
                     *n = input.u64()?;
                 }
-                // A tenant that is new there may not be known here yet.
+                // This node may not know a new tenant yet.
                 told.extend(registry.id(name).map(|tenant| (tenant, used)));
             }
             Mail::Cast(Cast::Used(told))
@@ -181,7 +182,7 @@ fn group(input: &mut In<'_>) -> Option<GroupRef> {
     Some(GroupRef { leader: ShardIx(input.u16()?), idx: input.u32()?, generation: input.u32()? })
 }
 
-/// Only what a group's leader and members tell each other leaves a node.
+/// Only messages between a group's leader and its members can be sent to another node.
 fn put_msg(out: &mut Out, msg: &PeerMsg, registry: &Registry) -> Option<()> {
     match msg {
         PeerMsg::GroupJoin(join) => {
@@ -406,7 +407,7 @@ mod tests {
             assert_eq!((node, format!("{back:?}")), (NodeId(8), format!("{mail:?}")));
             for end in 0..raw.len() {
                 if let Some((_, part)) = decode(&raw[..end], &registry) {
-                    // A letter without its message says what was heard.
+                    // Without its payload, it is a valid bare acknowledgement.
                     assert!(
                         matches!(part, Mail::Letter { letter: Letter { msg: None, .. }, .. }),
                         "{part:?}"
