@@ -1,6 +1,6 @@
-//! The drop ledger: every message that somebody may have expected and did not get, by tenant. Totals by reason and QoS
-//! are exact; who lost what is kept by reason, client and topic in bounded memory, and in a flood of drops a sample of
-//! it. So a drop costs little, and a loud topic cannot hide a rare one.
+//! Drop statistics per tenant. Totals by reason and QoS are exact. Details by reason, client and topic use
+//! bounded memory, and are sampled at high drop rates. A drop is therefore cheap, and a noisy topic cannot
+//! hide a rare one.
 
 use super::{Counters, DROPS, Drop};
 use crate::ids::TenantId;
@@ -11,26 +11,26 @@ use crate::time::{Now, Wall};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Entries that a shard keeps of a tenant.
+/// Maximum number of entries per tenant on one shard.
 const ENTRIES: usize = 64;
-/// Drops of a tenant for one reason within a second that are all looked at; of more, one in [`SAMPLED`] is.
+/// Drops per tenant, reason and second that are all recorded in detail. Beyond that, one in [`SAMPLED`] is.
 const LOOKED_AT: u32 = 1000;
-/// On average.
+/// The average distance between samples.
 const SAMPLED: u64 = 16;
 
-/// What a client had to do with a message that was dropped.
+/// A client's relation to a dropped message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// It did not get it.
+    /// The client did not receive it.
     Receiver,
-    /// It sent it, and nobody got it.
+    /// The client published it, and it was not delivered.
     Publisher,
-    /// It is no client but a shared subscription, of which no member got it.
+    /// A shared subscription rather than a client: no member received it.
     Group,
 }
 
 impl Role {
-    /// Its word.
+    /// The label used in the admin API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -41,25 +41,25 @@ impl Role {
     }
 }
 
-/// Whose loss it is.
+/// The client or group to which a drop is attributed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Party<'a> {
     pub tenant: TenantId,
     pub role: Role,
-    /// Client id, or ShareName.
+    /// The client ID or ShareName.
     pub name: &'a str,
 }
 
-/// What was lost.
+/// One or more dropped messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lost<'a> {
-    /// Of the message, where it is at hand.
+    /// The message's tenant, if known.
     tenant: Option<TenantId>,
-    /// Empty where it is not known (any more).
+    /// Empty if unknown.
     topic: &'a str,
     qos: Option<QoS>,
     count: u64,
-    /// Of payloads, as far as known.
+    /// Payload bytes, as far as known.
     bytes: u64,
 }
 
@@ -70,71 +70,71 @@ impl<'a> Lost<'a> {
         Lost { tenant: Some(parts.tenant), ..Lost::packet(parts.topic, qos, parts.payload) }
     }
 
-    /// The same.
+    /// Like `parts`, for a shared message.
     pub fn message(message: &'a Message, qos: QoS) -> Lost<'a> {
         Lost { tenant: Some(message.tenant), ..Lost::packet(message.topic(), qos, message.payload()) }
     }
 
-    /// One that did not become a message.
+    /// A publish or will that was dropped before it became a message.
     #[inline]
     pub fn packet(topic: &'a str, qos: QoS, payload: &[u8]) -> Lost<'a> {
         Lost { tenant: None, topic, qos: Some(qos), count: 1, bytes: payload.len() as u64 }
     }
 
-    /// Messages that are not at hand.
+    /// A number of messages whose content is not available.
     pub const fn unseen(count: u64, qos: Option<QoS>) -> Lost<'a> {
         Lost { tenant: None, topic: "", qos, count, bytes: 0 }
     }
 }
 
-/// An entry: drops for one reason, of one client and topic.
+/// The drops that have the same reason, client and topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dropped {
-    /// Why.
+    /// Why the messages were dropped.
     pub reason: Drop,
-    /// What the client had to do with them.
+    /// The client's relation to the messages.
     pub role: Role,
-    /// The client id, or the ShareName of a group; its beginning, if it is long.
+    /// The client ID, or the ShareName of a group. Truncated if it is long.
     pub client: Box<str>,
-    /// The topic; its beginning, if it is long. Empty: several, or not known any more.
+    /// The topic, truncated if it is long. Empty if there are several or it is unknown.
     pub topic: Box<str>,
-    /// `None`: not known.
+    /// The QoS of the delivery; `None` if unknown.
     pub qos: Option<QoS>,
-    /// How many. Of a flood an estimate, which the total by reason is never below.
+    /// Number of messages. An estimate at high drop rates, but never above the total for the reason.
     pub count: u64,
-    /// Bytes of their payloads, where these were at hand.
+    /// Payload bytes, as far as known.
     pub bytes: u64,
-    /// First time since the entry is there.
+    /// When the entry was created.
     pub first: Wall,
-    /// Last time.
+    /// When the latest drop was recorded.
     pub last: Wall,
 }
 
 crate::field::fields! { Dropped { reason, role, client, topic, qos, count, bytes, first, last } }
 
-/// Columns of [`DropTotals`]: QoS 0, 1, 2, and not known.
+/// Columns of [`DropTotals`]: QoS 0, 1, 2 and unknown.
 pub const QOS_COLUMNS: usize = 4;
 
-/// How many were dropped, by [`Drop`] and QoS.
+/// Numbers of dropped messages, by [`Drop`] and QoS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DropTotals(pub [[u64; QOS_COLUMNS]; DROPS.len()]);
 
 crate::field::newtypes!(DropTotals);
 
 impl DropTotals {
-    /// For one reason.
+    /// The total for one reason.
     #[must_use]
     pub fn of(&self, reason: Drop) -> u64 {
         self.0[reason as usize].iter().sum()
     }
 
-    /// For all reasons.
+    /// The total for all reasons.
     #[must_use]
     pub fn sum(&self) -> u64 {
         self.0.as_flattened().iter().sum()
     }
 
-    /// Adds those of another shard.
+    /// Adds another shard's totals.
     pub fn add(&mut self, other: &DropTotals) {
         for (mine, theirs) in self.0.as_flattened_mut().iter_mut().zip(other.0.as_flattened()) {
             *mine += theirs;
@@ -142,21 +142,21 @@ impl DropTotals {
     }
 }
 
-/// Drops for one reason within a second.
+/// The sampling state for one reason in the current second.
 #[derive(Clone, Copy, Debug, Default)]
 struct Flood {
     second: u64,
     seen: u32,
-    /// So many are passed over before the next is looked at.
+    /// Number of drops to skip before the next sample.
     skip: u32,
-    /// What was passed over, for the account of the next.
+    /// Skipped messages, which are attributed to the next sample.
     count: u64,
     bytes: u64,
 }
 
 crate::field::fields! { Flood { second, seen, skip, count, bytes } }
 
-/// What the clients of one tenant lost on one shard.
+/// One tenant's drop statistics on one shard.
 #[derive(Clone, Debug)]
 pub struct TenantDrops {
     totals: DropTotals,
@@ -177,13 +177,13 @@ impl TenantDrops {
         }
     }
 
-    /// Exact.
+    /// The exact totals.
     #[must_use]
     pub const fn totals(&self) -> &DropTotals {
         &self.totals
     }
 
-    /// Who lost what, in no order that means anything.
+    /// The detailed entries, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = &Dropped> {
         self.kinds.iter()
     }
@@ -212,13 +212,13 @@ impl TenantDrops {
         self.kinds.add(ENTRIES, mark, entry);
     }
 
-    /// Whether a drop is looked at, and for how many and how many bytes it then stands. The distances are drawn: a
-    /// fixed one could meet the same client of a fan-out again and again.
+    /// If this drop is sampled, returns the number of messages and bytes that it represents. Sample distances
+    /// are random, because a fixed one could pick the same client of a fan-out every time.
     fn sample(&mut self, now: Wall, reason: Drop, lost: &Lost<'_>) -> Option<(u64, u64)> {
         let flood = &mut self.floods[reason as usize];
         let second = now.0 / 1000;
         if flood.second != second {
-            // What a flood left over is nobody's: it stays in the totals alone.
+            // Drops skipped at the end of the previous second remain only in the totals.
             *flood = Flood { second, ..Flood::default() };
         }
         flood.count += lost.count;
@@ -235,7 +235,7 @@ impl TenantDrops {
     }
 }
 
-/// The ledger of one shard, by the tenant's number.
+/// One shard's drop statistics, indexed by tenant ID.
 #[derive(Debug)]
 pub(crate) struct DropLedger {
     seed: u64,
@@ -249,7 +249,8 @@ impl DropLedger {
         DropLedger { seed, tenants: Vec::new() }
     }
 
-    /// Counts a drop. The counters of the shard are counted here and nowhere else, so both agree.
+    /// Counts a drop. Only this updates the shard's drop counters, so they always agree with the tenants'
+    /// totals.
     pub fn note(
         &mut self,
         (counters, now): (&mut Counters, Now),
@@ -261,7 +262,7 @@ impl DropLedger {
             return;
         }
         if lost.tenant.is_some_and(|tenant| tenant != who.tenant) {
-            // Structurally impossible, as in delivery: were it to happen, no tenant may read of it.
+            // Impossible, as in delivery. If it happens anyway, no tenant may see the details.
             counters.canary += 1;
             return;
         }
@@ -275,18 +276,18 @@ impl DropLedger {
         own.note(now.wall, reason, who, lost);
     }
 
-    /// Of one tenant; `None`: nothing was dropped.
+    /// A tenant's statistics; `None` if nothing was dropped.
     pub fn of(&self, tenant: TenantId) -> Option<&TenantDrops> {
         self.tenants.get(tenant.0 as usize)?.as_deref()
     }
 
-    /// How many messages each tenant has lost.
+    /// The number of dropped messages per tenant.
     pub fn sums(&self) -> impl Iterator<Item = (TenantId, u64)> {
         let numbered = (0u32..).zip(&self.tenants);
         numbered.filter_map(|(id, own)| Some((TenantId(id), own.as_ref()?.totals.sum())))
     }
 
-    /// The tenant has ended.
+    /// Discards the statistics of a deleted tenant.
     pub fn forget(&mut self, tenant: TenantId) {
         if let Some(own) = self.tenants.get_mut(tenant.0 as usize) {
             *own = None;

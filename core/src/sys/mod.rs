@@ -1,4 +1,4 @@
-//! Counters of a shard and of its tenants; what `$SYS` and the metrics are made from.
+//! Counters of a shard and its tenants, from which `$SYS` and the metrics are derived.
 
 pub mod drops;
 pub(crate) mod topics;
@@ -8,43 +8,43 @@ pub(crate) mod tree;
 use crate::codec::Reason;
 use crate::tenant::limits::{LIMITS, Limit, Row, TenantLimits};
 
-/// Why a message that somebody may have expected was not delivered.
+/// Why a message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Drop {
-    /// QoS 0 for a session that is away.
+    /// QoS 0 for an offline session.
     OfflineQos0,
-    /// QoS 0 for a socket whose buffer is over its mark.
+    /// QoS 0 for a client that is too far behind, for example with its output above the high-water mark.
     SlowConsumerQos0,
     /// Message Expiry Interval passed.
     Expired,
     /// Larger than the client's Maximum Packet Size.
     TooLargeForClient,
-    /// Over the limits of an absent session.
+    /// An offline session's backlog exceeded its limits.
     OfflineLimit,
-    /// The session's start fell behind the log's beginning (age or bytes).
+    /// The log was trimmed by age or size before the session read the message.
     LogTrimmed,
-    /// The store refused to keep it.
+    /// The store failed to commit it.
     StoreRefused,
-    /// A rule forbids it.
+    /// An authorization rule denied it.
     NotAuthorized,
     /// A group has no member that could take a QoS 0 message.
     GroupUnavailable,
     /// A QoS 0 message or a will whose matching visits too many nodes of the topic index.
     MatchBudget,
-    /// The store held it, but found it damaged.
+    /// The stored message was corrupt.
     StoreDamaged,
     /// QoS 0 for a session whose queue is full because of its tenant's delivery rate.
     RateLimited,
-    /// QoS 0 that its tenant may not retain.
+    /// A retained QoS 0 message over its tenant's retained limits.
     RetainedLimit,
-    /// A QoS 0 PUBLISH still waited for its turn when its connection was taken over or closed.
+    /// A QoS 0 PUBLISH was still unprocessed when its connection was taken over or closed.
     ConnectionClosed,
     /// An operator purged the queue.
     Purged,
 }
 
-/// All reasons, in the order of their numbers.
+/// All drop reasons with their labels, in discriminant order.
 pub const DROPS: [(Drop, &str); 15] = [
     (Drop::OfflineQos0, "offline_qos0"),
     (Drop::SlowConsumerQos0, "slow_consumer_qos0"),
@@ -64,26 +64,26 @@ pub const DROPS: [(Drop, &str); 15] = [
 ];
 
 impl Drop {
-    /// Its word.
+    /// The label used in metrics and the admin API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         DROPS[self as usize].1
     }
 }
 
-/// Why a publish of QoS 1 or 2 was refused before anything was stored or delivered. Its publisher is told.
+/// Why a QoS 1 or 2 publish was refused. Nothing was stored or delivered, and the publisher is notified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Refused {
-    /// Its matching visits too many nodes of the topic index.
+    /// Matching its topic visits too many nodes of the topic index.
     MatchBudget,
-    /// An absent session that would get it has all that may be kept for it.
+    /// The backlog of a matching offline session is full.
     OfflineFull,
-    /// Its tenant may not retain more.
+    /// Its tenant has reached a limit on retained messages.
     RetainedLimit,
 }
 
-/// All reasons, in the order of their numbers.
+/// All refusal reasons with their labels, in discriminant order.
 pub const REFUSALS: [(Refused, &str); 3] = [
     (Refused::MatchBudget, "match_budget"),
     (Refused::OfflineFull, "offline_full"),
@@ -91,7 +91,7 @@ pub const REFUSALS: [(Refused, &str); 3] = [
 ];
 
 impl Refused {
-    /// What an MQTT 5 publisher reads beside 0x97.
+    /// The Reason String sent to an MQTT 5 publisher with 0x97.
     pub(crate) const fn why(self) -> &'static str {
         match self {
             Refused::MatchBudget => "too many filters match parts of this topic",
@@ -100,7 +100,7 @@ impl Refused {
         }
     }
 
-    /// The reason under which a QoS 0 message counts, whose publisher cannot be told.
+    /// The drop reason for a QoS 0 message, whose publisher cannot be notified.
     pub(crate) const fn as_drop(self) -> Drop {
         match self {
             Refused::MatchBudget => Drop::MatchBudget,
@@ -110,23 +110,23 @@ impl Refused {
     }
 }
 
-/// Why a connection was ended that had not broken the protocol.
+/// Why the broker disconnected a client that had not violated the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Cut {
     /// One and a half times its keep alive without a packet.
     KeepAlive,
-    /// A packet that was begun did not end in time.
+    /// A partly received packet was not completed in time.
     PacketTimeout,
-    /// A clean session's socket took nothing for too long.
+    /// The client read none of its output for too long.
     Stall,
-    /// Memory was short.
+    /// The broker shed load under memory pressure.
     Memory,
-    /// What the client proved itself with (a token) has expired.
+    /// The client's credential, such as a token, expired.
     Expired,
 }
 
-/// All of them, in the order of their numbers.
+/// All disconnect reasons with their labels, in discriminant order.
 pub const CUTS: [(Cut, &str); 5] = [
     (Cut::KeepAlive, "keep_alive"),
     (Cut::PacketTimeout, "packet_timeout"),
@@ -143,13 +143,13 @@ pub enum FilterRefused {
     Quota,
     /// 0x8F: malformed, too long, too deep, too many wildcards.
     Invalid,
-    /// 0x87: a rule forbids it.
+    /// 0x87: an authorization rule denied it.
     NotAuthorized,
-    /// What this broker does not offer, or a store that failed.
+    /// An unsupported feature or a store failure.
     Other,
 }
 
-/// All of them, in the order of their numbers.
+/// All filter refusal reasons with their labels, in discriminant order.
 pub const FILTER_REFUSALS: [(FilterRefused, &str); 4] = [
     (FilterRefused::Quota, "quota"),
     (FilterRefused::Invalid, "invalid"),
@@ -158,7 +158,7 @@ pub const FILTER_REFUSALS: [(FilterRefused, &str); 4] = [
 ];
 
 impl FilterRefused {
-    /// Of a SUBACK code; `None` if it grants.
+    /// Classifies a SUBACK reason code; `None` for success.
     pub(crate) const fn of(code: u8) -> Option<FilterRefused> {
         match Reason(code) {
             Reason(0..=0x7F) => None,
@@ -170,7 +170,7 @@ impl FilterRefused {
     }
 }
 
-/// Counters of one shard. They only grow, except where "now" is said.
+/// Counters of one shard. They are cumulative unless described as current.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// PUBLISH packets received.
@@ -181,7 +181,7 @@ pub struct Counters {
     pub bytes_in: u64,
     /// Bytes that the driver wrote.
     pub bytes_out: u64,
-    /// Messages handed to the log.
+    /// Messages submitted to the store.
     pub appended: u64,
     /// Messages spilled to the log for a slow clean session.
     pub spilled: u64,
@@ -195,28 +195,28 @@ pub struct Counters {
     pub refused: u64,
     /// Connections taken over.
     pub takeovers: u64,
-    /// Of these, while retained messages were on their way to the loser.
+    /// Takeovers that interrupted a retained replay.
     pub takeovers_replaying: u64,
-    /// Clients that were sent to another node.
+    /// Clients redirected to another node.
     pub moved: u64,
     /// Times that a scan of retained messages waited for its client to make room.
     pub scans_parked: u64,
     /// Protocol violations.
     pub violations: u64,
-    /// Store operations that ended refused or unknown.
+    /// Store operations that were refused or timed out.
     pub store_failures: u64,
-    /// Deliveries stopped because their tenant was not the receiver's. Must stay 0.
+    /// Deliveries blocked because the message belonged to another tenant. Must stay 0.
     pub canary: u64,
-    /// Times that the matching of a topic visited more nodes than a publish may: refused ones, and those of
-    /// another shard's publishes, which are matched whole.
+    /// Topic matches that exceeded the node budget. Includes refused publishes, and messages from other
+    /// shards, which are matched in full regardless.
     pub match_over_budget: u64,
-    /// Absent sessions for which nothing more may be kept, now.
+    /// Current number of offline sessions whose backlog is full.
     pub offline_full: u64,
-    /// By [`Drop`]; who lost what is in the ledger, see [`drops`].
+    /// Dropped messages by [`Drop`]. See [`drops`] for details per client and topic.
     pub drops: [u64; DROPS.len()],
-    /// By [`Refused`].
+    /// Refused publishes by [`Refused`].
     pub refusals: [u64; REFUSALS.len()],
-    /// By [`Cut`].
+    /// Disconnects by [`Cut`].
     pub cuts: [u64; CUTS.len()],
     /// Filters that a SUBACK refused, by [`FilterRefused`].
     pub filters_refused: [u64; FILTER_REFUSALS.len()],
@@ -225,13 +225,13 @@ pub struct Counters {
 /// Counters of one tenant on one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantCounters {
-    /// Connections now.
+    /// Current connections.
     pub connected: u64,
-    /// Sessions now, connected or not.
+    /// Current sessions, online or offline.
     pub sessions: u64,
-    /// Subscriptions now.
+    /// Current subscriptions.
     pub subscriptions: u64,
-    /// Retained messages now.
+    /// Current retained messages.
     pub retained: u64,
     /// PUBLISH packets received.
     pub publish_in: u64,
@@ -265,7 +265,7 @@ pub struct TenantCounters {
     pub stored_bytes: u64,
 }
 
-/// What a tenant's clients have of what may be limited, on one shard or on all.
+/// A tenant's usage of limited resources, on one shard or summed over all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is a row of the table of limits")]
 pub struct Usage {
@@ -278,7 +278,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Of a row, if it is counted here.
+    /// The usage of a row; `None` if this type does not count it.
     #[must_use]
     pub const fn of(&self, row: Row) -> Option<u64> {
         Some(match row {
@@ -292,7 +292,7 @@ impl Usage {
         })
     }
 
-    /// Adds what another shard has.
+    /// Adds another shard's usage.
     pub const fn add(&mut self, other: &Usage) {
         self.connections += other.connections;
         self.persistent_sessions += other.persistent_sessions;
@@ -303,12 +303,12 @@ impl Usage {
     }
 }
 
-/// How often a limit was met.
+/// How often each limit was hit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hits {
-    /// By row: something was refused, shortened or made to wait.
+    /// By row: hits that refused, capped or delayed something.
     pub enforced: [u64; LIMITS.len()],
-    /// By row: it would have been.
+    /// By row: hits of a limit that is only observed.
     pub observed: [u64; LIMITS.len()],
 }
 
@@ -324,7 +324,7 @@ impl Hits {
         counts[row as usize] += 1;
     }
 
-    /// Adds those of another shard.
+    /// Adds another shard's hits.
     pub fn add(&mut self, other: &Hits) {
         for (mine, theirs) in self.enforced.iter_mut().zip(other.enforced) {
             *mine += theirs;
@@ -335,26 +335,26 @@ impl Hits {
     }
 }
 
-/// A tenant and its limits on one shard, as they are now.
+/// A snapshot of a tenant's limits and usage on one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantUsage {
-    /// What is set.
+    /// The configured limits.
     pub limits: TenantLimits,
-    /// What there is.
+    /// The current usage.
     pub usage: Usage,
-    /// How often limits were met.
+    /// How often the limits were hit.
     pub hits: Hits,
 }
 
 impl TenantUsage {
-    /// Takes another shard's part of the same tenant in.
+    /// Adds another shard's figures for the same tenant.
     pub fn add(&mut self, other: &TenantUsage) {
         self.limits.clone_from(&other.limits);
         self.usage.add(&other.usage);
         self.hits.add(&other.hits);
     }
 
-    /// There is something to tell: a limit, or one that was met.
+    /// Whether the tenant has a limit or has hit one.
     #[must_use]
     pub fn is_limited(&self) -> bool {
         !self.limits.is_empty() || self.hits != Hits::default()

@@ -1,6 +1,6 @@
-//! `$SYS/broker/…` per tenant, with Mosquitto's common names. Every shard reports its counters to the
-//! tenant's home shard, which publishes the sums as retained messages of that tenant. They live in memory
-//! alone: no restart should bring back yesterday's load.
+//! Each tenant's `$SYS/broker/…` topics, under Mosquitto's common names. Every shard reports its counters to
+//! the tenant's home shard, which publishes the sums as retained messages. These are not stored, so a restart
+//! does not bring back stale values.
 
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::message::{Message, MessageParts, QoS};
@@ -16,7 +16,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// Reports to the home shards; home shards publish what they last heard.
+/// Sends this shard's counters to the home shards, which publish the latest values that they have received.
 pub(crate) fn publish_sys(cx: &mut Context) {
     gather_counters(cx);
     let tenants: Vec<TenantId> = cx.tenancy.registry.ids().collect();
