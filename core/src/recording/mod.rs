@@ -1,9 +1,10 @@
-//! Recording a shard: all that goes into it, as bytes, from its first moment on or from any later one, with which the shard
-//! is written down as it is. Since a shard does the same for the same inputs, [`Player`] repeats its life from them, and a sum
-//! over what came out tells whether it is the same life.
+//! Records all inputs of a shard, either from its creation or from a snapshot taken later. A shard is
+//! deterministic, so [`Player`] can replay the recording. A checksum of the outputs shows whether the replay
+//! matches the original run.
 //!
-//! Secrets are in no recording: passwords, user names as they stand in a CONNECT, authentication data, what administration
-//! keeps in the store. Payloads of messages are in one that is to have them; in others an equally long text stands for each.
+//! Recordings never contain secrets: passwords, the user name field of a CONNECT, authentication data or
+//! stored admin records. Message payloads are included only on request; otherwise each is replaced by filler
+//! of the same length.
 
 mod player;
 mod state;
@@ -29,37 +30,37 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Deref;
 
-/// The format of recordings. It changes with each change of what steps are made of, except for a new kind of something
-/// under a new number; a version reads its own format alone.
+/// The recording format. It changes whenever the encoding of a step changes, except for a new variant with a
+/// new number. A release reads only its own format.
 pub const FORMAT: u32 = 1;
 
 /// Why a recording ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The shard has said goodbye to all clients.
+    /// The shard finished draining.
     Drained,
-    /// It has the size that it may have.
+    /// The recording reached its size limit.
     Full,
-    /// It could not be written as fast as it grew.
+    /// The writer could not keep up.
     Slow,
-    /// Another recording goes on from here.
+    /// Another recording continues from here.
     Next,
-    /// Whoever wanted it has enough.
+    /// The recording was stopped on request.
     Stopped,
 }
 
 variants! { End { 0 Drained, 1 Full, 2 Slow, 3 Next, 4 Stopped } }
 
-/// Why a shard was not written down.
+/// Why a snapshot of a shard failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotWritten {
-    /// Effects wait for a [`Recorded::poll`]: only after it is everything in the shard.
+    /// Effects are pending. The shard can be serialized only after a [`Recorded::poll`] has taken them.
     Busy,
-    /// What was written does not read as a shard: a bug.
+    /// The snapshot could not be decoded, which is a bug.
     Unreadable,
 }
 
-/// Writes a shard's life down.
+/// Encodes a shard's inputs and output checksums.
 #[derive(Debug)]
 pub struct Recorder {
     out: Sink,
@@ -67,24 +68,24 @@ pub struct Recorder {
     steps: u64,
     received: Streams,
     witness: Witness,
-    /// The clocks, the steps and the sum when bytes were last taken.
+    /// The clocks, step count and checksum at the last call of `take`.
     taken: (Now, u64, u64),
 }
 
 impl Recorder {
-    /// For a shard that is made of `config` at `now`.
+    /// Starts a recording of a new shard.
     fn new(config: &ShardConfig, now: Now, payloads: Payloads) -> Recorder {
         let mut recorder = Recorder::begin(kind::START, now, payloads);
         config.put(&mut recorder.out);
         recorder
     }
 
-    /// For a shard as it is at `now`.
+    /// Starts a recording with a snapshot of a running shard.
     fn amid(shard: &Shard, now: Now, payloads: Payloads) -> Recorder {
         let mut recorder = Recorder::begin(kind::MOMENT, now, payloads);
         recorder.out.moment(shard);
         recorder.witness = Witness::of(shard);
-        // Of others nothing is read any more.
+        // Input from closing connections is ignored, so they need no stream.
         for conn in shard.cx.plane.conns.iter().flatten().filter(|conn| conn.phase != Phase::Closing) {
             let mut stream = Stream::new(conn.version, payloads.has(Some(conn.mount.tenant())));
             stream.walk(&conn.hold, |_, _| {});
@@ -106,19 +107,20 @@ impl Recorder {
         recorder
     }
 
-    /// Bytes that wait to be taken.
+    /// Number of bytes that have not been taken yet.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.out.bytes.len()
     }
 
-    /// The bytes since the last call: whole steps.
+    /// Takes the bytes recorded since the last call. They contain only complete steps.
     pub fn take(&mut self) -> Vec<u8> {
         self.taken = (self.last, self.steps, self.witness.sum());
         core::mem::take(&mut self.out.bytes)
     }
 
-    /// The last bytes. `cut`: what waits is dropped, and these follow what was taken last.
+    /// Returns the final bytes. With `cut`, pending bytes are discarded and the end marker follows the last
+    /// ones taken.
     fn end(mut self, why: End, cut: bool) -> Vec<u8> {
         let mut sum = self.witness.sum();
         if cut {
@@ -176,7 +178,7 @@ impl Recorder {
     }
 }
 
-/// A shard whose life may be recorded. Whoever drives it can change it in no way that a recorder does not see.
+/// A shard that can be recorded. Every change to it goes through this wrapper, so the recorder misses none.
 #[derive(Debug)]
 pub struct Recorded {
     shard: Shard,
@@ -184,7 +186,7 @@ pub struct Recorded {
 }
 
 impl Recorded {
-    /// A new shard; recorded from now on if `payloads` says whose are wanted.
+    /// Creates a shard, and records it from the start if `payloads` is set.
     #[must_use]
     pub fn new(config: ShardConfig, now: Now, payloads: Option<Payloads>) -> Recorded {
         let recorder = payloads.map(|payloads| Box::new(Recorder::new(&config, now, payloads)));
@@ -200,11 +202,11 @@ impl Recorded {
         self.shard.handle(now, input);
     }
 
-    /// See [`Shard::poll`]. `out` is to be empty.
+    /// See [`Shard::poll`]. `out` must be empty.
     #[inline]
     pub fn poll(&mut self, now: Now, out: &mut Outbox) -> Step {
         let Some(recorder) = &mut self.recorder else { return self.shard.poll(now, out) };
-        // Before it, so that a recording tells of a poll that did not come back.
+        // Record the step first, so that the recording includes a poll that never returns.
         recorder.step(kind::POLL, now);
         let step = self.shard.poll(now, out);
         recorder.polled(out, step);
@@ -239,9 +241,9 @@ impl Recorded {
         self.shard.has_published(conn)
     }
 
-    /// Begins a recording with the shard as it is. One that is under way ends in order ([`End::Next`]), with no step lost
-    /// between the two; its last bytes are returned. The shard is not changed, and it stands still for as long as it takes to
-    /// write it down: in proportion to what it holds.
+    /// Starts a recording with a snapshot of the shard. A recording in progress ends with [`End::Next`] and
+    /// its final bytes are returned; no step is lost between the two. The shard is unchanged, but is blocked
+    /// for a time proportional to the size of its state.
     ///
     /// # Errors
     /// Effects have not been polled; nothing was changed.
@@ -254,8 +256,8 @@ impl Recorded {
         Ok(last)
     }
 
-    /// Writes the shard down whole and goes on with what that reads as. From outside there must be no difference, or
-    /// something is missing in recordings: tests do this at any moment.
+    /// Replaces the shard with a copy decoded from a full snapshot. Any observable difference means that
+    /// snapshots omit some state, so tests call this at arbitrary points.
     ///
     /// # Errors
     /// The shard is as it was.
@@ -275,18 +277,18 @@ impl Recorded {
         self.recorder.as_deref_mut()
     }
 
-    /// Ends the recording; its last bytes, if there was one.
+    /// Ends the recording, if there is one, and returns its final bytes.
     pub fn end_recording(&mut self, why: End) -> Option<Vec<u8>> {
         self.recorder.take().map(|recorder| recorder.end(why, false))
     }
 
-    /// Ends the recording with what was taken last, and drops what waits; its last bytes, if there was one.
+    /// Like `end_recording`, but discards the bytes that have not been taken yet.
     pub fn cut_recording(&mut self, why: End) -> Option<Vec<u8>> {
         self.recorder.take().map(|recorder| recorder.end(why, true))
     }
 }
 
-/// For reading; what changes a shard has a method of its own.
+/// Read-only access. Every mutation has its own method, so that it is recorded.
 impl Deref for Recorded {
     type Target = Shard;
     fn deref(&self) -> &Shard {

@@ -1,4 +1,4 @@
-//! Repeating a recorded life.
+//! Replays a recording.
 
 use super::End;
 use super::steps::{kind, take_conn, take_input, take_kind};
@@ -12,89 +12,89 @@ use crate::shard::{Shard, ShardConfig};
 use crate::time::{Mono, Now};
 use alloc::vec::Vec;
 
-/// What can be watched while a recording is played.
+/// An event that can be observed during a replay.
 #[derive(Clone, Copy, Debug)]
 pub enum Seen<'a> {
-    /// Something goes into the shard.
+    /// The shard received an input.
     Input(&'a Input<'a>),
-    /// The shard wants something done.
+    /// The shard emitted an effect.
     Effect(&'a Effect),
-    /// The driver took the first bytes of a connection's output.
+    /// The driver wrote the first `n` bytes of a connection's output.
     Wrote {
-        /// Whose.
+        /// The connection that was written to.
         conn: ConnId,
-        /// What there is.
+        /// Its pending output before the write.
         out: &'a OutBuf,
-        /// How much of it was taken.
+        /// Number of bytes written.
         n: usize,
     },
-    /// The driver reads a connection no further for now, or again.
+    /// The driver stopped or resumed reading a connection.
     Unread {
-        /// Which.
+        /// The affected connection.
         conn: ConnId,
-        /// It does not read it.
+        /// True if reading stopped.
         unread: bool,
     },
 }
 
-/// How far it came.
+/// The result of [`Player::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Played {
-    /// A step was repeated.
+    /// One step was replayed.
     Step,
-    /// The next step is later than was asked for.
+    /// The next step is after the time limit.
     Later,
-    /// The recording ends in order.
+    /// The recording's end marker was reached.
     End(End),
 }
 
-/// Where the repeated life first differs from the recorded one.
+/// The first point at which a replay differs from its recording.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// Number of the step, from 1.
+    /// The step's number, starting at 1.
     pub step: u64,
-    /// Its time.
+    /// The step's time.
     pub at: Now,
 }
 
-/// A connection that was there when a recording began.
+/// A connection that was open when a recording began.
 #[derive(Clone, Copy, Debug)]
 pub struct Present<'a> {
-    /// Which.
+    /// The connection's handle.
     pub conn: ConnId,
-    /// Its client id; empty where its CONNECT is not through yet.
+    /// Its client ID; empty if it has no session yet.
     pub client: &'a str,
-    /// Version of its protocol.
+    /// Its protocol version.
     pub version: Version,
-    /// Bytes of the client that are not handled yet, from the beginning of a packet on.
+    /// Its unprocessed input, which starts at a packet boundary.
     pub received: &'a [u8],
-    /// So many bytes wait for its socket: nothing but their number is known, and a packet begins behind them.
+    /// Number of pending output bytes. Their content is unknown, and a packet starts after them.
     pub waiting: usize,
 }
 
-/// A shard that lives again.
+/// A shard that is driven by a recording.
 #[derive(Debug)]
 pub struct Player {
     shard: Shard,
     begin: Now,
     now: Now,
-    /// What the next step's clocks are differences to.
+    /// The base for the next step's clock deltas.
     last: Now,
     until: Mono,
     steps: u64,
-    /// Steps of earlier recordings, which this one follows.
+    /// Number of steps in the earlier recordings that this one continues.
     before: u64,
     out: Outbox,
     block: Vec<u8>,
     witness: Witness,
-    /// What the recording has to say next, if it is the same life.
+    /// The checksum that must come next in the recording if the replay matches.
     owed: Option<u16>,
     difference: Option<Difference>,
 }
 
 impl Player {
-    /// Makes the shard from the beginning of a recording: of what it was made of, or, where the recording begins later, as
-    /// it was then. `None` if it makes no sense.
+    /// Builds the shard from the start of a recording, which holds either its configuration or a snapshot.
+    /// `None` if that is malformed.
     pub fn new(rest: &mut &[u8]) -> Option<Player> {
         let (mut from, mut now) = (Source::new(rest), Now::default());
         let shard = match take_kind(&mut now, &mut from)? {
@@ -119,13 +119,13 @@ impl Player {
         })
     }
 
-    /// Whether a recording begins with a shard that has lived before. Only the build that recorded it can read that.
+    /// Whether a recording starts with a snapshot, which only the build that recorded it can read.
     #[must_use]
     pub fn begins_later(recording: &[u8]) -> bool {
         take_kind(&mut Now::default(), &mut Source::new(recording)) == Some(kind::MOMENT)
     }
 
-    /// The connections that there are.
+    /// The shard's current connections.
     pub fn present(&self) -> impl Iterator<Item = Present<'_>> {
         let plane = &self.shard.cx.plane;
         plane.conns.iter().flatten().map(|conn| {
@@ -136,13 +136,13 @@ impl Player {
         })
     }
 
-    /// Plays no step that is later than this.
+    /// Sets the time after which no step is replayed.
     pub const fn set_until(&mut self, until: Mono) {
         self.until = until;
     }
 
-    /// Plays the next step; `None` if it makes no sense. Behind the end of a recording the next one of the same shard may
-    /// stand, if it goes on from there ([`End::Next`]).
+    /// Replays the next step; `None` if it is malformed. A recording that ends with [`End::Next`] may be
+    /// followed by the next one of the same shard.
     pub fn step(&mut self, rest: &mut &[u8], see: &mut dyn FnMut(Now, Seen<'_>)) -> Option<Played> {
         let (mut from, mut now) = (Source::new(rest), self.last);
         let kind = take_kind(&mut now, &mut from)?;
@@ -156,7 +156,7 @@ impl Player {
             *rest = from.rest;
             return Some(Played::Step);
         }
-        // The last poll gave something, and nothing was recorded of it.
+        // It is a difference if the last poll produced output but the recording has no checksum for it.
         let is_silent = self.owed.take().is_none();
         self.compare(is_silent);
         (self.now, self.last) = (now, now);
@@ -219,13 +219,13 @@ impl Player {
         }
     }
 
-    /// The shard as it is.
+    /// The shard in its current state.
     #[must_use]
     pub const fn shard(&self) -> &Shard {
         &self.shard
     }
 
-    /// When the recording begins.
+    /// The time at which the recording starts.
     #[must_use]
     pub const fn begin(&self) -> Now {
         self.begin
@@ -237,7 +237,7 @@ impl Player {
         self.now
     }
 
-    /// Steps so far.
+    /// Number of steps replayed so far.
     #[must_use]
     pub const fn steps(&self) -> u64 {
         self.steps

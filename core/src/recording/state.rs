@@ -1,5 +1,6 @@
-//! What a shard consists of between two inputs, beyond what goes into it ([`super::types`]). Types with private fields say it
-//! beside their definition. Only the build that wrote it reads it, so anything may change here without another format.
+//! The encoding of a shard's state between two inputs, other than the input types ([`super::types`]). Types
+//! with private fields define their encoding next to their definition. Only the build that wrote a snapshot
+//! reads it, so changes here need no new format.
 
 use super::steps::{put_admission, put_stream, take_admission, take_stream};
 use super::stream::Stream;
@@ -193,7 +194,7 @@ variants! {
     }
 }
 
-/// What a client sent and the shard has not handled begins with a packet.
+/// Unprocessed input always starts at a packet boundary, so a new stream can parse it.
 fn put_hold(conn: &Conn, out: &mut Sink) {
     let payloads = out.payloads.has(Some(conn.mount.tenant()));
     put_stream(&conn.hold, Some(&mut Stream::new(conn.version, payloads)), out);

@@ -1,5 +1,5 @@
-//! Steps of a shard as bytes: one byte for the kind, its highest bit set if the clocks moved; then the clocks, as
-//! differences; then what the kind has.
+//! The encoding of a shard's steps: one byte for the kind, with its top bit set if the clocks changed; then
+//! the clock deltas, if so; then the fields of that kind.
 
 use super::stream::{Part, Stream};
 use crate::conn::handshake::{Admission, AuthAnswer};
@@ -11,16 +11,16 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What happened. A number is never given anew.
+/// The kinds of step. Numbers are never reused.
 pub(super) mod kind {
     pub const START: u8 = 0;
     pub const POLL: u8 = 1;
-    /// Behind a poll that gave something: a piece of the sum over it.
+    /// Follows a poll that produced output, and holds part of the output checksum.
     pub const SAID: u8 = 2;
     pub const WROTE: u8 = 3;
     pub const UNREAD: u8 = 4;
     pub const END: u8 = 5;
-    /// A beginning as [`START`] is, of a shard that has lived before.
+    /// Like [`START`], but with a snapshot of a running shard.
     pub const MOMENT: u8 = 6;
     pub const ADMIT: u8 = 16;
     pub const RECEIVED: u8 = 17;
@@ -40,7 +40,7 @@ pub(super) mod kind {
     pub const RELIEVE: u8 = 31;
     pub const MOVE: u8 = 32;
     pub const DRAIN: u8 = 33;
-    /// The clocks moved.
+    /// Flag: clock deltas follow.
     pub const TIMED: u8 = 0x80;
 }
 
@@ -87,7 +87,7 @@ pub(super) const fn kind_of(input: &Input<'_>) -> u8 {
     }
 }
 
-/// What an input has besides its kind. `stream` is that of its connection.
+/// Encodes an input's fields. `stream` is the parser for its connection.
 pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mut Sink) {
     match input {
         Input::Admit { conn, admission } => {
@@ -174,12 +174,13 @@ pub(super) fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec
     })
 }
 
-/// A slot that no shard has so many connections for is damage.
+/// Reads a connection ID. An implausibly high slot indicates corruption.
 pub(super) fn take_conn(from: &mut Source<'_>) -> Option<ConnId> {
     ConnId::take(from).filter(|conn| conn.idx < 1 << 24)
 }
 
-/// Received bytes, part by part: their number and what they are, then the bytes themselves where they may be known.
+/// Encodes received bytes in parts: each part's length and class, followed by its bytes if they may be
+/// recorded.
 pub(super) fn put_stream(bytes: &[u8], stream: Option<&mut Stream>, out: &mut Sink) {
     let whole = out.whole;
     let mut put = |part, bytes: &[u8]| {
@@ -191,7 +192,7 @@ pub(super) fn put_stream(bytes: &[u8], stream: Option<&mut Stream>, out: &mut Si
     match stream {
         _ if whole => put(Part::Plain, bytes),
         Some(stream) => stream.walk(bytes, &mut put),
-        // The shard does not look at them.
+        // The shard ignores these bytes.
         None => put(Part::Blank, bytes),
     }
     out.number(END_OF_PARTS);
@@ -207,7 +208,7 @@ pub(super) fn take_stream(from: &mut Source<'_>, block: &mut Vec<u8>) -> Option<
         match head & 3 {
             0 => block.extend_from_slice(from.take(n)?),
             1 => block.resize(block.len() + n, BLANK),
-            // In no text.
+            // 0xFF never occurs in UTF-8, so the payload stays invalid.
             2 => block.resize(block.len() + n, 0xFF),
             _ => return Some(()),
         }
@@ -241,14 +242,14 @@ pub(super) fn take_admission(from: &mut Source<'_>, block: &mut Vec<u8>) -> Opti
     Some(Admission { identity, client_id, assigned, version, connect, auth_method, auth_data, leftover })
 }
 
-/// The body of a CONNECT without the credentials in it, and without the will's payload if none is wanted.
+/// The body of a CONNECT with its credentials blanked, and its will payload too unless `payloads` is set.
 fn without_secrets(admission: &Admission, body: &[u8], payloads: bool) -> Vec<u8> {
     let Ok(connect) = admission.packet() else { return alloc::vec![BLANK; body.len()] };
     let will = connect.will.as_ref().filter(|_| !payloads).map(|will| will.payload);
     let secrets = [connect.username.map(str::as_bytes), connect.password, connect.props.auth_data(), will];
     let mut out = Vec::from(body);
     for secret in secrets.into_iter().flatten() {
-        // All are parts of the body.
+        // Each secret is a subslice of `body`.
         let at = secret.as_ptr().addr().wrapping_sub(body.as_ptr().addr());
         if let Some(part) = out.get_mut(at..at.saturating_add(secret.len())) {
             part.fill(BLANK);

@@ -1,37 +1,37 @@
-//! A stream of MQTT bytes, in any cuts, told apart into what may be in a recording and what may not: payloads,
-//! authentication data, and a CONNECT where none may be.
+//! An incremental MQTT parser that separates the bytes that may be recorded from those that may not:
+//! payloads, authentication data and an unexpected CONNECT. The input may be split at any point.
 
 use crate::codec::{PacketType, Place, Version, prop_id};
 use crate::ids::ConnId;
 use alloc::vec::Vec;
 
-/// What some bytes of a stream are.
+/// The class of a range of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// They may be written down.
+    /// The bytes may be recorded.
     Plain,
-    /// Their length alone may.
+    /// Only their length may be recorded.
     Blank,
-    /// The same; and the payload they belong to is not UTF-8, which the broker may have to judge.
+    /// Like `Blank`, in a payload that is not valid UTF-8. That can affect the broker's payload format check.
     Broken,
 }
 
-/// What the body of a packet is made of.
+/// An element of a packet's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Item {
     /// A packet identifier.
     Id,
-    /// The topic of a PUBLISH, with the packet identifier behind it.
+    /// The topic of a PUBLISH, followed by its packet identifier.
     Topic,
-    /// A reason, or flags.
+    /// A reason code or a flags byte.
     Code,
-    /// Reasons, up to the end.
+    /// Reason codes, up to the end of the packet.
     Codes,
     /// Properties, with their length.
     Props,
-    /// Filters with their options, up to the end.
+    /// Filters with their options, up to the end of the packet.
     Filters,
-    /// The same without options.
+    /// Filters without options, up to the end of the packet.
     Names,
     /// The payload.
     Payload,
@@ -58,7 +58,7 @@ fn items(packet: PacketType, v5: bool) -> &'static [Item] {
         (PacketType::ConnAck, false) => &[Code, Code],
         (PacketType::Disconnect | PacketType::Auth, true) => &[Code, Props],
         (PacketType::Disconnect | PacketType::Auth, false) => &[],
-        // A second CONNECT is refused whatever is in it; the others are empty.
+        // A second CONNECT is refused regardless of its content. The others have no body.
         (PacketType::Connect | PacketType::PingReq | PacketType::PingResp, _) => &[],
     }
 }
@@ -83,29 +83,30 @@ const fn place(packet: PacketType) -> Place {
     }
 }
 
-/// What comes next in the stream.
+/// What the parser expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum At {
     /// The first byte of a packet.
     Type,
     /// The remaining length.
     Length,
-    /// An item, or more of the number that it begins with.
+    /// The start of an item, or the rest of its length prefix.
     Item,
     /// The identifier of a property.
     Property,
-    /// The length of a text or of binary data in a property; of a user property's name, that of its value follows.
+    /// The length of a string or binary property value. With `pair`, this is a User Property's name and its
+    /// value follows.
     Text { part: Part, pair: bool },
-    /// A number as a property.
+    /// A property value that is a variable byte integer.
     Number,
     /// The options of a filter.
     Options,
-    /// So many bytes that are alike.
+    /// `n` bytes of the same class.
     Run { n: usize, part: Part, then: Then },
-    /// The rest of a packet whose beginning is not known.
+    /// The rest of a packet whose start was not seen.
     Unknown,
-    /// The broker has closed the connection at what was here, or is about to: nobody looks at the rest. After a length that
-    /// was too small it may be a payload.
+    /// The broker closes the connection at this point and ignores the rest. That is blanked, because after a
+    /// length that was too small it may be a payload.
     Lost,
 }
 
@@ -124,21 +125,21 @@ enum Then {
     Value,
 }
 
-/// One direction of a connection, behind its CONNECT.
+/// The parser for one direction of a connection, after its CONNECT.
 #[derive(Clone, Debug)]
 pub(crate) struct Stream {
-    /// Payloads may be written down.
+    /// Payloads may be recorded.
     payloads: bool,
     v5: bool,
     at: At,
     first: u8,
-    /// Bytes of the packet that are still to come.
+    /// Remaining bytes of the current packet.
     left: usize,
-    /// Its items that are not over.
+    /// Its remaining items.
     items: &'static [Item],
-    /// So many bytes are left where its properties end.
+    /// The value of `left` at the end of its properties.
     props_end: usize,
-    /// A number that is being read, and how many of its bytes are.
+    /// The number being parsed. `digits` counts its bytes so far.
     number: usize,
     digits: u32,
     text: Text,
@@ -160,12 +161,12 @@ impl Stream {
         }
     }
 
-    /// One of which the next `n` bytes are not known, and a packet begins behind them.
+    /// A stream whose next `n` bytes are unknown and are followed by the start of a packet.
     pub fn behind(n: usize, version: Version) -> Stream {
         Stream { at: if n > 0 { At::Unknown } else { At::Type }, left: n, ..Stream::new(version, false) }
     }
 
-    /// Calls `f` with the next bytes of the stream, part by part.
+    /// Parses the next bytes of the stream and calls `f` for each part.
     pub fn walk<'a>(&mut self, bytes: &'a [u8], mut f: impl FnMut(Part, &'a [u8])) {
         let (mut from, mut at, mut last) = (0, 0, Part::Plain);
         while at < bytes.len() {
@@ -182,7 +183,8 @@ impl Stream {
         }
     }
 
-    /// Looks at the next bytes, of which there is one at least; returns how many it took.
+    /// Parses the start of `rest`, which must not be empty. Returns the number of bytes consumed and their
+    /// class.
     fn next(&mut self, rest: &[u8]) -> (usize, Part) {
         let byte = rest[0];
         match self.at {
@@ -205,7 +207,7 @@ impl Stream {
         let (n, part) = self.body(rest, byte);
         self.left -= n;
         if self.at == At::Property && self.left <= self.props_end {
-            // The last one may have gone on behind their end.
+            // The last property may have run past the end of the properties.
             if self.left == self.props_end { self.go_on(Then::Item) } else { self.at = At::Lost }
         }
         if self.left == 0 && self.at != At::Lost {
@@ -221,7 +223,7 @@ impl Stream {
     fn begin_body(&mut self) {
         self.left = self.number;
         self.text = Text::default();
-        // MQTT 3.1 has DUP in more packets than PUBLISH.
+        // MQTT 3.1 allows DUP in packets other than PUBLISH.
         let flags =
             |packet: PacketType| self.first & if self.v5 { 0xFF } else { 0xF7 } == packet.first_byte();
         let packet = self.packet().filter(|packet| *packet == PacketType::Publish || flags(*packet));
@@ -238,7 +240,7 @@ impl Stream {
 
     fn end_packet(&mut self) {
         let whole = matches!(self.at, At::Item | At::Property | At::Unknown) && self.digits == 0;
-        // Nobody looks at what comes behind a DISCONNECT either.
+        // Bytes after a DISCONNECT are ignored too.
         let last = self.packet() == Some(PacketType::Disconnect);
         self.expect(if last || !whole { At::Lost } else { At::Type });
     }
@@ -263,7 +265,7 @@ impl Stream {
                 Some(false) => {}
                 None => self.at = At::Lost,
             },
-            // Above are reserved bits, and letters.
+            // Higher values are invalid options, and may be text from a payload.
             At::Options if byte < 0x30 => self.go_on(Then::Again),
             At::Options => self.at = At::Lost,
             At::Type | At::Length | At::Lost => {}
@@ -273,11 +275,11 @@ impl Stream {
 
     fn item(&mut self, rest: &[u8], byte: u8) -> (usize, Part) {
         let Some(item) = self.items.first() else {
-            // There is to be nothing more.
+            // The packet is longer than its type allows.
             self.at = At::Lost;
             return (1, Part::Blank);
         };
-        // No letter is one of them.
+        // No valid code is a printable ASCII character.
         let is_code = !(0x20..0x80).contains(&byte);
         match item {
             Item::Id => self.run(1, Part::Plain, Then::Item),
@@ -347,7 +349,8 @@ impl Stream {
         });
     }
 
-    /// As many bytes come as the number says that was read up to this byte, if there is room for them where `end` are left.
+    /// Expects as many bytes as the length just parsed, if they fit before the last `end` bytes of the
+    /// packet.
     fn run_within(&mut self, end: usize, part: Part, then: Then) {
         if self.number + end < self.left {
             self.run(self.number, part, then);
@@ -356,7 +359,7 @@ impl Stream {
         }
     }
 
-    /// `n` bytes come, and then something else.
+    /// Expects `n` bytes of one class, followed by `then`.
     fn run(&mut self, n: usize, part: Part, then: Then) {
         if n > 0 {
             self.at = At::Run { n, part, then };
@@ -381,7 +384,7 @@ impl Stream {
         (self.at, self.number, self.digits) = (at, 0, 0);
     }
 
-    /// True once the number is complete; `None` if it is none.
+    /// Adds a byte to a variable byte integer. Returns true once it is complete, or `None` if it is too long.
     fn varint(&mut self, byte: u8) -> Option<bool> {
         self.number |= usize::from(byte & 0x7F) << (7 * self.digits);
         self.digits += 1;
@@ -395,17 +398,17 @@ impl Stream {
     }
 }
 
-/// Whether a text that comes in pieces is UTF-8.
+/// An incremental UTF-8 validator.
 #[derive(Clone, Debug, Default)]
 struct Text {
-    /// The beginning of a letter that was cut.
+    /// The first bytes of a character that is split between pieces.
     cut: [u8; 4],
     len: usize,
     broken: bool,
 }
 
 impl Text {
-    /// Takes the next piece; true if the text can't be UTF-8 any more.
+    /// Validates the next piece. Returns true once the text is known to be invalid.
     fn is_broken(&mut self, mut piece: &[u8], last: bool) -> bool {
         while let Some((&byte, rest)) = piece.split_first()
             && self.len > 0
@@ -435,7 +438,7 @@ impl Text {
     }
 }
 
-/// The streams of a shard's connections, by slot.
+/// The parsers for a shard's connections, by slot.
 #[derive(Debug, Default)]
 pub(crate) struct Streams(Vec<Option<(u32, Stream)>>);
 
@@ -475,7 +478,7 @@ mod tests {
         Packet::Publish(Publish { dup: false, qos, retain: false, topic, packet_id, props, payload })
     }
 
-    /// The stream with a dot for each byte that is blank, and an exclamation mark for each that is broken.
+    /// The stream with `.` for each blank byte and `!` for each broken one.
     fn shown(version: Version, payloads: bool, bytes: &[u8], step: usize) -> Vec<u8> {
         let mut stream = Stream::new(version, payloads);
         let mut out = Vec::new();
@@ -489,7 +492,7 @@ mod tests {
         out
     }
 
-    /// Where the stream is behind these bytes.
+    /// The parser's state after these bytes.
     fn end(version: Version, bytes: &[u8]) -> At {
         let mut stream = Stream::new(version, false);
         stream.walk(bytes, |_, _| {});
@@ -536,7 +539,7 @@ mod tests {
 
     #[test]
     fn nothing_is_known_behind_a_length_that_does_not_fit() {
-        // The payload stands where MQTT 5 has properties, and where the topic would go on.
+        // The payload is where MQTT 5 expects properties, or where the topic should continue.
         let packets: [&[u8]; 2] = [b"\x30\x09\x00\x01tSECRET", b"\x30\x09\x00\x09tSECRET"];
         for packet in packets {
             for step in 1..12 {
@@ -546,7 +549,7 @@ mod tests {
         }
     }
 
-    /// What is behind a length that was too small is read as another packet, whatever it is.
+    /// After a length that was too small, arbitrary bytes are parsed as the next packet.
     #[test]
     fn a_text_that_is_taken_for_packets_is_not_written_down() {
         let secret = b"hunter2-4711-my-secret";

@@ -1,6 +1,6 @@
-//! What the types that go into a shard consist of. Those with private fields say it beside their definition.
+//! The encoding of a shard's input types. Types with private fields define theirs next to their definition.
 //!
-//! A change here, other than a new variant with a new number, is another format: see [`super::FORMAT`].
+//! Any change here, other than a new variant with a new number, needs a new [`super::FORMAT`].
 
 use crate::ask::{Ask, SessionFilter};
 use crate::authz::{
@@ -213,7 +213,7 @@ impl Field for Wants {
     }
 }
 
-/// By name: the table grows in the middle.
+/// Encoded by name, because rows can be inserted in the middle of the table.
 impl Field for Row {
     fn put(&self, out: &mut Sink) {
         out.raw(self.name().as_bytes());
@@ -223,7 +223,7 @@ impl Field for Row {
     }
 }
 
-/// Rows that this version does not have are passed over.
+/// Rows that this version does not know are skipped.
 impl Field for TenantLimits {
     fn put(&self, out: &mut Sink) {
         let set: Vec<(Row, Limit)> = Row::all().filter_map(|r| Some((r, self.rows[r as usize]?))).collect();
@@ -300,8 +300,8 @@ impl Field for Key {
     }
 }
 
-/// The value of a key. What administration keeps is secret (hashes of passwords and tokens), and no shard reads it; a
-/// session's record has its will in it.
+/// Encodes a stored value. Admin records hold password and token hashes and no shard reads them, so they are
+/// blanked. A session record's will payload is blanked unless all payloads are recorded.
 pub(super) fn put_value(key: &Key, value: &Bytes, out: &mut Sink) {
     match key.space() {
         Some(Space::Admin) | None => out.secret(value),
@@ -313,7 +313,7 @@ pub(super) fn put_value(key: &Key, value: &Bytes, out: &mut Sink) {
                 out.u8(1);
                 out.raw(&record.encode());
             }
-            // Neither can be read.
+            // A malformed record is blanked, which is just as unreadable in the replay.
             None => out.secret(value),
         },
         Some(_) => {

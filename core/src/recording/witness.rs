@@ -1,5 +1,5 @@
-//! A sum over all that comes out of a shard: the recorded run and its replay must have the same after each step.
-//! Payloads do not count, since a recording may be without them; their lengths do.
+//! A checksum of a shard's output. A replay must have the same checksum as the recorded run after each step.
+//! It covers the lengths of payloads but not their content, which a recording may omit.
 
 use super::stream::{Part, Stream, Streams};
 use super::types::put_value;
@@ -13,7 +13,7 @@ use crate::shard::input::{Effect, Input, Outbox, Step};
 use crate::store::port::Write;
 use alloc::format;
 
-/// See the module.
+/// The running output checksum of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
     sum: Sum,
@@ -22,7 +22,7 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
-    /// Of a shard that has lived before. What waits for its sockets is not compared: it came out earlier.
+    /// Starts the checksum for a running shard. Its pending output was produced earlier and is not compared.
     pub fn of(shard: &Shard) -> Witness {
         let mut sent = Streams::default();
         for conn in shard.cx.plane.conns.iter().flatten() {
@@ -31,7 +31,7 @@ impl Witness {
         Witness { sent, ..Witness::default() }
     }
 
-    /// Before an input is given to the shard.
+    /// Tracks opened and closed connections. Call it before the shard handles the input.
     pub fn told(&mut self, input: &Input<'_>) {
         match input {
             Input::Admit { conn, admission } => {
@@ -42,7 +42,7 @@ impl Witness {
         }
     }
 
-    /// What one poll gave; `None` if it was nothing.
+    /// Adds the output of one poll and returns the short checksum; `None` if there was no output.
     pub fn polled(&mut self, out: &Outbox, step: Step) -> Option<u16> {
         let wake = match step {
             Step::More => 1,
@@ -63,7 +63,7 @@ impl Witness {
         Some(self.sum.short())
     }
 
-    /// The driver takes `n` bytes of a connection's output.
+    /// Adds the `n` bytes that the driver wrote to a connection and returns the short checksum.
     pub fn wrote(&mut self, conn: ConnId, out: Option<&OutBuf>, mut n: usize) -> u16 {
         let (sum, stream) = (&mut self.sum, self.sent.of(conn));
         if let (Some(out), Some(stream)) = (out, stream) {
@@ -85,7 +85,7 @@ impl Witness {
     }
 }
 
-/// Not for anything that an adversary may choose; equal on all machines.
+/// A non-cryptographic hash that is the same on all machines. Not safe against chosen input.
 #[derive(Debug, Default)]
 struct Sum(u64);
 
@@ -104,7 +104,7 @@ impl Sum {
         self.add(bytes.len() as u64);
     }
 
-    /// Its best bits.
+    /// The top 16 bits, which are mixed best.
     fn short(&self) -> u16 {
         (self.0 >> 48) as u16
     }
@@ -171,7 +171,7 @@ fn put_effect(effect: &Effect, out: &mut Sink) {
             token.put(out);
             put_answer(answer, out);
         }
-        // Rare, and nothing of a message is in it.
+        // Log events are rare and contain no message content.
         Effect::Log(event) => out.raw(format!("{event:?}").as_bytes()),
     }
 }
@@ -207,11 +207,11 @@ fn put_answer(answer: &Answer, out: &mut Sink) {
             messages.put(out);
             next.put(out);
         }
-        // It has a hash map in it, whose order depends on the machine.
         // Payloads are not recorded.
         Answer::Inspected(crate::ask::inspect::Inspected::Queue(messages)) => {
             out.number(messages.len() as u64)
         }
+        // Only the totals: the details include a hash map, whose order depends on the machine.
         Answer::Drops(drops) => drops.iter().flat_map(|d| d.totals().0).flatten().for_each(|n| out.number(n)),
         other => out.raw(format!("{other:?}").as_bytes()),
     }
