@@ -1,5 +1,5 @@
-//! Tenants: their registry, the mount that puts every client topic under its tenant, whose rules are whose, and how much each
-//! tenant may have.
+//! Tenants: their registry, the mount that scopes each client topic to its tenant, and their rules and
+//! limits.
 
 pub mod limits;
 pub mod mount;

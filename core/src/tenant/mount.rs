@@ -1,12 +1,12 @@
-//! The mount: the only way from what a client wrote to a topic inside the broker, and back.
+//! The mount maps a client's topic to its tenant-qualified form.
 //!
-//! Inside, a topic is (tenant, topic). [`TenantTopic`] has no public constructor besides [`Mount::mount`], and routing, retained
-//! storage and the log accept nothing else, so a forgotten mount does not compile. Indexes are per tenant, and what writes a
-//! message to a client compares the message's tenant with its mount's once more: one that strayed is not sent.
+//! Inside the broker, a topic is a pair of tenant and topic. Only [`Mount::mount`] creates a [`TenantTopic`].
+//! Indexes are per tenant. Delivery also compares each message's tenant with the receiver's mount, and does
+//! not send the message if they differ.
 
 use crate::ids::TenantId;
 
-/// A connection's place in the topic space: its tenant, as authentication found it.
+/// A connection's topic namespace: the tenant that authentication assigned to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mount {
     tenant: TenantId,
@@ -14,7 +14,7 @@ pub struct Mount {
 
 crate::field::fields! { Mount { tenant } }
 
-/// A topic name or filter under its tenant.
+/// A topic name or filter, qualified by its tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TenantTopic<'a> {
     tenant: TenantId,
@@ -22,7 +22,7 @@ pub struct TenantTopic<'a> {
 }
 
 impl Mount {
-    /// The mount of `tenant`. Only admission and restoring call this, with the authenticated tenant.
+    /// The mount of `tenant`. Only admission and restore call this, with the authenticated tenant.
     #[must_use]
     pub const fn new(tenant: TenantId) -> Mount {
         Mount { tenant }
@@ -34,7 +34,7 @@ impl Mount {
         self.tenant
     }
 
-    /// Puts a client's topic or filter under the tenant.
+    /// Qualifies a client's topic or filter with the tenant.
     #[must_use]
     pub const fn mount(self, topic: &str) -> TenantTopic<'_> {
         TenantTopic { tenant: self.tenant, topic }

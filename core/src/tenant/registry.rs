@@ -1,4 +1,4 @@
-//! Names and numbers of tenants. Numbers are local to the process; the names are what is stored.
+//! Maps tenant names to IDs. IDs are local to the process, so only names are stored.
 
 use crate::ids::TenantId;
 use alloc::boxed::Box;
@@ -17,13 +17,13 @@ pub enum NameError {
     Reserved,
 }
 
-/// Names that no tenant may take: they are used in labels and paths of mast itself.
+/// Names that no tenant may have, because mast uses them in its own labels and paths.
 pub const RESERVED: [&str; 5] = ["_other", OWN, "_global", "system", "mast"];
 
 /// Checks a tenant's name.
 ///
 /// # Errors
-/// Tells which rule it breaks.
+/// The rule that the name breaks.
 pub fn check_name(name: &str) -> Result<(), NameError> {
     if name.is_empty() || name.len() > 64 {
         return Err(NameError::Length);
@@ -34,11 +34,11 @@ pub fn check_name(name: &str) -> Result<(), NameError> {
     if RESERVED.contains(&name) { Err(NameError::Reserved) } else { Ok(()) }
 }
 
-/// The name under which mast keeps its own records. No tenant may take it, and no registry has it.
+/// The name under which mast stores its own records. It is reserved and never in a registry.
 pub const OWN: &str = "_sys";
 
-/// The tenants of a node, shared by its shards and its store: an immutable value. A changed one is a new value in
-/// which everyone keeps their number; the number of a removed tenant is nobody's for as long as the process runs.
+/// The tenants of a node: an immutable value shared by its shards and its store. A change creates a new
+/// registry in which all tenants keep their IDs. A removed tenant's ID is not reused while the process runs.
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
     inner: Arc<Inner>,
@@ -46,9 +46,9 @@ pub struct Registry {
 
 #[derive(Clone, Debug, Default)]
 struct Inner {
-    /// By number; `None` = removed.
+    /// Indexed by ID; `None` if the tenant was removed.
     names: Vec<Option<Box<str>>>,
-    /// By number: it uses all shards.
+    /// Indexed by ID: whether the tenant uses all shards.
     spread: Vec<bool>,
     by_name: BTreeMap<Box<str>, TenantId>,
 }
@@ -68,7 +68,7 @@ impl Registry {
         Registry::placed(&names)
     }
 
-    /// The same, where each name says whether it uses all shards or sits on one.
+    /// Like `new`, with a flag per name: true if the tenant uses all shards, false if it uses one.
     ///
     /// # Errors
     /// The first name that is not acceptable, with the rule it breaks.
@@ -76,7 +76,7 @@ impl Registry {
         Registry::default().with_all(names)
     }
 
-    /// This registry and `name`, under the next number, on one shard; the same if it is there already.
+    /// A copy with `name` added under the next ID, on one shard. Unchanged if the name exists.
     ///
     /// # Errors
     /// The rule that the name breaks.
@@ -84,7 +84,7 @@ impl Registry {
         self.with_placed(name, false)
     }
 
-    /// The same, on all shards if `spread`.
+    /// Like `with`, but the tenant uses all shards if `spread` is set.
     ///
     /// # Errors
     /// The rule that the name breaks.
@@ -92,8 +92,8 @@ impl Registry {
         self.with_all(&[(name, spread)]).map_err(|(_, error)| error)
     }
 
-    /// This registry and all of `names` that it does not have, under the next numbers, each with whether it uses all shards.
-    /// What is there is copied once, however many come.
+    /// A copy with the missing `names` added under the next IDs, each with whether it uses all shards. The
+    /// existing entries are copied at most once.
     ///
     /// # Errors
     /// The first name that is not acceptable, with the rule it breaks.
@@ -108,7 +108,7 @@ impl Registry {
         Ok(Registry { inner })
     }
 
-    /// This registry without `id`.
+    /// A copy with `id` removed.
     #[must_use]
     pub fn without(&self, id: TenantId) -> Registry {
         let mut inner = Inner::clone(&self.inner);
@@ -124,7 +124,7 @@ impl Registry {
         self.inner.by_name.get(name).copied()
     }
 
-    /// Whether `id` uses all shards of the node, or sits on one. Never changes for a number.
+    /// Whether `id` uses all shards of the node rather than one. This never changes for an ID.
     #[must_use]
     pub fn is_spread(&self, id: TenantId) -> bool {
         self.inner.spread.get(id.0 as usize).copied().unwrap_or(true)
@@ -136,13 +136,13 @@ impl Registry {
         self.inner.names.get(id.0 as usize)?.as_deref()
     }
 
-    /// All tenants that were not removed, by number.
+    /// All tenants that were not removed, in ID order.
     pub fn ids(&self) -> impl Iterator<Item = TenantId> + '_ {
         let numbered = (0u32..).zip(&self.inner.names);
         numbered.filter(|(_, name)| name.is_some()).map(|(id, _)| TenantId(id))
     }
 
-    /// How many numbers were given out: all are below it.
+    /// The number of IDs assigned so far. Every ID is below it.
     #[must_use]
     pub fn numbers(&self) -> u32 {
         self.inner.names.len() as u32
@@ -172,7 +172,7 @@ mod tests {
         let third = second.with("b").expect("a good name");
         assert_eq!(third.id("b"), Some(TenantId(2)));
         assert_eq!((third.name(b), third.name(TenantId(2)), third.numbers()), (None, Some("b"), 3));
-        // Who holds the old value sees the old state.
+        // The old value is unchanged.
         assert_eq!(first.name(b), Some("b"));
         assert_eq!(third.with("_sys").err(), Some(NameError::Reserved));
         assert_eq!(third.with("a").expect("it is there").numbers(), 3);

@@ -1,5 +1,5 @@
-//! The rules of a node: whose lists are whose. The operator's ordered rules are for every tenant; a tenant has
-//! ordered rules of its own, and a list in mosquitto's form, its own or the one that all others share.
+//! A node's authorization rules by tenant. The operator's ordered rules apply to every tenant. A tenant also
+//! has its own ordered rules and a Mosquitto-style ACL, which is either its own or the shared one.
 
 use crate::authz::{Acl, Policy, RuleList};
 use crate::field::{Field, Sink, Source};
@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
-/// Which rules are for which tenant.
+/// The authorization rules of all tenants.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     node: Option<Arc<RuleList>>,
@@ -44,13 +44,14 @@ impl Field for Rules {
 }
 
 impl Rules {
-    /// A list for every tenant that has none of its own; `None` = everything is allowed there.
+    /// Creates rules with `acl` for every tenant that has no ACL of its own. With `None`, no ACL restricts
+    /// those tenants.
     #[must_use]
     pub fn shared(acl: Option<Arc<Acl>>) -> Rules {
         Rules { shared: acl, ..Rules::default() }
     }
 
-    /// Gives `tenant` its own list, which stands instead of the shared one, not beside it.
+    /// Gives `tenant` its own ACL, which replaces the shared one.
     pub fn give(&mut self, tenant: TenantId, acl: Arc<Acl>) {
         self.own.insert(tenant, acl);
     }
@@ -68,22 +69,22 @@ impl Rules {
         Policy { list: own.map(|acl| &**acl).or(policy.list), ..policy }
     }
 
-    /// Gives `tenant` ordered rules; they are asked before its list.
+    /// Gives `tenant` ordered rules, which are evaluated before its ACL.
     pub fn give_ordered(&mut self, tenant: TenantId, rules: Arc<RuleList>) {
         self.ordered.insert(tenant, rules);
     }
 
-    /// Rules of the node's operator; they are asked before those of any tenant. `None` = none.
+    /// Sets or clears the operator's rules, which are evaluated before any tenant's.
     pub fn set_node(&mut self, rules: Option<Arc<RuleList>>) {
         self.node = rules;
     }
 
-    /// Whether that is allowed which no rule decides, for tenants that no list stands for.
+    /// Sets whether a request that no rule matches is allowed, for tenants without an ACL.
     pub fn set_allow_otherwise(&mut self, allow: bool) {
         self.allow_otherwise = allow;
     }
 
-    /// What of all this stands for `tenant`; `None` = everything is allowed.
+    /// The policy of `tenant`; `None` if everything is allowed.
     #[must_use]
     pub fn of(&self, tenant: TenantId) -> Option<Policy<'_>> {
         Some(self.policy(tenant)).filter(|policy| !policy.is_open())
@@ -100,7 +101,7 @@ impl Rules {
         }
     }
 
-    /// For whom other rules stand than in `former`.
+    /// The tenants whose rules differ from those in `former`.
     #[must_use]
     pub fn changed_since(&self, former: &Rules) -> Changed {
         let common = |rules: &Rules| (rules.node.clone(), rules.shared.clone(), rules.allow_otherwise);
@@ -114,8 +115,8 @@ impl Rules {
     }
 }
 
-/// Adds the tenants whose lists differ. Lists are compared by what they say: where nothing changed they are usually the same
-/// in memory, which is seen at once, but a replay has copies.
+/// Adds the tenants whose lists differ. Unchanged lists usually share a pointer, which is quick to compare,
+/// but a replay has copies, so the contents are compared too.
 fn differing<T: Eq>(
     now: &BTreeMap<TenantId, Arc<T>>,
     before: &BTreeMap<TenantId, Arc<T>>,
@@ -125,23 +126,23 @@ fn differing<T: Eq>(
     out.extend(now.keys().chain(before.keys()).filter(differs));
 }
 
-/// Tenants with other rules than before.
+/// The tenants whose rules have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// All of them: what they have in common changed.
+    /// All tenants, because shared rules changed.
     All,
-    /// These.
+    /// Only these tenants.
     Tenants(BTreeSet<TenantId>),
 }
 
 impl Changed {
-    /// Whether there is none.
+    /// Whether no tenant's rules changed.
     #[must_use]
     pub fn is_none(&self) -> bool {
         matches!(self, Changed::Tenants(tenants) if tenants.is_empty())
     }
 
-    /// Whether a tenant is among them.
+    /// Whether this tenant's rules changed.
     #[must_use]
     pub fn has(&self, tenant: TenantId) -> bool {
         match self {

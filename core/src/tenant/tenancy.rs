@@ -1,18 +1,18 @@
-//! All that a shard is told about tenants: who they are, and what holds for each. One value, so that a change is
-//! put in force whole or not at all.
+//! A shard's tenant configuration: the registry, rules and limits. It is one value so that changes apply
+//! atomically.
 
 use crate::tenant::limits::Limits;
 use crate::tenant::registry::Registry;
 use crate::tenant::rules::Rules;
 
-/// The tenants of a node and what holds for them.
+/// The tenants of a node, with their rules and limits.
 #[derive(Clone, Debug, Default)]
 pub struct Tenancy {
-    /// Who they are. A shard takes in tenants that it does not have yet, and lets in no clients of one that is not there
-    /// any more.
+    /// The tenants' names and IDs. A shard creates state for new tenants and refuses the clients of removed
+    /// ones.
     pub registry: Registry,
-    /// Their access control lists.
+    /// Their authorization rules.
     pub rules: Rules,
-    /// How much each may have.
+    /// Their resource limits.
     pub limits: Limits,
 }

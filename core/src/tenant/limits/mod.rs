@@ -1,5 +1,5 @@
-//! Limits of tenants as data: which there are ([`table`]), what a tenant has of them, and the name of each.
-//! Nothing is enforced here.
+//! Tenant limits as data: their definitions ([`table`]), their names and each tenant's values. Nothing is
+//! enforced here.
 
 pub mod table;
 
@@ -12,14 +12,14 @@ pub use table::{LIMITS, Row, Unit};
 /// A limit of one tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit {
-    /// In the unit of its row; [`Limit::NONE`] = no limit, whatever holds for all tenants.
+    /// In the unit of its row. [`Limit::NONE`] means unlimited, even if a default for all tenants is set.
     pub value: u64,
-    /// Nothing is refused or slowed: what would have been is counted.
+    /// Count hits without refusing or delaying anything.
     pub observe: bool,
 }
 
 impl Limit {
-    /// The value that lifts what holds for all tenants.
+    /// The value that overrides the default for all tenants with no limit.
     pub const NONE: u64 = u64::MAX;
 
     /// A limit that is enforced.
@@ -28,21 +28,22 @@ impl Limit {
         Limit { value, observe: false }
     }
 
-    /// A limit that only counts.
+    /// A limit whose hits are counted but not enforced.
     #[must_use]
     pub const fn observed(value: u64) -> Limit {
         Limit { value, observe: true }
     }
 }
 
-/// What one tenant has of every row of the table; `None` = what holds for all tenants, or the node.
+/// One tenant's limits. A row that is `None` falls back to the default for all tenants, or to the node's
+/// setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantLimits {
-    /// By [`Row`].
+    /// Indexed by [`Row`].
     pub rows: [Option<Limit>; LIMITS.len()],
 }
 
-/// Why a value is not acceptable.
+/// The error message for an invalid limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadLimit(pub String);
 
@@ -53,10 +54,10 @@ impl TenantLimits {
         self.rows[row as usize].filter(|l| l.value != Limit::NONE)
     }
 
-    /// Sets the row called `name`, or takes its limit away.
+    /// Sets or clears the limit of the row called `name`.
     ///
     /// # Errors
-    /// There is no such row, or the value is out of its range; the text names the way out.
+    /// The row does not exist or the value is out of range. The message says how to fix it.
     pub fn set(&mut self, name: &str, limit: Option<Limit>) -> Result<(), BadLimit> {
         let Some(row) = Row::named(name) else {
             let mut text = String::from("no limit is called \"");
@@ -71,7 +72,7 @@ impl TenantLimits {
         Ok(())
     }
 
-    /// These limits, and where a row is not set, that of `others`.
+    /// These limits, with unset rows taken from `others`.
     #[must_use]
     pub fn over(&self, others: &TenantLimits) -> TenantLimits {
         let mut merged = self.clone();
@@ -81,7 +82,7 @@ impl TenantLimits {
         merged
     }
 
-    /// Nothing is limited.
+    /// Whether no row has a limit.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         Row::all().all(|row| self.get(row).is_none())
@@ -100,16 +101,16 @@ impl Row {
         LIMITS.iter().find(|l| l.name == name).map(|l| l.row)
     }
 
-    /// Its name.
+    /// The row's name in configuration, metrics and the admin API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         LIMITS[self as usize].name
     }
 
-    /// Checks a value for it. [`Limit::NONE`] is good for every row.
+    /// Checks a value for this row. [`Limit::NONE`] is always valid.
     ///
     /// # Errors
-    /// Out of range; the text says which the range is.
+    /// The value is out of range. The message states the range.
     pub fn check(self, value: u64) -> Result<(), BadLimit> {
         let def = &LIMITS[self as usize];
         let (min, max) = def.unit.range();
@@ -137,18 +138,18 @@ pub struct Limits {
 crate::field::fields! { Limits { all, own } }
 
 impl Limits {
-    /// Limits that hold for every tenant, where it has none of its own.
+    /// Creates the limits with `all` as the default for every tenant.
     #[must_use]
     pub fn shared(all: TenantLimits) -> Limits {
         Limits { all: Arc::new(all), own: BTreeMap::new() }
     }
 
-    /// Gives `tenant` limits of its own; rows that they leave open are those of all tenants.
+    /// Sets a tenant's own limits. Unset rows use the default for all tenants.
     pub fn give(&mut self, tenant: TenantId, limits: TenantLimits) {
         self.own.insert(tenant, Arc::new(limits));
     }
 
-    /// What holds for `tenant`.
+    /// The effective limits of `tenant`.
     #[must_use]
     pub fn of(&self, tenant: TenantId) -> TenantLimits {
         let own = self.own.get(&tenant);

@@ -1,16 +1,16 @@
-//! The one table of all limits that a tenant can have. Configuration, enforcement, metrics and the reference
-//! (`docs/limits.md`) are made from it.
+//! The table of all tenant limits. Configuration, enforcement, metrics and the reference (`docs/limits.md`)
+//! are derived from it.
 
-/// What a value counts, and so how it is written and which values there are.
+/// The unit of a limit, which determines its notation and its valid range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Things that there may be.
+    /// A number of objects.
     Count,
-    /// Bytes that there may be.
+    /// A total size in bytes.
     Bytes,
-    /// Events in a second; a second's worth may come at once.
+    /// Events per second, with a burst of one second's worth.
     PerSecond,
-    /// Bytes in a second; a second's worth may come at once.
+    /// Bytes per second, with a burst of one second's worth.
     BytesPerSecond,
     /// Bytes of one packet.
     PacketBytes,
@@ -20,20 +20,20 @@ pub enum Unit {
     Levels,
     /// A quality of service.
     Qos,
-    /// Seconds.
+    /// A duration in seconds.
     Seconds,
-    /// Seconds of a keep alive.
+    /// A keep alive in seconds.
     KeepAlive,
-    /// A number of 16 bits that is not 0.
+    /// A non-zero 16-bit number.
     Window,
-    /// A number of 16 bits.
+    /// A 16-bit number.
     Aliases,
     /// 0 = off, 1 = on.
     Switch,
 }
 
 impl Unit {
-    /// Least and greatest value.
+    /// The minimum and maximum value, inclusive.
     #[must_use]
     pub const fn range(self) -> (u64, u64) {
         match self {
@@ -50,7 +50,7 @@ impl Unit {
         }
     }
 
-    /// For the reference.
+    /// The unit's name in the limits reference.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -67,18 +67,18 @@ impl Unit {
     }
 }
 
-/// A row: one limit.
+/// The definition of one limit: a row of the table.
 #[derive(Clone, Copy, Debug)]
 pub struct LimitDef {
-    /// Its number.
+    /// Identifies the limit, and is its index in the table.
     pub row: Row,
-    /// Its name in configuration, metrics and administration.
+    /// Its name in configuration, metrics and the admin API.
     pub name: &'static str,
-    /// What holds without it.
+    /// The setting that applies if the limit is not set, or `none`.
     pub default: &'static str,
-    /// See [`Unit`].
+    /// The unit of its value.
     pub unit: Unit,
-    /// What it bounds.
+    /// A description of what it limits.
     pub meaning: &'static str,
     /// What an MQTT 5 client sees at the limit.
     pub v5: &'static str,
@@ -90,13 +90,13 @@ pub struct LimitDef {
 
 macro_rules! limits {
     ($($row:ident $name:literal $unit:ident $default:literal $usage:literal $meaning:literal v5 $v5:literal v3 $v3:literal;)+) => {
-        /// Names a limit.
+        /// Identifies a limit.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         #[expect(missing_docs, reason = "each is described in its row of the table")]
         pub enum Row { $($row),+ }
 
-        /// The table.
+        /// The definitions of all limits, indexed by row.
         pub const LIMITS: [LimitDef; [$(Row::$row),+].len()] = [$(LimitDef {
             row: Row::$row, name: $name, default: $default, unit: Unit::$unit, meaning: $meaning,
             v5: $v5, v3: $v3, usage: $usage,
