@@ -2,8 +2,8 @@
 
 use super::name::{Limits, TopicError, check_common};
 
-/// Checks a topic filter. For a shared subscription pass the part behind the group name
-/// (see [`split_share`](super::share::split_share)).
+/// Checks a topic filter. For a shared subscription, pass the part after the group name (see
+/// [`split_share`](super::share::split_share)).
 ///
 /// # Errors
 /// The first rule that `filter` breaks.
@@ -37,11 +37,11 @@ pub fn check_filter(filter: &str, limits: &Limits) -> Result<(), TopicError> {
 /// True if a checked filter can match more than one topic.
 #[must_use]
 pub fn has_wildcard(filter: &str) -> bool {
-    // Without a short cut it is vectorised.
+    // A fold without an early exit can be vectorised.
     filter.bytes().fold(false, |found, b| found | (b == b'+') | (b == b'#'))
 }
 
-/// True if `topic` is one that only filters naming its first level may match [MQTT-4.7.2-1].
+/// Whether `topic` starts with `$`, so that a leading wildcard does not match it [MQTT-4.7.2-1].
 #[must_use]
 pub(super) fn is_dollar(topic: &str) -> bool {
     topic.as_bytes().first() == Some(&b'$')
@@ -68,7 +68,7 @@ pub fn matches(filter: &str, topic: &str) -> bool {
         match (more_filter, more_topic) {
             (Some(f2), Some(t2)) => (f, t) = (f2, t2),
             (None, None) => return true,
-            // `#` includes the level it hangs on (MQTT 5, 4.7.1.2).
+            // `#` also matches its parent level (MQTT 5, 4.7.1.2).
             (Some(f2), None) => return f2 == b"#",
             (None, Some(_)) => return false,
         }

@@ -1,6 +1,6 @@
-//! The keyed hash of the topic tables. Levels, filters and topics are chosen by clients, so every
-//! constant of the function comes from the seed: nobody who doesn't know it can aim for collisions.
-//! (A multiply-fold hash with public constants has inputs that collide under every seed.)
+//! The keyed hash of the topic tables. Clients choose levels, filters and topics, so every constant is
+//! derived from the seed, and collisions cannot be constructed without knowing it. A multiply-fold hash with
+//! public constants has inputs that collide under every seed.
 
 use crate::rng::Rng;
 
@@ -102,7 +102,7 @@ mod tests {
         assert!(high.iter().all(|&n| (350..680).contains(&n)), "{high:?}");
     }
 
-    /// Names that differ in one place, wherever that is, as clients have them: a clash of all 64 bits would be a weakness.
+    /// Client names often differ in a single byte. A 64-bit collision between such names would be a weakness.
     #[test]
     fn names_that_differ_little_have_different_hashes() {
         for seed in 0..4 {

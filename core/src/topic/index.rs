@@ -1,9 +1,9 @@
-//! The subscriptions of one tenant on one shard, found by topic.
+//! The index of one tenant's subscriptions on one shard.
 //!
-//! Filters without wildcards are whole strings in a hash table, the others a tree of levels. Measured with
-//! `benches/benches/topic_index.rs` (19-byte filters, one 16-byte subscriber each): 105 B of heap per filter
-//! at 10^6 filters, a match in 0.15 µs at 10^4 filters and, limited by cache misses, in 1.2 µs at 10^6.
-//! The longest insert on the way to 10^6 takes about 20 ms, when the edge table doubles.
+//! Filters without wildcards are stored whole in a hash table, and the others in a trie of levels. Measured
+//! with `benches/benches/topic_index.rs` (19-byte filters, one 16-byte subscriber each): 105 B of heap per
+//! filter at 10^6 filters. A match takes 0.15 µs at 10^4 filters and, limited by cache misses, 1.2 µs at
+//! 10^6. The slowest insert up to 10^6 takes about 20 ms, when the edge table doubles.
 
 use super::filter::has_wildcard;
 use super::hash::Keyed;
@@ -33,7 +33,8 @@ impl ListId {
     }
 }
 
-/// A filter without wildcards. 24 bytes of text are inline: no pointer to follow for most filters.
+/// A filter without wildcards. Up to 24 bytes are inline, which avoids a pointer dereference for most
+/// filters.
 #[derive(Clone, Debug)]
 struct Exact<S> {
     text: SmallVec<[u8; 24]>,
@@ -47,7 +48,7 @@ impl<S> Default for Exact<S> {
 }
 
 /// Filters and their subscribers. Filters must have passed [`check_filter`](super::check_filter); other
-/// strings do no harm but match nothing sensible.
+/// strings are safe but match unpredictably.
 #[derive(Clone, Debug)]
 pub struct TopicIndex<S> {
     hash: Keyed,
@@ -70,7 +71,7 @@ impl<S: Subscriber + Field> Field for Exact<S> {
     }
 }
 
-/// Numbers of lists stay as they are, since caches have them.
+/// List IDs are preserved, because caches refer to them.
 impl<S: Subscriber + Field> Field for TopicIndex<S> {
     fn put(&self, out: &mut Sink) {
         let TopicIndex { hash, exact, by_text, wild, trie, subscribers, generation } = self;
@@ -106,9 +107,9 @@ impl<S: Subscriber> TopicIndex<S> {
         }
     }
 
-    /// Adds `sub` to the subscribers of `filter`, or puts it in the place of the one with its key, which
-    /// is returned. O(levels), and for a list of n O(log n) up to 1024 subscribers (plus a move of at most
-    /// as many records), O(1) amortised beyond.
+    /// Adds `sub` to the subscribers of `filter`, and returns the one with the same key that it replaces.
+    /// Costs O(levels) plus the list insert: O(log n) and a move of up to n records for at most 1024
+    /// subscribers, amortised O(1) beyond.
     pub fn insert(&mut self, filter: &str, sub: S) -> Option<S> {
         let id = if has_wildcard(filter) {
             let place = self.trie.place(&self.hash, filter);
@@ -160,7 +161,7 @@ impl<S: Subscriber> TopicIndex<S> {
         if id.0 & WILD == 0 { &mut self.exact.get_mut(at).subs } else { self.wild.get_mut(at) }
     }
 
-    /// Removes and returns the subscriber of `filter` with `key`. Costs as [`insert`](Self::insert).
+    /// Removes and returns the subscriber of `filter` with `key`. Costs the same as [`insert`](Self::insert).
     pub fn remove(&mut self, filter: &str, key: S::Key) -> Option<S> {
         let id = self.find(filter)?;
         let list = self.list_mut(id);
@@ -184,16 +185,16 @@ impl<S: Subscriber> TopicIndex<S> {
         self.exact.take(at);
     }
 
-    /// Appends the lists of all filters that match `topic`, each once, in an order that depends on the
-    /// index and the topic alone. Iterative; allocates nothing but room in `out` (and a work list when
-    /// more than 32 partial matches are open at one level). Returns how many nodes of the tree it visited.
+    /// Appends the list of each filter that matches `topic`, once, in an order that depends only on the index
+    /// and the topic. Returns the number of trie nodes visited. It does not recurse, and allocates only to
+    /// grow `out` or if a level has more than 32 partial matches.
     pub fn matches(&self, topic: &str, out: &mut Vec<ListId>) -> u32 {
         self.matches_within(topic, u32::MAX, out)
     }
 
-    /// As [`matches`](Self::matches), but stops once it has visited more than `budget` nodes of the tree: a
-    /// result above `budget` says that `out` does not have all. Filters can be so chosen that one topic
-    /// matches, level by level, twice as many paths as before.
+    /// Like [`matches`](Self::matches), but stops after visiting more than `budget` trie nodes. A result
+    /// above `budget` means that `out` is incomplete. The bound is needed because crafted filters can double
+    /// the matching paths at every level.
     pub fn matches_within(&self, topic: &str, budget: u32, out: &mut Vec<ListId>) -> u32 {
         if !self.by_text.is_empty()
             && let Some(at) = self.find_exact(self.hash.bytes(topic.as_bytes()), topic)
@@ -203,9 +204,9 @@ impl<S: Subscriber> TopicIndex<S> {
         self.trie.matches(&self.hash, topic, budget, |at| out.push(ListId::wild(at)))
     }
 
-    /// The subscribers of a list that [`matches`](Self::matches) found, at least one. In key order up to
-    /// 512 of them; longer lists may be in another order, the same for the same history. A caller that
-    /// works through a long list in several turns copies it first: removals move entries.
+    /// The subscribers of a list that [`matches`](Self::matches) found; never empty. Lists of up to 512 are
+    /// in key order. Longer ones may be in another order, which is deterministic. Removals move entries, so a
+    /// caller that processes a list in several steps must copy it first.
     #[must_use]
     pub fn list(&self, id: ListId) -> &[S] {
         self.list_ref(id).as_slice()
@@ -217,8 +218,8 @@ impl<S: Subscriber> TopicIndex<S> {
         self.list_ref(id).get(key)
     }
 
-    /// Changes whenever a filter appears or disappears, and so whenever the result of any
-    /// [`matches`](Self::matches) could change. Unchanged when a subscriber joins or leaves others.
+    /// Changes whenever a filter is added or removed, and therefore whenever the result of
+    /// [`matches`](Self::matches) could change. Other changes to a filter's subscribers do not affect it.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
@@ -236,31 +237,31 @@ impl<S: Subscriber> TopicIndex<S> {
         self.find(filter)
     }
 
-    /// True without any filter.
+    /// Whether the index has no filters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.subscribers == 0
     }
 
-    /// Different filters.
+    /// Number of distinct filters.
     #[must_use]
     pub fn filter_count(&self) -> usize {
         self.exact.len() + self.wild.len()
     }
 
-    /// Subscribers over all filters.
+    /// Number of subscribers over all filters.
     #[must_use]
     pub fn subscriber_count(&self) -> usize {
         self.subscribers
     }
 
-    /// Level names and tree nodes of the wildcard filters; both 0 without such filters.
+    /// The numbers of level names and trie nodes. Both are 0 without wildcard filters.
     #[must_use]
     pub fn tree_size(&self) -> (usize, usize) {
         (self.trie.level_count(), self.trie.node_count())
     }
 
-    /// Estimated heap bytes, without the allocator's own overhead. Looks at every filter.
+    /// Estimated heap bytes, excluding allocator overhead. Visits every filter.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
         let exact = |e: &Exact<S>| e.subs.heap_bytes() + if e.text.spilled() { e.text.capacity() } else { 0 };

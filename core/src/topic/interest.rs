@@ -1,5 +1,6 @@
-//! Coarse interest: could a topic have a subscriber elsewhere? Counters by leading levels, small enough that
-//! every shard keeps those of all others. Says yes too often, never no wrongly.
+//! Coarse interest: whether a topic could have a subscriber on another shard. Filters are counted by their
+//! leading levels, which is small enough for every shard to keep the counts of all others. There are false
+//! positives, but no false negatives.
 
 use super::filter::{is_dollar, next_level};
 use super::hash::Keyed;
@@ -7,19 +8,19 @@ use super::slab::is_sparse;
 use crate::field::{Field, Sink, Source};
 use hashbrown::HashTable;
 
-/// What a filter counts under: its first two levels as far as they are literal. Equal on all shards of
-/// a process, which share the seed.
+/// The key under which a filter is counted: a hash of its first two levels, up to the first wildcard. All
+/// shards of a process share the seed, so they compute the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoarseKey(u64);
 
 crate::field::newtypes!(CoarseKey);
 
 impl CoarseKey {
-    /// For filters that begin with a wildcard: any topic but the `$` ones.
+    /// The key of filters that start with a wildcard. It matches every topic that does not start with `$`.
     pub const ANY: CoarseKey = CoarseKey(0);
 }
 
-/// The keys under which filters that match one topic can count.
+/// The keys that a filter matching one topic can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicKeys {
     dollar: bool,
@@ -56,7 +57,7 @@ impl Field for Interest {
 }
 
 impl Interest {
-    /// No interest. All shards of a process use the same `seed`.
+    /// An empty interest. All shards of a process must use the same `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Interest {
         Interest { hash: Keyed::new(seed), any: 0, counts: HashTable::new() }
@@ -67,7 +68,7 @@ impl Interest {
         CoarseKey(self.hash.bytes(levels).max(1))
     }
 
-    /// The key of a checked filter; of a shared subscription, of the filter behind its group name.
+    /// The key of a checked filter. For a shared subscription, pass the part after the group name.
     #[must_use]
     pub fn key_of_filter(&self, filter: &str) -> CoarseKey {
         let path = filter.as_bytes();
@@ -81,7 +82,7 @@ impl Interest {
         }
     }
 
-    /// The keys of a topic name, worth computing once when several `Interest`s are asked.
+    /// The keys of a topic name. Compute them once to query several `Interest`s.
     #[must_use]
     pub fn keys_of_topic(&self, topic: &str) -> TopicKeys {
         let path = topic.as_bytes();
@@ -94,7 +95,7 @@ impl Interest {
         }
     }
 
-    /// Counts one filter more; true if it is the first under its key.
+    /// Counts a filter. Returns true if it is the first with its key.
     pub fn add(&mut self, key: CoarseKey) -> bool {
         if key == CoarseKey::ANY {
             self.any += 1;
@@ -107,8 +108,8 @@ impl Interest {
         *count == 1
     }
 
-    /// Counts one filter less; true if it was the last under its key. Does nothing for a key that is not
-    /// counted.
+    /// Removes a filter from the count. Returns true if it was the last with its key. An unknown key is
+    /// ignored.
     pub fn remove(&mut self, key: CoarseKey) -> bool {
         if key == CoarseKey::ANY {
             let last = self.any == 1;

@@ -1,18 +1,18 @@
-//! Level names of wildcard filters, each stored once and counted.
+//! The interned, reference-counted level names of wildcard filters.
 //!
-//! A level of a topic that is not found here occurs in no wildcard filter: that ends a branch of the match
-//! with one probe.
+//! A topic level that is missing here occurs in no wildcard filter, so one lookup ends that branch of a
+//! match.
 
 use super::hash::Keyed;
 use super::slab::Slab;
 use super::text_table::TextTable;
 use smallvec::SmallVec;
 
-/// One level name. 16 bytes fit inline, which most names do.
+/// One level name. Most names fit the 16 inline bytes.
 #[derive(Clone, Debug, Default)]
 struct Level {
     text: SmallVec<[u8; 16]>,
-    /// Edges of the trie that carry this name.
+    /// Number of trie edges with this name.
     edges: u32,
 }
 
@@ -32,12 +32,12 @@ impl Levels {
         Levels { names: Slab::new(), by_text: TextTable::new() }
     }
 
-    /// The number of a name, if any edge carries it.
+    /// The ID of a name, if any edge uses it.
     pub(super) fn find(&self, hash: &Keyed, text: &[u8]) -> Option<u32> {
         self.by_text.find(hash.bytes(text), |id| self.names.get(id).text.as_slice() == text)
     }
 
-    /// The number of a name, for one more edge.
+    /// Adds a reference to a name and returns its ID.
     pub(super) fn acquire(&mut self, hash: &Keyed, text: &[u8]) -> u32 {
         if let Some(id) = self.find(hash, text) {
             self.names.get_mut(id).edges += 1;
@@ -48,7 +48,7 @@ impl Levels {
         id
     }
 
-    /// Gives up one edge's hold on a name.
+    /// Releases a reference to a name.
     pub(super) fn release(&mut self, hash: &Keyed, id: u32) {
         let level = self.names.get_mut(id);
         level.edges -= 1;
@@ -58,7 +58,7 @@ impl Levels {
         }
     }
 
-    /// Different names held.
+    /// Number of distinct names.
     pub(super) fn len(&self) -> usize {
         self.names.len()
     }

@@ -1,4 +1,5 @@
-//! The subscribers of one filter: one inline, some in a sorted vector, many in a vector with an index.
+//! The subscribers of one filter: one is stored inline, a few in a sorted vector, and many in an indexed
+//! vector.
 
 use crate::field::{Field, Sink, Source};
 use alloc::boxed::Box;
@@ -7,7 +8,7 @@ use core::hash::{BuildHasher, Hash};
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-/// What the index keeps for one subscriber of a filter: a small record, found again by its key.
+/// The small record that the index stores for each subscriber of a filter, identified by its key.
 pub trait Subscriber: Copy {
     /// Identifies the subscriber within one filter. Chosen by the broker, not by clients.
     type Key: Copy + Eq + Ord + Hash;
@@ -15,9 +16,9 @@ pub trait Subscriber: Copy {
     fn key(&self) -> Self::Key;
 }
 
-/// Up to here a list is sorted and moved (16 KiB of 16-byte records: under 0.5 µs).
+/// Maximum length of a sorted list. Moving that many 16-byte records (16 KiB) takes under 0.5 µs.
 const SORTED_MAX: usize = 1024;
-/// A list of this size goes back to the sorted form.
+/// An indexed list that shrinks to this length becomes sorted again.
 const SORTED_AGAIN: usize = SORTED_MAX / 2;
 
 /// A list of subscribers with different keys. Never empty while a filter owns it.
@@ -26,11 +27,12 @@ pub(super) enum SubList<S> {
     One(S),
     /// Sorted by key: O(log n) to find, O(n) small moves to change.
     Sorted(Vec<S>),
-    /// In order of arrival, the last filling the gap of a removed one: O(1) to find and to change.
+    /// In insertion order, except that a removal moves the last entry into the gap: O(1) to find and to
+    /// change.
     Indexed(Box<Indexed<S>>),
 }
 
-/// A long list and the place of every key in it.
+/// A long list with the index of each key.
 #[derive(Clone, Debug)]
 pub(super) struct Indexed<S> {
     items: Vec<S>,
@@ -88,7 +90,7 @@ impl<S: Subscriber> SubList<S> {
         }
     }
 
-    /// Adds `sub`, or puts it in the place of the one with its key, which is returned.
+    /// Adds `sub`, and returns the subscriber with the same key that it replaces.
     pub(super) fn insert(&mut self, sub: S) -> Option<S> {
         match self {
             SubList::One(s) if s.key() == sub.key() => Some(core::mem::replace(s, sub)),
@@ -144,7 +146,7 @@ impl<S: Subscriber> SubList<S> {
         }
     }
 
-    /// Heap bytes behind this list.
+    /// Heap bytes used by this list.
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             SubList::One(_) => 0,
@@ -158,7 +160,7 @@ impl<S: Subscriber> SubList<S> {
     }
 }
 
-/// Keys are the broker's own numbers, so a fixed seed is enough here.
+/// The broker chooses the keys, so a fixed seed is safe.
 fn hash_key<K: Hash>(key: K) -> u64 {
     FixedState::with_seed(0x6d61_7374).hash_one(key)
 }

@@ -1,8 +1,8 @@
 //! Topic names, filters and the indexes over them.
 //!
-//! [`name`] and [`filter`] check what a client sent, [`index`] finds the filters that match a topic,
-//! [`retained`] finds the topics that match a filter, [`interest`] answers coarsely and cheaply whether
-//! another shard could have a match at all. [`naive`] is the reference all of them are tested against.
+//! [`name`] and [`filter`] validate client input. [`index`] finds the filters that match a topic, and
+//! [`retained`] finds the topics that match a filter. [`interest`] is a cheap, coarse test of whether another
+//! shard could have a match. [`naive`] is the reference implementation that all of them are tested against.
 
 mod chunked;
 pub mod filter;

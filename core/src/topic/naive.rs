@@ -1,5 +1,5 @@
-//! The reference matcher: the rules of MQTT 5, section 4.7, in the most obvious form. The oracle of the
-//! tests and fuzz targets, written independently of the matchers it judges; not for production paths.
+//! The reference matcher: the rules of MQTT 5, section 4.7, in their most direct form. It is the oracle for
+//! tests and fuzz targets, written independently of the optimised matchers. Not for production use.
 
 use alloc::vec::Vec;
 
@@ -20,7 +20,7 @@ pub fn naive_matches(filter: &str, topic: &str) -> bool {
     filter.len() == topic.len() && same_levels(&filter, &topic)
 }
 
-/// True if each level of `filter`, none of which is `#`, admits its level of `topic`.
+/// Whether each level of `filter` matches the same level of `topic`. `filter` must not contain `#`.
 fn same_levels(filter: &[&str], topic: &[&str]) -> bool {
     filter.iter().zip(topic).all(|(f, t)| *f == "+" || f == t)
 }

@@ -1,13 +1,14 @@
 //! Checks of topic names and the limits they share with filters.
 
-/// Bounds on topic names and filters. Each holds for one string.
+/// Limits on a single topic name or filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Longest name or filter, in bytes of UTF-8.
+    /// Maximum length in bytes of UTF-8.
     pub max_bytes: u16,
-    /// Most levels (separators plus one).
+    /// Maximum number of levels (separators plus one).
     pub max_levels: u16,
-    /// Most `+` levels of one filter: each doubles the work an adversarial set of filters can cause.
+    /// Maximum number of `+` levels in a filter. Each doubles the work that a crafted set of filters can
+    /// cause.
     pub max_plus: u16,
 }
 
@@ -17,7 +18,7 @@ impl Default for Limits {
     }
 }
 
-/// Bytes and levels of a name or filter.
+/// The length in bytes and the number of levels of a name or filter.
 #[must_use]
 pub fn measure(text: &str) -> (u64, u64) {
     (text.len() as u64, text.bytes().filter(|b| *b == b'/').count() as u64 + 1)
@@ -26,12 +27,13 @@ pub fn measure(text: &str) -> (u64, u64) {
 /// Why a topic name or filter is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TopicError {
-    /// No character at all [MQTT-4.7.3-1].
+    /// The string is empty [MQTT-4.7.3-1].
     Empty,
     /// A topic name contains `+` or `#` [MQTT-3.3.2-2], [MQTT-4.7.0-1].
     Wildcard,
-    /// U+0000 [MQTT-4.7.3-2], one of U+0001 to U+001F and U+007F to U+009F, or one that Unicode gives no meaning (U+FFFF): a
-    /// receiver may close its connection at any of them (MQTT 5, 1.5.4), and would at each retained message with one.
+    /// Contains U+0000 [MQTT-4.7.3-2], a control character (U+0001 to U+001F, U+007F to U+009F) or a Unicode
+    /// noncharacter such as U+FFFF. A receiver may disconnect on any of these (MQTT 5, 1.5.4), and a retained
+    /// message would make it do so repeatedly.
     Control,
     /// More bytes than [`Limits::max_bytes`] [MQTT-4.7.3-3].
     TooLong,
@@ -48,7 +50,7 @@ pub enum TopicError {
 }
 
 impl TopicError {
-    /// The reason in words, for logs and reason strings.
+    /// A description for logs and Reason Strings.
     #[must_use]
     pub const fn why(&self) -> &'static str {
         match self {
@@ -99,19 +101,19 @@ const fn equal(word: u64, b: u8) -> u64 {
 
 #[derive(Default)]
 struct Marks {
-    /// High bits where `+` or `#` stands.
+    /// High bits mark `+` or `#`.
     wild: u64,
-    /// High bits where U+0000 to U+001F or U+007F stands.
+    /// High bits mark U+0000 to U+001F or U+007F.
     control: u64,
-    /// All bytes, joined: a high bit means that not all is ASCII.
+    /// The bitwise OR of all words. A high bit indicates non-ASCII text.
     any: u64,
-    /// Separators, counted per byte of the word.
+    /// Number of separators in each byte lane.
     separators: u64,
 }
 
 impl Marks {
     fn add(&mut self, word: u64) {
-        // `+` is `#` with one bit more, so one comparison finds both.
+        // `+` and `#` differ in one bit, so one masked comparison finds both.
         self.wild |= equal(word & !(LOW * 8), b'#');
         self.control |= zeros(word & (LOW * 0xE0)) | equal(word, 0x7F);
         self.any |= word;
@@ -119,10 +121,10 @@ impl Marks {
     }
 }
 
-/// Looks at every byte once, eight at a time without branches: half the time of a loop over bytes.
+/// Scans the text once, eight bytes at a time without branches. This takes half the time of a bytewise loop.
 fn survey(text: &[u8]) -> Survey {
     let mut found = Survey { has_wildcard: false, has_control: false, separators: 0 };
-    // 31 words: the count of separators then fits into a byte.
+    // With at most 31 words, the number of separators fits into a byte.
     for part in text.chunks(31 * 8) {
         let mut marks = Marks::default();
         let (words, rest) = part.as_chunks::<8>();
@@ -130,7 +132,7 @@ fn survey(text: &[u8]) -> Survey {
             marks.add(u64::from_le_bytes(*word));
         }
         if !rest.is_empty() {
-            // Filled up with letters, which mean nothing.
+            // Pad with letters, which set no marks.
             let fill = rest.iter().rev().fold(LOW * u64::from(b'a'), |word, &b| word << 8 | u64::from(b));
             marks.add(fill);
         }
@@ -141,12 +143,13 @@ fn survey(text: &[u8]) -> Survey {
     found
 }
 
-/// True if `text` has a control character, or one that is none; see [`TopicError::Control`].
+/// Whether `text` contains a control character or a noncharacter; see [`TopicError::Control`].
 pub(super) fn has_control(text: &str) -> bool {
     survey(text.as_bytes()).has_control
 }
 
-/// In UTF-8: U+0080 to U+009F, U+FDD0 to U+FDEF, and the last two of each plane.
+/// Whether UTF-8 text contains U+0080 to U+009F, U+FDD0 to U+FDEF, or one of the last two code points of a
+/// plane.
 fn has_unwanted(text: &[u8]) -> bool {
     let ends_plane = |lead: u8| lead == 0xEF || lead & 0xCF == 0x8F;
     text.windows(2).any(|w| w[0] == 0xC2 && w[1] < 0xA0)

@@ -1,9 +1,8 @@
-//! The retained messages of one tenant: found by topic name, and scanned by filter in resumable steps.
+//! The retained messages of one tenant, with lookup by topic name and resumable scans by filter.
 //!
-//! Names are indexed twice: hashed, because a publisher replaces its retained message again
-//! and again, and in byte order for scans. In that order all names below a level are neighbours, so a scan
-//! jumps over what cannot match, and its place is nothing but a name: it survives any change of the
-//! index between two steps.
+//! Names are indexed twice: by hash, because publishers replace their retained messages often, and in byte
+//! order for scans. In that order all names below a level are adjacent, so a scan can skip ranges that cannot
+//! match. A scan's position is just a name, so it stays valid when the index changes between steps.
 
 use super::chunked::Chunked;
 use super::filter::{has_wildcard, is_dollar};
@@ -28,7 +27,7 @@ fn name_at<V>(entries: &Entries<V>, at: u32) -> &str {
 #[derive(Clone, Debug)]
 pub struct RetainedIndex<V> {
     hash: Keyed,
-    /// `None` only in vacant places.
+    /// `None` only in vacant slots.
     entries: Entries<V>,
     by_hash: TextTable,
     by_name: Sorted,
@@ -71,15 +70,15 @@ pub enum ScanStep {
     Done,
 }
 
-/// The place of a scan: every topic that was in the index all the time is reported exactly once, one
-/// that comes or goes meanwhile at most once.
+/// The position of a scan. A topic that is in the index for the whole scan is reported exactly once. One that
+/// is added or removed meanwhile is reported at most once.
 #[derive(Clone, Debug)]
 pub struct RetainedCursor {
     filter: String,
     wild: bool,
-    /// Where to go on.
+    /// The name at which to continue.
     at: String,
-    /// Whether a topic of the name `at` itself is still to be visited.
+    /// Whether the topic `at` itself has yet to be visited.
     inclusive: bool,
     done: bool,
 }
@@ -87,7 +86,7 @@ pub struct RetainedCursor {
 crate::field::fields! { RetainedCursor { filter, wild, at, inclusive, done } }
 
 impl RetainedCursor {
-    /// A scan for the topics that the checked `filter` matches, not yet begun.
+    /// A new scan for the topics that the checked `filter` matches.
     #[must_use]
     pub fn new(filter: &str) -> RetainedCursor {
         let mut at = String::new();
@@ -95,7 +94,7 @@ impl RetainedCursor {
         RetainedCursor { filter: filter.into(), wild: has_wildcard(filter), at, inclusive: true, done: false }
     }
 
-    /// Goes on behind a name that the scan has reported.
+    /// Continues after a name that the scan has already reported.
     #[must_use]
     pub fn behind(mut self, name: &str) -> RetainedCursor {
         if !self.wild {
@@ -112,7 +111,7 @@ impl RetainedCursor {
         &self.filter
     }
 
-    /// True once a step has answered [`ScanStep::Done`].
+    /// Whether a step has returned [`ScanStep::Done`].
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.done
@@ -127,15 +126,15 @@ impl RetainedCursor {
     }
 }
 
-/// What a filter says about a name that the scan has come to.
+/// The result of comparing a name with the scan's filter.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Match,
     /// No match, but the next name may be one.
     Next,
-    /// No match, nor any name before the target.
+    /// No match here or before the jump target.
     Jump,
-    /// No match, nor any name behind it.
+    /// No match here or in any later name.
     End,
 }
 
@@ -146,7 +145,7 @@ fn split_level(path: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Appends the least string with which a name matching `filter` can begin: the levels up to the first wildcard.
+/// Appends the smallest prefix of a name that matches `filter`: its levels up to the first wildcard.
 fn push_literals(target: &mut String, filter: &str) {
     let mut rest = filter;
     loop {
@@ -165,15 +164,16 @@ fn push_literals(target: &mut String, filter: &str) {
     }
 }
 
-/// The least string greater than every name below `level`, which is a path without its last separator.
+/// Sets `target` to the smallest string greater than every name below `level`, a path without a trailing
+/// separator.
 fn set_behind(target: &mut String, level: &str) {
     target.clear();
     target.push_str(level);
     target.push('0'); // the character after '/'
 }
 
-/// Judges `name`, the first name of the index at or behind the scan's place. For a jump, `target` gets the
-/// least name that can match next; it is greater than `name`.
+/// Compares `name`, the first name at or after the scan's position, with the filter. For a jump, sets
+/// `target` to the smallest name that can match next, which is greater than `name`.
 fn judge(filter: &str, name: &str, target: &mut String) -> Verdict {
     if is_dollar(name) && filter.starts_with(['+', '#']) {
         target.clear();
@@ -213,8 +213,8 @@ fn judge(filter: &str, name: &str, target: &mut String) -> Verdict {
     }
 }
 
-/// `prefix` matched; `filter`, what is left of the filter, begins with a literal that `name`, what is
-/// left of the name, does not have. `plus` is the name up to the last level that `+` matched.
+/// Handles a mismatch after `prefix`. `filter` and `name` are the remainders, and `filter` starts with a
+/// literal level that `name` does not have. `plus` is the name up to the last level that `+` matched.
 fn judge_mismatch(
     prefix: &str,
     name: &str,
@@ -248,7 +248,7 @@ fn judge_mismatch(
     }
 }
 
-/// A jump first tries this many neighbours: a step to one is 20 times cheaper than a search.
+/// A jump first tries this many following names, because a step is 20 times cheaper than a search.
 const NEIGHBOURS: u32 = 4;
 
 impl<V> RetainedIndex<V> {
@@ -302,25 +302,25 @@ impl<V> RetainedIndex<V> {
         self.entry(self.find(self.hash.bytes(topic.as_bytes()), topic)?).map(|(_, value)| value)
     }
 
-    /// Topics held.
+    /// Number of topics.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// True without any topic.
+    /// Whether the index has no topics.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes of all names.
+    /// Total length of all names, in bytes.
     #[must_use]
     pub fn name_bytes(&self) -> usize {
         self.name_bytes
     }
 
-    /// Estimated heap bytes, without what the values own and the allocator's overhead.
+    /// Estimated heap bytes, excluding allocator overhead and memory owned by the values.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
         // An `Arc<str>` has two counters before the text.
@@ -333,9 +333,9 @@ impl<V> RetainedIndex<V> {
         self.by_name.from(&|_| false).filter_map(|at| self.entry(at)).map(|(name, value)| (&**name, value))
     }
 
-    /// Goes on with a scan: calls `each` for every match in byte order of the names, until it breaks
-    /// (the topic it broke at counts as reported), `budget` names have been visited, or the end. `budget` is
-    /// lowered by the names visited, matching or not.
+    /// Continues a scan, calling `each` for every match in byte order. Stops at the end, after visiting
+    /// `budget` names, or when `each` breaks; that topic counts as reported. Every name visited reduces
+    /// `budget`, whether or not it matches.
     pub fn scan_with(
         &self,
         cursor: &mut RetainedCursor,
@@ -365,13 +365,14 @@ impl<V> RetainedIndex<V> {
         *budget -= 1;
         cursor.done = true;
         if let Some(value) = self.get(&cursor.filter) {
-            // Whether to stop makes no difference at the end.
+            // This is the only match, so a break makes no difference.
             let (ControlFlow::Continue(()) | ControlFlow::Break(())) = each(&cursor.filter, value);
         }
         ScanStep::Done
     }
 
-    /// Visits neighbours up to a long jump or the end (continue), or to the end of the step (break).
+    /// Visits consecutive names. Returns `Continue` at a long jump or the end of the scan, and `Break` at the
+    /// end of the step.
     fn scan_run(
         &self,
         cursor: &mut RetainedCursor,
@@ -381,7 +382,7 @@ impl<V> RetainedIndex<V> {
         let (from, inclusive) = (cursor.at.as_str(), cursor.inclusive);
         let tie = if inclusive { Greater } else { Less };
         let names = self.by_name.from(&|at| name_at(&self.entries, at).cmp(from).then(tie).is_lt());
-        // The last name visited, if that is further than `cursor.at`.
+        // The last name visited, if it is after `cursor.at`.
         let mut last = None;
         let mut passed = 0;
         let mut jumping = false;

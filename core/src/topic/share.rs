@@ -1,4 +1,4 @@
-//! Taking a shared subscription's filter apart (MQTT 5, 4.8.2).
+//! Parses the filter of a shared subscription (MQTT 5, 4.8.2).
 
 use super::name::{TopicError, has_control};
 
@@ -11,7 +11,7 @@ pub struct Shared<'a> {
     pub filter: &'a str,
 }
 
-/// Splits a filter as it stands in a SUBSCRIBE. `None` is an ordinary filter; the inner filter of a
+/// Splits a filter as sent in a SUBSCRIBE. Returns `None` for an ordinary filter. The inner filter of a
 /// shared one still needs [`check_filter`](super::filter::check_filter).
 ///
 /// # Errors

@@ -1,10 +1,10 @@
-//! Numbered slots that are reused last-freed first, so that equal histories give equal numbers.
+//! Numbered slots. The most recently freed is reused first, so the numbering is deterministic.
 
 use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
 use core::ops::IndexMut;
 
-/// Where a slab keeps its items.
+/// The backing storage of a slab.
 pub(super) trait Places: IndexMut<usize, Output: Default + Sized> {
     const EMPTY: Self;
     fn len(&self) -> usize;
@@ -24,8 +24,8 @@ impl<T: Default> Places for Vec<T> {
     }
 
     fn append(&mut self, item: T) {
-        // Doubling would waste a quarter of the memory on average; an eighth more costs eight moves of an
-        // item over its life.
+        // Doubling would waste a quarter of the memory on average. Growing by an eighth moves each item about
+        // eight times.
         if self.len() == self.capacity() && self.len() >= 1024 {
             self.reserve_exact(self.len() / 8);
         }
@@ -33,7 +33,7 @@ impl<T: Default> Places for Vec<T> {
     }
 }
 
-/// A vector whose vacant places are listed. A vacant place holds its default.
+/// A vector with a free list. A vacant slot holds the default value.
 #[derive(Clone, Debug)]
 pub(super) struct SlabIn<P> {
     items: P,
@@ -60,7 +60,8 @@ impl<P: Places> SlabIn<P> {
         SlabIn { items: P::EMPTY, free: Vec::new() }
     }
 
-    /// Stores `item` and returns its number. (2^32 items would be over 60 GB: not reached.)
+    /// Stores `item` and returns its slot. The number cannot overflow in practice: 2^32 items would take over
+    /// 60 GB.
     pub(super) fn add(&mut self, item: P::Output) -> u32 {
         if let Some(at) = self.free.pop() {
             self.items[at as usize] = item;
@@ -70,7 +71,7 @@ impl<P: Places> SlabIn<P> {
         (self.items.len() - 1) as u32
     }
 
-    /// Takes the item out of an occupied place. The memory goes back when the last item goes.
+    /// Removes the item from an occupied slot. Removing the last item frees the slab's memory.
     pub(super) fn take(&mut self, at: u32) -> P::Output {
         let item = core::mem::take(&mut self.items[at as usize]);
         self.free.push(at);
@@ -88,30 +89,30 @@ impl<P: Places> SlabIn<P> {
         &mut self.items[at as usize]
     }
 
-    /// Occupied places.
+    /// Number of occupied slots.
     pub(super) fn len(&self) -> usize {
         self.items.len() - self.free.len()
     }
 
-    /// All places, the vacant ones with their default.
+    /// All slots, including the vacant ones.
     pub(super) fn places(&self) -> &P {
         &self.items
     }
 
-    /// Bytes of the two vectors, without what the items own.
+    /// Heap bytes of the two vectors, excluding memory owned by the items.
     pub(super) fn heap_bytes(&self) -> usize {
         self.items.capacity() * size_of::<P::Output>() + self.free.capacity() * size_of::<u32>()
     }
 }
 
-/// Bytes of a hash table with this capacity, whose entries have `entry` bytes: 8/7 buckets rounded up to a
-/// power of two, a control byte for each.
+/// Heap bytes of a hash table with this capacity and entry size. It has 8/7 as many buckets, rounded up to a
+/// power of two, and a control byte for each.
 pub(super) fn table_bytes(capacity: usize, entry: usize) -> usize {
     if capacity == 0 { 0 } else { (capacity * 8 / 7).next_power_of_two() * (entry + 1) + 16 }
 }
 
-/// True if a table should be shrunk: under an eighth full, and big enough to matter. Doubling and
-/// shrinking thresholds lie a factor of four apart, so the work stays amortised O(1).
+/// Whether a table should shrink: it is under an eighth full and large enough to matter. The thresholds for
+/// growing and shrinking are a factor of four apart, which keeps the cost amortised O(1).
 pub(super) fn is_sparse(len: usize, capacity: usize) -> bool {
     capacity > 64 && len * 8 < capacity
 }

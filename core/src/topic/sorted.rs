@@ -1,5 +1,5 @@
-//! Numbers in the order of names that are stored elsewhere. A B-tree would take a copy of each name's pointer, and six times
-//! the memory.
+//! Slot numbers sorted by names that are stored elsewhere. A B-tree would copy each name's pointer and use
+//! six times the memory.
 
 use alloc::vec::Vec;
 
@@ -10,14 +10,15 @@ const MAX_RUN: usize = 256;
 pub(super) struct Sorted(Vec<Vec<u32>>);
 
 impl Sorted {
-    /// The run and offset of the first number for which `before` is false. At the end, the offset is behind the last run.
+    /// The run and offset of the first number for which `before` is false. If there is none, the end of the
+    /// last run.
     fn locate(&self, before: impl Fn(u32) -> bool) -> (usize, usize) {
         let all_but_last = &self.0[..self.0.len().saturating_sub(1)];
         let run = all_but_last.partition_point(|run| run.last().is_some_and(|last| before(*last)));
         (run, self.0.get(run).map_or(0, |run| run.partition_point(|number| before(*number))))
     }
 
-    /// Inserts `number` behind all for which `before` is true.
+    /// Inserts `number` after all numbers for which `before` is true.
     pub fn insert(&mut self, number: u32, before: impl Fn(u32) -> bool) {
         let (run, at) = self.locate(before);
         let Some(numbers) = self.0.get_mut(run) else { return self.0.push(alloc::vec![number]) };

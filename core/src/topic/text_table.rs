@@ -1,5 +1,5 @@
-//! A hash table from texts to slab numbers. The texts stay in the slab; the table keeps 32 bits of each
-//! hash, so that it can grow without touching them: 10^6 texts would be 10^6 cache misses in one insert.
+//! A hash table from strings to slab slots. The strings stay in the slab. The table stores 32 bits of each
+//! hash, so that it can grow without reading them: 10^6 strings would cost 10^6 cache misses in one insert.
 
 use super::slab::is_sparse;
 use crate::field::{Field, Sink, Source};
@@ -13,13 +13,13 @@ struct Entry {
 
 crate::field::fields! { Entry { tag, at } }
 
-/// The 64 bits the table works with. Multiplying by an odd number keeps the low bits as good as the tag's
-/// and makes the high ones depend on all of it.
+/// Expands a tag to the table's 64-bit hash. Multiplying by an odd number preserves the quality of the low
+/// bits and makes the high bits depend on the whole tag.
 fn spread(tag: u32) -> u64 {
     u64::from(tag).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-/// Numbers of texts, by the [`Keyed`](super::hash::Keyed) hash of the text.
+/// Slot numbers, keyed by the [`Keyed`](super::hash::Keyed) hash of their strings.
 #[derive(Clone, Debug)]
 pub(super) struct TextTable {
     table: HashTable<Entry>,
@@ -45,19 +45,19 @@ impl TextTable {
         TextTable { table: HashTable::new() }
     }
 
-    /// The number with this hash for which `same` confirms that the texts are equal.
+    /// The slot with this hash for which `same` confirms that the strings are equal.
     pub(super) fn find(&self, hash: u64, mut same: impl FnMut(u32) -> bool) -> Option<u32> {
         let tag = hash as u32;
         self.table.find(spread(tag), |e| e.tag == tag && same(e.at)).map(|e| e.at)
     }
 
-    /// Adds a number whose text is not in the table.
+    /// Adds a slot whose string is not in the table yet.
     pub(super) fn insert(&mut self, hash: u64, at: u32) {
         let tag = hash as u32;
         self.table.insert_unique(spread(tag), Entry { tag, at }, |e| spread(e.tag));
     }
 
-    /// Removes a number; its text need not exist any more.
+    /// Removes a slot. Its string may already be gone.
     pub(super) fn remove(&mut self, hash: u64, at: u32) {
         if let Ok(entry) = self.table.find_entry(spread(hash as u32), |e| e.at == at) {
             entry.remove();

@@ -1,7 +1,8 @@
-//! The wildcard filters of an index as a tree of levels: nodes in one arena, all edges in one hash table
-//! keyed by (parent, level), own slots for `+` and `#`. A node without literal children costs 16 bytes.
+//! The wildcard filters of an index, as a trie of levels. Nodes are in one arena, and literal edges in one
+//! hash table keyed by (parent, level). `+` and `#` have their own fields. A node without literal children
+//! takes 16 bytes.
 //!
-//! What a filter leads to is a number the owner chooses, never [`NONE`].
+//! Each filter maps to a list number that the caller chooses, which must not be [`NONE`].
 
 use super::hash::Keyed;
 use super::level::Levels;
@@ -21,9 +22,9 @@ struct Node {
     plus: u32,
     /// The list of the filter that ends here.
     list: u32,
-    /// The list of the filter that ends here with one more level `#`.
+    /// The list of the filter that continues from here with a final `#`.
     hash: u32,
-    /// Literal children, in the edge table.
+    /// Number of literal children, which are in the edge table.
     kids: u32,
 }
 
@@ -87,7 +88,7 @@ impl Trie {
         Trie { nodes: Slab::new(), edges: HashTable::new(), levels: Levels::new() }
     }
 
-    /// Into a recording.
+    /// Encodes the trie for a snapshot.
     pub(super) fn put(&self, out: &mut Sink) {
         let Trie { nodes, edges, levels } = self;
         nodes.put(out);
@@ -96,7 +97,7 @@ impl Trie {
         edges.iter().for_each(|edge| edge.put(out));
     }
 
-    /// What [`Trie::put`] wrote; `hash` is that of its index.
+    /// The inverse of [`Trie::put`]. `hash` must be the owning index's hash.
     pub(super) fn take(hash: &Keyed, from: &mut Source<'_>) -> Option<Trie> {
         let (nodes, levels) = Field::take(from)?;
         let mut edges = HashTable::new();
@@ -111,8 +112,8 @@ impl Trie {
         self.nodes.len() == 0
     }
 
-    /// The place that holds the list of `filter`, made if it is not there; [`NONE`] if new. The caller
-    /// must fill it.
+    /// The field that holds the list number of `filter`, creating its path if necessary. It is [`NONE`] for a
+    /// new filter, and the caller must then set it.
     pub(super) fn place(&mut self, hash: &Keyed, filter: &str) -> &mut u32 {
         if self.is_empty() {
             self.nodes.add(Node::default());
@@ -160,7 +161,7 @@ impl Trie {
         (list != NONE).then_some(list)
     }
 
-    /// Follows `filter` to its node; `path` takes the steps.
+    /// Follows `filter` to its node, recording the steps in `path`.
     fn walk(&self, hash: &Keyed, filter: &str, mut path: Option<&mut Path>) -> Option<(u32, bool)> {
         if self.is_empty() {
             return None;
@@ -183,7 +184,7 @@ impl Trie {
         Some((at, multi))
     }
 
-    /// Takes `filter` out of the tree, with every node, edge and level that served it alone.
+    /// Removes `filter`, with every node, edge and level name that only it used.
     pub(super) fn remove(&mut self, hash: &Keyed, filter: &str) -> Option<u32> {
         let mut path = Path::new();
         let (end, multi) = self.walk(hash, filter, Some(&mut path))?;
@@ -220,11 +221,11 @@ impl Trie {
         }
     }
 
-    /// Calls `found` with the list of every filter that matches `topic`, shorter filters first; returns how
-    /// many nodes it visited. Above `budget` it has stopped, and not all was found.
+    /// Calls `found` with the list of every filter that matches `topic`, shorter filters first. Returns the
+    /// number of nodes visited. A result above `budget` means that it stopped early.
     ///
-    /// Goes through the topic level by level with the set of nodes reached so far; it allocates only if
-    /// that set outgrows 32. A set can be as large as the number of filters that match the levels so far.
+    /// Walks the topic level by level with the set of nodes reached so far, and allocates only if that set
+    /// exceeds 32. The set can be as large as the number of filters that match the levels so far.
     pub(super) fn matches(&self, hash: &Keyed, topic: &str, budget: u32, mut found: impl FnMut(u32)) -> u32 {
         if self.is_empty() {
             return 0;
@@ -233,10 +234,11 @@ impl Trie {
         let mut reached: SmallVec<[u32; 32]> = SmallVec::new();
         let mut next: SmallVec<[u32; 32]> = SmallVec::new();
         reached.push(ROOT);
-        // [MQTT-4.7.2-1]: neither `#` nor `+` as the first level match a topic that begins with `$`.
+        // Neither `#` nor `+` as the first level matches a topic that starts with `$` [MQTT-4.7.2-1].
         let mut wildcards = !super::filter::is_dollar(topic) || is_planted(Planted::WildcardMatchesSys);
         for level in topic.as_bytes().split(|&b| b == b'/') {
-            // Counted by level: a level reaches at most twice as many nodes as the one before it.
+            // Checking once per level is enough: a level reaches at most twice as many nodes as the previous
+            // one.
             visited = visited.saturating_add(reached.len() as u32);
             if visited > budget {
                 return visited;
@@ -282,12 +284,12 @@ impl Trie {
         visited
     }
 
-    /// Level names held, for the test that nothing stays behind.
+    /// Number of level names, for leak tests.
     pub(super) fn level_count(&self) -> usize {
         self.levels.len()
     }
 
-    /// Nodes held, the root included.
+    /// Number of nodes, including the root.
     pub(super) fn node_count(&self) -> usize {
         self.nodes.len()
     }
