@@ -1,4 +1,4 @@
-//! From a frame to a packet, for every type but CONNECT.
+//! Decodes a frame into a packet, for every type except CONNECT.
 
 use super::decode_connect::connect;
 use super::filters::{Filters, Names};
@@ -40,10 +40,10 @@ const DISCONNECT_CODE: Violation =
 const AUTH_CODE: Violation = Violation::protocol("reason code is not one of AUTH's", "MQTT-3.15.2-1");
 const AUTH_METHOD: Violation = Violation::protocol("AUTH without authentication method", "");
 
-/// Decodes `frame`. `version` is the connection's; for CONNECT the version inside the packet counts.
+/// Decodes `frame` in the connection's `version`. A CONNECT is decoded in the version that it declares.
 ///
 /// # Errors
-/// Everything that breaks the protocol within one packet, whoever sent it.
+/// Any protocol violation that is visible in one packet, regardless of its sender.
 #[inline]
 pub fn decode<'a>(frame: &Frame<'a>, version: Version) -> Result<Packet<'a>, Violation> {
     if frame.first >> 4 == PacketType::Publish as u8 {
@@ -82,7 +82,7 @@ fn decode_other<'a>(frame: &Frame<'a>, version: Version) -> Result<Packet<'a>, V
     })
 }
 
-/// MQTT 3.1 knows DUP on PUBREL, SUBSCRIBE and UNSUBSCRIBE too (3.1, section 2.1); it says nothing new there.
+/// MQTT 3.1 also allows DUP on PUBREL, SUBSCRIBE and UNSUBSCRIBE (3.1, section 2.1). It is ignored there.
 fn check_flags(packet_type: PacketType, first: u8, version: Version) -> Result<(), Violation> {
     const DUP: u8 = 8;
     let expected = packet_type.first_byte();
@@ -126,7 +126,7 @@ fn read_props<'a>(r: &mut Reader<'a>, version: Version, place: Place) -> Result<
 
 fn connack<'a>(r: &mut Reader<'a>, version: Version) -> Result<ConnAck<'a>, Violation> {
     let flags = r.u8()?;
-    // In 3.1 the byte is reserved as a whole.
+    // In 3.1 the whole byte is reserved.
     if flags > u8::from(version != Version::V31) {
         return Err(ACK_FLAGS);
     }
@@ -151,7 +151,7 @@ fn ack<'a>(
     otherwise: Violation,
 ) -> Result<Ack<'a>, Violation> {
     let packet_id = packet_id(r)?;
-    // Two bytes mean success; before MQTT 5 there is nothing else.
+    // A two-byte body means success, and is the only form before MQTT 5.
     if r.is_empty() || !version.is_v5() {
         r.end()?;
         return Ok(Ack { packet_id, reason: Reason::SUCCESS, props: Props::EMPTY });
@@ -222,7 +222,7 @@ fn auth<'a>(r: &mut Reader<'a>, version: Version) -> Result<Auth<'a>, Violation>
     if !version.is_v5() {
         return Err(AUTH_BEFORE_V5);
     }
-    // Reason and properties are left out together or not at all (MQTT 5, 3.15.2.1).
+    // The reason code and the properties can only be omitted together (MQTT 5, 3.15.2.1).
     if r.is_empty() {
         return Ok(Auth { reason: Reason::SUCCESS, props: Props::EMPTY });
     }
@@ -232,8 +232,8 @@ fn auth<'a>(r: &mut Reader<'a>, version: Version) -> Result<Auth<'a>, Violation>
     }
     let props = Props::read(r, Place::Auth)?;
     r.end()?;
-    // Success without properties has no method, in the short form and, so, in this one; else it must be there
-    // (3.15.2.2.2).
+    // Success without properties is equivalent to the short form, which has no method. Every other AUTH needs
+    // one (3.15.2.2.2).
     let bare = reason == Reason::SUCCESS && props.is_empty();
     if !bare && !props.has(prop_id::AUTH_METHOD) {
         return Err(AUTH_METHOD);

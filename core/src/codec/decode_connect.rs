@@ -19,7 +19,7 @@ const WILL_RETAIN_ALONE: Violation = Violation::malformed("will retain without w
 const PASSWORD_ALONE: Violation =
     Violation::malformed("password without user name before MQTT 5", "MQTT-3.1.2-22");
 
-/// Mosquitto's mark of a bridge, on the level of 3.1 and 3.1.1.
+/// The bit that Mosquitto bridges set in the protocol level of 3.1 and 3.1.1.
 pub(super) const BRIDGE: u8 = 0x80;
 
 /// The CONNECT flags byte (MQTT 5, 3.1.2.3).
@@ -32,8 +32,8 @@ pub(super) mod flag {
     pub(in crate::codec) const USERNAME: u8 = 0x80;
 }
 
-/// The version that a CONNECT asks for, also when the rest of it is bad: it decides the form of the CONNACK
-/// that refuses it. `None` for other packets and unknown versions.
+/// The version that a CONNECT requests, even if the rest of it is invalid. It determines the format of the
+/// CONNACK that refuses it. `None` for other packets and unknown versions.
 #[must_use]
 pub fn connect_version(frame: &Frame<'_>) -> Option<Version> {
     if frame.first >> 4 != 1 {
@@ -42,7 +42,7 @@ pub fn connect_version(frame: &Frame<'_>) -> Option<Version> {
     version(&mut Reader::new(frame.body)).ok().map(|(version, _)| version)
 }
 
-/// Protocol name and level; the flag says "bridge".
+/// Reads the protocol name and level. The flag is true for a bridge.
 fn version(r: &mut Reader<'_>) -> Result<(Version, bool), Violation> {
     let name = r.bin()?;
     let level = r.u8()?;
@@ -81,7 +81,7 @@ pub(super) fn connect<'a>(r: &mut Reader<'a>) -> Result<Connect<'a>, Violation> 
     let props = if version.is_v5() { Props::read(r, Place::Connect)? } else { Props::EMPTY };
     let client_id = r.str()?;
     let will = if flags & flag::WILL == 0 { None } else { Some(will(r, flags, version)?) };
-    // In 3.1 a flag may announce a user name or password that isn't there: the length decides (3.1, section 3.1).
+    // In 3.1 a flagged user name or password may be missing; the remaining length decides (3.1, section 3.1).
     let present = |r: &Reader<'_>| version != Version::V31 || !r.is_empty();
     let username = if flags & flag::USERNAME != 0 && present(r) { Some(r.str()?) } else { None };
     let password = if flags & flag::PASSWORD != 0 && present(r) { Some(r.bin()?) } else { None };

@@ -1,4 +1,4 @@
-//! Who may send what: the rules of one packet that depend on its sender. The decoder serves both directions.
+//! Packet rules that depend on the sender. The decoder itself accepts both directions.
 
 use super::packet::Packet;
 use super::property::prop_id;
@@ -20,7 +20,7 @@ const SESSION_EXPIRY: Violation =
     Violation::protocol("a server's DISCONNECT carries a session expiry", "MQTT-3.14.2-2");
 const DISCONNECT_V3: Violation = Violation::protocol("a server sent DISCONNECT before MQTT 5", "");
 
-/// Checks what a server must refuse in a decoded packet because a client sent it.
+/// Checks that a client may send this packet.
 ///
 /// # Errors
 /// Packets that only a server sends; a client's PUBLISH with a subscription identifier; a server's reason
@@ -47,7 +47,7 @@ pub fn check_from_client(packet: &Packet<'_>) -> Result<(), Violation> {
     }
 }
 
-/// Checks what a client must refuse in a decoded packet because a server sent it.
+/// Checks that a server may send this packet.
 ///
 /// # Errors
 /// Packets that only a client sends; session expiry or the client's reason codes in DISCONNECT; any

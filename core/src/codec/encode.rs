@@ -1,4 +1,4 @@
-//! From a packet to bytes. Each body is written twice, once into a counter for its length, once for real.
+//! Encodes packets. Each body is written twice: first to a counter to find its length, then to the buffer.
 
 use super::decode_connect::{BRIDGE, flag};
 use super::frame::MAX_REMAINING;
@@ -14,11 +14,11 @@ use crate::message::QoS;
 use alloc::vec::Vec;
 
 impl Packet<'_> {
-    /// Appends the packet in the form of `version` (a CONNECT in that of its own version). What a version
-    /// cannot say is left out: properties and reasons before MQTT 5, subscription options but the QoS.
+    /// Appends the packet in the format of `version`; a CONNECT uses its own version. Before MQTT 5,
+    /// properties, reason codes and subscription options other than QoS are omitted.
     ///
     /// # Errors
-    /// A field or the packet is too long, or the version has no form for it. Then nothing is appended.
+    /// A field or the packet is too long, or the version cannot represent it. Nothing is appended.
     pub fn encode(&self, version: Version, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         self.check_version(version)?;
         let mut count = Count::default();
@@ -134,7 +134,7 @@ fn connect(p: &Connect<'_>, s: &mut impl Sink) {
 
 fn connack(p: &ConnAck<'_>, version: Version, s: &mut impl Sink) {
     let code = if version.is_v5() { p.code.0 } else { p.code.v3_return_code().unwrap_or(3) };
-    // A refusal never says session present [MQTT-3.2.2-6]; 3.1 has no such flag.
+    // A refusal never sets Session Present [MQTT-3.2.2-6], and 3.1 has no such flag.
     s.u8(u8::from(p.session_present && code == 0 && version != Version::V31));
     s.u8(code);
     props(&p.props, version, s);
@@ -154,7 +154,7 @@ fn ack(p: &Ack<'_>, version: Version, s: &mut impl Sink) {
     reason_and_props(p.reason, &p.props, version, s);
 }
 
-/// The shortest form: properties left out when there are none, the reason too when it is success.
+/// Writes the shortest form: omits empty properties, and then also a success reason code.
 fn reason_and_props(reason: Reason, list: &Props<'_>, version: Version, s: &mut impl Sink) {
     if !version.is_v5() || (reason == Reason::SUCCESS && list.is_empty()) {
         return;

@@ -1,4 +1,5 @@
-//! The lists in SUBSCRIBE and UNSUBSCRIBE: validated once, walked in place, and builders for senders.
+//! The filter lists of SUBSCRIBE and UNSUBSCRIBE: validated once and iterated in place, with builders for
+//! senders.
 
 use super::reader::{Reader, text};
 use super::sink::Sink;
@@ -52,7 +53,7 @@ impl SubOptions {
     }
 
     fn parse(bits: u8, version: Version) -> Result<SubOptions, Violation> {
-        // Before MQTT 5 all but the QoS is reserved (3.1.1, [MQTT-3.8.3-4]).
+        // Before MQTT 5 all bits except the QoS are reserved (3.1.1, [MQTT-3.8.3-4]).
         let reserved = if version.is_v5() { 0xC0 } else { 0xFC };
         if bits & reserved != 0 {
             return Err(RESERVED_OPTIONS);
@@ -101,7 +102,7 @@ impl<'a> Filters<'a> {
         self.count
     }
 
-    /// True without filters; a decoded SUBSCRIBE has some.
+    /// Whether there are no filters. Never true for a decoded SUBSCRIBE.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
@@ -110,7 +111,7 @@ impl<'a> Filters<'a> {
     /// The filters with their options, in order. Filter syntax is not checked.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, SubOptions)> + use<'a> {
         let mut walk = Reader::new(self.raw);
-        // The bytes were validated; the walk ends at their end.
+        // The bytes were validated, so reading fails only at their end.
         core::iter::from_fn(move || read_filter(&mut walk, Version::V5).ok())
     }
 
@@ -189,7 +190,7 @@ impl<'a> Names<'a> {
         self.count
     }
 
-    /// True without filters; a decoded UNSUBSCRIBE has some.
+    /// Whether there are no filters. Never true for a decoded UNSUBSCRIBE.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0

@@ -1,4 +1,4 @@
-//! Cutting a stream of bytes into frames: fixed header and remaining length (MQTT 5, 2.1).
+//! Splits a byte stream into frames, using the fixed header's remaining length (MQTT 5, 2.1).
 
 use super::reason::Reason;
 use super::violation::Violation;
@@ -25,7 +25,7 @@ pub struct Frame<'a> {
     pub total: usize,
 }
 
-/// A readable fixed header, whether or not its body is there.
+/// A complete fixed header. The body may not have arrived yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// First byte: packet type and flags.
@@ -44,7 +44,7 @@ impl Header {
     }
 }
 
-/// Reads the fixed header at the start of `buf`; `None` = its bytes are not all there.
+/// Reads the fixed header at the start of `buf`; `None` if it is incomplete.
 ///
 /// # Errors
 /// Packet type 0; a remaining length that is over four bytes or not in its shortest form.
@@ -76,8 +76,8 @@ fn long_header(first: u8, rest: &[u8]) -> Result<Option<Header>, Violation> {
     if rest.len() >= 4 { Err(BAD_LENGTH) } else { Ok(None) }
 }
 
-/// Cuts the first frame off `buf`; `None` = more bytes are needed. The limit `max_packet` is on the whole
-/// packet in bytes and applies as soon as the length is readable, before the body is buffered.
+/// Returns the first frame in `buf`; `None` if it is incomplete. `max_packet` limits the whole packet in
+/// bytes, and is checked as soon as the length is known, before the body is buffered.
 ///
 /// # Errors
 /// As [`header`], and 0x95 for a packet above `max_packet`.
@@ -94,8 +94,8 @@ pub fn cut(buf: &[u8], max_packet: u32) -> Result<Option<Frame<'_>>, Violation> 
     }
 }
 
-/// Total length in bytes of the first frame of `buf`, once its header is readable: how much to buffer.
-/// `None` also for a header that [`cut`] refuses.
+/// The total length of the first frame in `buf`, in bytes. `None` if its header is incomplete or is one that
+/// [`cut`] rejects.
 #[must_use]
 pub fn needed(buf: &[u8]) -> Option<usize> {
     header(buf).ok().flatten().map(|head| head.total())

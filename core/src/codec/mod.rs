@@ -1,12 +1,12 @@
 //! MQTT packets on the wire: 3.1, 3.1.1 and 5, both directions.
 //!
-//! Two steps: [`cut`] finds a frame in the received bytes, [`decode`] turns it into a [`Packet`] that borrows
-//! everything. Decoding allocates nothing, so a claimed length costs nothing. The decoder is strict: what the
-//! specification forbids and one packet alone shows is a [`Violation`] with its reason code. What needs more
-//! than the packet is checked elsewhere: who may send it in [`check_from_client`], topic syntax in the `topic`
-//! module, order of packets in the connection.
+//! Reading takes two steps: [`cut`] finds a frame in the received bytes, and [`decode`] turns it into a
+//! [`Packet`] that borrows from them. Decoding never allocates, so a forged length costs nothing. The decoder
+//! is strict: any specification violation that is visible in one packet is a [`Violation`] with its reason
+//! code. Other checks happen elsewhere: who may send a packet in [`check_from_client`], topic syntax in the
+//! `topic` module, and packet order in the connection.
 //!
-//! Writing goes through [`Packet::encode`]; deliveries and acknowledgements, the hot paths, through
+//! [`Packet::encode`] writes any packet. The hot paths, deliveries and acknowledgements, use
 //! [`put_publish_head`] and [`put_ack`].
 
 mod decode;

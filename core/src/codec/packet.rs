@@ -1,4 +1,4 @@
-//! The packets, borrowing their fields from the received frame or from whoever sends them.
+//! The packet types. Their fields borrow from the received frame or from the sender.
 
 use super::filters::{Filters, Names};
 use super::props::Props;
@@ -73,8 +73,7 @@ impl PacketType {
         })
     }
 
-    /// The first byte of a packet of this type other than PUBLISH, whose flags are its own: type and the
-    /// fixed flags [MQTT-2.1.3-1].
+    /// The packet's first byte: its type and fixed flags [MQTT-2.1.3-1]. Not for PUBLISH, whose flags vary.
     #[must_use]
     pub const fn first_byte(self) -> u8 {
         let flags = match self {
@@ -147,7 +146,7 @@ impl Packet<'_> {
 pub struct Connect<'a> {
     /// Protocol version.
     pub version: Version,
-    /// The level had bit 0x80, by which Mosquitto marks its bridges in 3.1 and 3.1.1.
+    /// The protocol level has bit 0x80 set, which marks a Mosquitto bridge in 3.1 and 3.1.1.
     pub bridge: bool,
     /// Clean Start; Clean Session in 3.x.
     pub clean_start: bool,
@@ -155,7 +154,7 @@ pub struct Connect<'a> {
     pub keep_alive: u16,
     /// Properties; empty in 3.x.
     pub props: Props<'a>,
-    /// Client identifier; may be empty. Limits of 3.1 (1 to 23 bytes) are the business of the layer above.
+    /// Client identifier; may be empty. The codec does not check the 3.1 limit of 1 to 23 bytes.
     pub client_id: &'a str,
     /// The will.
     pub will: Option<Will<'a>>,
@@ -185,8 +184,8 @@ pub struct Will<'a> {
 pub struct ConnAck<'a> {
     /// The server had a session. Not written for 3.1, which has no such flag.
     pub session_present: bool,
-    /// MQTT 5 reason. In 3.x: decoded as the raw return code 0..=5; encoded through
-    /// [`Reason::v3_return_code`], as 3 (server unavailable) where that has none.
+    /// The MQTT 5 reason code. In 3.x it is decoded as the raw return code 0..=5. It is encoded through
+    /// [`Reason::v3_return_code`], with 3 (server unavailable) as the fallback.
     pub code: Reason,
     /// Properties; empty in 3.x.
     pub props: Props<'a>,

@@ -1,4 +1,4 @@
-//! One MQTT 5 property: its value, reading it with the checks on the value alone, writing it.
+//! A single MQTT 5 property: its decoding, the checks on its value, and its encoding.
 
 use super::reader::Reader;
 use super::reason::Reason;
@@ -126,7 +126,7 @@ const BAD_BOOL: Violation = Violation::protocol("property of value 0 or 1 has an
 const ZERO: Violation = Violation::protocol("property must not be 0", "");
 const ZERO_ALIAS: Violation =
     Violation::new(Reason::TOPIC_ALIAS_INVALID, "topic alias must not be 0", "MQTT-3.3.2-8");
-/// An identifier that no property has, or that this packet may not carry (MQTT 5, 2.2.2.2).
+/// An unknown identifier, or one that this packet may not carry (MQTT 5, 2.2.2.2).
 pub(super) const NOT_ALLOWED: Violation =
     Violation::malformed("property is unknown or not allowed in this packet", "");
 
@@ -180,8 +180,8 @@ impl<'a> Property<'a> {
         }
     }
 
-    /// Reads identifier and value. All identifiers are below 128, so theirs is one byte; a longer form of one
-    /// would not be the shortest.
+    /// Reads an identifier and its value. All identifiers are below 128, so their only valid encoding is one
+    /// byte.
     pub(super) fn read(r: &mut Reader<'a>) -> Result<Property<'a>, Violation> {
         Ok(match r.u8()? {
             prop_id::PAYLOAD_FORMAT => Property::PayloadFormat(bit(r)?),

@@ -1,4 +1,5 @@
-//! A packet's properties as borrowed, validated bytes: reading by name, in order, and forwarding them raw.
+//! A packet's properties as borrowed, validated bytes. They can be read by name or in order, or forwarded
+//! unchanged.
 
 use super::property::{Property, prop_id};
 use super::props_check::{FORWARDABLE, bit_of};
@@ -11,7 +12,7 @@ use core::fmt;
 #[derive(Clone, Copy, Default)]
 pub struct Props<'a> {
     raw: &'a [u8],
-    /// One bit per identifier that occurs, so that asking for an absent property costs no walk.
+    /// One bit per identifier that occurs, so that looking up an absent property needs no scan.
     seen: u64,
 }
 
@@ -55,7 +56,7 @@ impl<'a> Props<'a> {
         self.raw
     }
 
-    /// True without any property.
+    /// Whether there are no properties.
     #[inline]
     #[must_use]
     pub const fn is_empty(&self) -> bool {
@@ -90,7 +91,7 @@ impl<'a> Props<'a> {
         if self.has(id) { self.iter().find(|property| property.id() == id) } else { None }
     }
 
-    /// True if [`Props::raw`] may be forwarded as it is: nothing in it belongs to this hop alone.
+    /// Whether [`Props::raw`] can be forwarded unchanged, because no property applies only to this hop.
     #[inline]
     #[must_use]
     pub const fn forwardable_is_all(&self) -> bool {
@@ -184,7 +185,7 @@ impl<'a> Iterator for PropsIter<'a> {
         if self.reader.is_empty() {
             return None;
         }
-        // The bytes were validated, so an error cannot come; if it did, the walk would end.
+        // The bytes were validated, so this cannot fail. If it did, the iteration would end.
         Property::read(&mut self.reader).ok()
     }
 }

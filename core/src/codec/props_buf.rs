@@ -7,7 +7,7 @@ use super::sink::Count;
 use super::violation::EncodeError;
 use alloc::vec::Vec;
 
-/// Collects properties in order. It doesn't know the packet: allowing and repeating them is the caller's duty.
+/// Collects properties in order. The caller must ensure that the packet allows each one, and any repetition.
 #[derive(Clone, Debug, Default)]
 pub struct PropsBuf {
     raw: Vec<u8>,

@@ -1,11 +1,11 @@
-//! The one validator of property lists: which identifiers a packet may carry, how often, with which values.
+//! Validates property lists: which identifiers a packet may carry, how often, and with which values.
 
 use super::property::{NOT_ALLOWED, Property, prop_id};
 use super::props::Props;
 use super::reader::Reader;
 use super::violation::Violation;
 
-/// Whose properties they are: decides which identifiers are allowed (MQTT 5, table 2-4).
+/// The context of a property list, which determines the allowed identifiers (MQTT 5, table 2-4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// CONNECT.
@@ -155,7 +155,7 @@ impl Place {
     /// Identifiers that may occur more than once.
     const fn repeatable(self) -> u64 {
         match self {
-            // A broker names all subscriptions that one copy answers [MQTT-3.3.4-4].
+            // One delivery carries the identifiers of all matching subscriptions [MQTT-3.3.4-4].
             Place::Publish => bit_of(prop_id::USER_PROPERTY) | bit_of(prop_id::SUBSCRIPTION_ID),
             Place::Connect
             | Place::Will
@@ -184,8 +184,8 @@ impl<'a> Props<'a> {
     /// Validates `raw`, properties without their length prefix, as those of `place`.
     ///
     /// # Errors
-    /// Unknown or foreign identifiers, repetitions, values out of range, truncated fields, authentication data
-    /// without a method.
+    /// Unknown or disallowed identifiers, duplicates, values out of range, truncated fields, or
+    /// authentication data without a method.
     pub fn parse(raw: &'a [u8], place: Place) -> Result<Props<'a>, Violation> {
         let (allowed, repeatable) = (place.allowed(), place.repeatable());
         let mut reader = Reader::new(raw);
@@ -207,7 +207,7 @@ impl<'a> Props<'a> {
         Ok(Props::trusted(raw, seen))
     }
 
-    /// Reads the length prefix and as many bytes of properties.
+    /// Reads the length prefix and the properties that it covers.
     #[inline]
     pub(super) fn read(r: &mut Reader<'a>, place: Place) -> Result<Props<'a>, Violation> {
         let len = r.varint()?;

@@ -20,19 +20,19 @@ pub struct PublishHead<'a> {
     pub qos: QoS,
     /// RETAIN flag.
     pub retain: bool,
-    /// Topic name; empty where `alias` stands for it.
+    /// Topic name; empty if `alias` replaces it.
     pub topic: &'a str,
     /// Packet identifier; not written for QoS 0.
     pub packet_id: u16,
     /// Topic alias.
     pub alias: Option<u16>,
-    /// What is left of the message expiry interval, in seconds.
+    /// The remaining Message Expiry Interval, in seconds.
     pub expiry: Option<u32>,
-    /// Identifiers of the subscriptions that this copy answers, each 1 to 268,435,455.
+    /// The identifiers of the matching subscriptions, each 1 to 268,435,455.
     pub sub_ids: &'a [u32],
     /// Raw forwardable properties, see [`super::Props::forwardable`].
     pub props: &'a [u8],
-    /// Bytes of the payload that the caller sends behind the head.
+    /// Length of the payload that the caller sends after the head.
     pub payload_len: usize,
 }
 
@@ -58,7 +58,8 @@ impl PublishHead<'_> {
     }
 }
 
-/// Bytes of the whole packet, payload included: what the subscriber's maximum packet size is compared with.
+/// The length of the whole packet including its payload, to compare with the subscriber's Maximum Packet
+/// Size.
 #[inline]
 #[must_use]
 pub fn publish_len(head: &PublishHead<'_>, version: Version) -> usize {
@@ -66,7 +67,8 @@ pub fn publish_len(head: &PublishHead<'_>, version: Version) -> usize {
     1 + varint_len(remaining) + remaining
 }
 
-/// Appends everything but the payload. Before MQTT 5 alias, expiry, identifiers and properties are left out.
+/// Appends everything except the payload. Before MQTT 5, the alias, expiry, identifiers and properties are
+/// omitted.
 ///
 /// # Errors
 /// [`EncodeError::TooLong`] for a topic over 65,535 bytes or a packet over 268,435,455; nothing is appended.
@@ -113,7 +115,7 @@ fn put_props(head: &PublishHead<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(head.props);
 }
 
-/// Which acknowledgement.
+/// The type of a publish acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // the variants are the packets' names
 pub enum AckKind {
@@ -134,8 +136,8 @@ impl AckKind {
     }
 }
 
-/// Appends an acknowledgement without properties in its shortest form: four bytes for success and for every
-/// reason before MQTT 5, which has no reasons; otherwise five.
+/// Appends an acknowledgement without properties in its shortest form: five bytes with an MQTT 5 reason code
+/// other than success, otherwise four.
 #[inline]
 pub fn put_ack(kind: AckKind, packet_id: u16, reason: Reason, version: Version, out: &mut Vec<u8>) {
     let [high, low] = packet_id.to_be_bytes();

@@ -59,14 +59,14 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// Binary data: a two-byte length and as many bytes.
+    /// Binary data with a two-byte length prefix.
     #[inline]
     pub(super) fn bin(&mut self) -> Result<&'a [u8], Violation> {
         let len = self.u16()? as usize;
         self.take(len)
     }
 
-    /// A string: as binary data, UTF-8 without U+0000.
+    /// A length-prefixed UTF-8 string without U+0000.
     #[inline]
     pub(super) fn str(&mut self) -> Result<&'a str, Violation> {
         text(self.bin()?)
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         Err(BAD_VARINT)
     }
 
-    /// The packet must be over here.
+    /// Fails if any bytes remain.
     #[inline]
     pub(super) const fn end(&self) -> Result<(), Violation> {
         if self.rest.is_empty() { Ok(()) } else { Err(TRAILING) }
@@ -107,7 +107,7 @@ pub(super) fn text(bytes: &[u8]) -> Result<&str, Violation> {
     core::str::from_utf8(bytes).map_err(|_| BAD_UTF8)
 }
 
-/// True if a byte of `bytes` is zero. Eight at a time, without a branch in the loop: topics are short.
+/// Whether any byte is zero. Checks eight at a time without an early exit, because topics are short.
 #[inline]
 fn has_zero(bytes: &[u8]) -> bool {
     const LOW: u64 = 0x0101_0101_0101_0101;
@@ -116,7 +116,7 @@ fn has_zero(bytes: &[u8]) -> bool {
         let word = u64::from_ne_bytes(eight);
         word.wrapping_sub(LOW) & !word & HIGH
     };
-    // The last eight bytes overlap the chunks before them, so there is no tail to walk.
+    // The last eight bytes overlap the previous chunk, so no tail loop is needed.
     let Some(last) = bytes.last_chunk::<8>() else { return bytes.contains(&0) };
     let (chunks, _) = bytes.as_chunks::<8>();
     chunks.iter().fold(zero(*last), |found, eight| found | zero(*eight)) != 0

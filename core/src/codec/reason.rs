@@ -19,13 +19,13 @@ impl Reason {
     pub const GRANTED_QOS_2: Reason = Reason(0x02);
     /// The client closes and wants its will published.
     pub const DISCONNECT_WITH_WILL: Reason = Reason(0x04);
-    /// Accepted, nobody subscribes; a success.
+    /// The publish was accepted but has no subscribers. This is a success.
     pub const NO_MATCHING_SUBSCRIBERS: Reason = Reason(0x10);
     /// UNSUBSCRIBE found nothing.
     pub const NO_SUBSCRIPTION_EXISTED: Reason = Reason(0x11);
     /// Another step of authentication.
     pub const CONTINUE_AUTHENTICATION: Reason = Reason(0x18);
-    /// The client starts authentication anew.
+    /// The client starts re-authentication.
     pub const REAUTHENTICATE: Reason = Reason(0x19);
     /// An error without a code of its own.
     pub const UNSPECIFIED_ERROR: Reason = Reason(0x80);
@@ -41,7 +41,7 @@ impl Reason {
     pub const CLIENT_IDENTIFIER_NOT_VALID: Reason = Reason(0x85);
     /// Authentication failed.
     pub const BAD_USER_NAME_OR_PASSWORD: Reason = Reason(0x86);
-    /// The rules forbid it.
+    /// The client is not permitted to do this.
     pub const NOT_AUTHORIZED: Reason = Reason(0x87);
     /// The server cannot serve now.
     pub const SERVER_UNAVAILABLE: Reason = Reason(0x88);
@@ -49,11 +49,11 @@ impl Reason {
     pub const SERVER_BUSY: Reason = Reason(0x89);
     /// An administrator banned the client.
     pub const BANNED: Reason = Reason(0x8A);
-    /// The server is going away.
+    /// The server is shutting down.
     pub const SERVER_SHUTTING_DOWN: Reason = Reason(0x8B);
     /// Unknown or changed authentication method.
     pub const BAD_AUTHENTICATION_METHOD: Reason = Reason(0x8C);
-    /// Silence for 1.5 times keep alive.
+    /// No packet arrived for 1.5 times the keep alive.
     pub const KEEP_ALIVE_TIMEOUT: Reason = Reason(0x8D);
     /// Another connection uses the client id.
     pub const SESSION_TAKEN_OVER: Reason = Reason(0x8E);
@@ -71,7 +71,7 @@ impl Reason {
     pub const TOPIC_ALIAS_INVALID: Reason = Reason(0x94);
     /// Above the maximum packet size.
     pub const PACKET_TOO_LARGE: Reason = Reason(0x95);
-    /// Too many messages in a time.
+    /// The message rate is too high.
     pub const MESSAGE_RATE_TOO_HIGH: Reason = Reason(0x96);
     /// A limit is reached.
     pub const QUOTA_EXCEEDED: Reason = Reason(0x97);
@@ -83,15 +83,15 @@ impl Reason {
     pub const RETAIN_NOT_SUPPORTED: Reason = Reason(0x9A);
     /// The QoS is above the maximum.
     pub const QOS_NOT_SUPPORTED: Reason = Reason(0x9B);
-    /// Go elsewhere for now.
+    /// The client should temporarily use another server.
     pub const USE_ANOTHER_SERVER: Reason = Reason(0x9C);
-    /// Go elsewhere for good.
+    /// The client should permanently use another server.
     pub const SERVER_MOVED: Reason = Reason(0x9D);
     /// Shared subscriptions are off.
     pub const SHARED_SUBSCRIPTIONS_NOT_SUPPORTED: Reason = Reason(0x9E);
-    /// Too many connections in a time.
+    /// The connection rate is too high.
     pub const CONNECTION_RATE_EXCEEDED: Reason = Reason(0x9F);
-    /// The connection was allowed only for so long.
+    /// The connection's time limit has been reached.
     pub const MAXIMUM_CONNECT_TIME: Reason = Reason(0xA0);
     /// Subscription identifiers are off.
     pub const SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED: Reason = Reason(0xA1);
@@ -155,8 +155,9 @@ impl Reason {
         }
     }
 
-    /// The CONNACK return code of MQTT 3.x for this reason; `None` where none fits and the connection is
-    /// closed without a CONNACK (MQTT 3.1.1, [MQTT-3.2.2-6]). A raw return code 0..=5 stays itself.
+    /// The MQTT 3.x CONNACK return code for this reason. `None` if there is none, in which case the
+    /// connection is closed without a CONNACK (MQTT 3.1.1, [MQTT-3.2.2-6]). Raw return codes 0..=5 are
+    /// unchanged.
     #[must_use]
     pub const fn v3_return_code(self) -> Option<u8> {
         match self {
@@ -178,50 +179,50 @@ impl Reason {
         }
     }
 
-    /// May a CONNACK carry it [MQTT-3.2.2-8]?
+    /// Whether a CONNACK may carry it [MQTT-3.2.2-8].
     #[must_use]
     pub const fn in_connack(self) -> bool {
         matches!(self.0, 0 | 0x80..=0x8A | 0x8C | 0x90 | 0x95 | 0x97 | 0x99..=0x9D | 0x9F)
     }
 
-    /// May a PUBACK or PUBREC carry it [MQTT-3.4.2-1, MQTT-3.5.2-1]?
+    /// Whether a PUBACK or PUBREC may carry it [MQTT-3.4.2-1, MQTT-3.5.2-1].
     #[must_use]
     pub const fn in_puback(self) -> bool {
         matches!(self.0, 0 | 0x10 | 0x80 | 0x83 | 0x87 | 0x90 | 0x91 | 0x97 | 0x99)
     }
 
-    /// May a PUBREL or PUBCOMP carry it [MQTT-3.6.2-1, MQTT-3.7.2-1]?
+    /// Whether a PUBREL or PUBCOMP may carry it [MQTT-3.6.2-1, MQTT-3.7.2-1].
     #[must_use]
     pub const fn in_pubrel(self) -> bool {
         matches!(self.0, 0 | 0x92)
     }
 
-    /// May a SUBACK carry it [MQTT-3.9.3-2]?
+    /// Whether a SUBACK may carry it [MQTT-3.9.3-2].
     #[must_use]
     pub const fn in_suback(self) -> bool {
         matches!(self.0, 0..=2 | 0x80 | 0x83 | 0x87 | 0x8F | 0x91 | 0x97 | 0x9E | 0xA1 | 0xA2)
     }
 
-    /// May an UNSUBACK carry it [MQTT-3.11.3-2]?
+    /// Whether an UNSUBACK may carry it [MQTT-3.11.3-2].
     #[must_use]
     pub const fn in_unsuback(self) -> bool {
         matches!(self.0, 0 | 0x11 | 0x80 | 0x83 | 0x87 | 0x8F | 0x91)
     }
 
-    /// May a DISCONNECT carry it [MQTT-3.14.2-1]? 0x8C is in the list of section 2.4 alone, not in that of
-    /// 3.14.2.1; it is let through.
+    /// Whether a DISCONNECT may carry it [MQTT-3.14.2-1]. 0x8C is accepted, because section 2.4 lists it even
+    /// though 3.14.2.1 does not.
     #[must_use]
     pub const fn in_disconnect(self) -> bool {
         matches!(self.0, 0 | 4 | 0x80..=0x83 | 0x87 | 0x89 | 0x8B..=0x90 | 0x93..=0xA2)
     }
 
-    /// May a client's DISCONNECT carry it (MQTT 5, 3.14.2.1, column "sent by")?
+    /// Whether a client's DISCONNECT may carry it (MQTT 5, 3.14.2.1, column "sent by").
     #[must_use]
     pub const fn in_client_disconnect(self) -> bool {
         matches!(self.0, 0 | 4 | 0x80..=0x83 | 0x90 | 0x93..=0x99)
     }
 
-    /// May an AUTH carry it [MQTT-3.15.2-1]?
+    /// Whether an AUTH may carry it [MQTT-3.15.2-1].
     #[must_use]
     pub const fn in_auth(self) -> bool {
         matches!(self.0, 0 | 0x18 | 0x19)

@@ -1,13 +1,14 @@
-//! Where encoded bytes go: a counter first, then the buffer. One function writes a packet to both, so a
-//! predicted length cannot differ from the written one.
+//! The targets of encoding: a byte counter and a buffer. The same function writes a packet to both, so the
+//! predicted length always equals the written one.
 
 use super::frame::MAX_REMAINING;
 use alloc::vec::Vec;
 
-/// Takes MQTT's data types in order.
+/// A target for MQTT's data types.
 pub(super) trait Sink {
     fn bytes(&mut self, bytes: &[u8]);
-    /// Binary data or a string, with its two-byte length. The counting pass has refused what is too long.
+    /// Writes binary data or a string with its two-byte length. The counting pass has already rejected
+    /// oversized values.
     fn bin(&mut self, bytes: &[u8]);
     fn u8(&mut self, value: u8) {
         self.bytes(&[value]);

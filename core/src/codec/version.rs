@@ -1,6 +1,6 @@
 //! Protocol versions.
 
-/// The protocol version of a connection. Ordered: older is less.
+/// The protocol version of a connection. Older versions compare as less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Version {

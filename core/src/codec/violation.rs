@@ -1,16 +1,16 @@
-//! What a peer did wrong, and what cannot be written.
+//! Protocol violations by a peer, and encoding errors.
 
 use super::reason::Reason;
 use core::fmt;
 
-/// A breach of the protocol that one packet shows; the connection ends with `reason`.
+/// A protocol violation. The connection is closed with `reason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Reason code for CONNACK or DISCONNECT.
     pub reason: Reason,
     /// What is wrong, for logs and for Reason String.
     pub why: &'static str,
-    /// Normative statement, such as `MQTT-1.5.4-2`; empty where the text has no number for it.
+    /// The ID of the normative statement, such as `MQTT-1.5.4-2`; empty if the specification has none.
     pub statement: &'static str,
 }
 
@@ -48,7 +48,7 @@ impl core::error::Error for Violation {}
 pub enum EncodeError {
     /// A string or binary field is over 65,535 bytes, or the packet over 268,435,455.
     TooLong,
-    /// The version has no form for it: AUTH before MQTT 5, a password without user name before MQTT 5.
+    /// The version cannot represent it: before MQTT 5, an AUTH or a password without a user name.
     NotInVersion,
 }
 
