@@ -1,8 +1,8 @@
-//! How values are written down and read back: one trait, and macros that name the fields of a type. A field that is added
-//! to a type and not named here does not compile.
+//! Serialization for recordings: one trait, and macros that list a type's fields. Adding a field to a type
+//! without listing it is a compile error.
 //!
-//! Written by hand, and not by a derive, because what may not be in a recording (payloads, secrets) is left out where it is
-//! written: whoever writes a message cannot forget it.
+//! This is not a derive because payloads and secrets must be kept out of recordings. Their types omit them in
+//! their own encoding, so a caller cannot forget to.
 
 use crate::ids::TenantId;
 use alloc::boxed::Box;
@@ -17,18 +17,18 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
-/// Stands in a recording for each byte that was left out.
+/// The filler for each byte that a recording omits.
 pub(crate) const BLANK: u8 = b'x';
 
-/// Whose payloads a recording has. In place of others an equally long text stands.
+/// The payloads that a recording includes. Others are replaced by filler of the same length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Payloads {
-    /// Nobody's.
+    /// No payloads.
     #[default]
     None,
-    /// Everybody's.
+    /// The payloads of all tenants.
     All,
-    /// Those that a tenant's clients send and get. Wills are blank.
+    /// The payloads that one tenant's clients send and receive. Stored wills are blanked.
     Of(TenantId),
 }
 
@@ -42,15 +42,16 @@ impl Payloads {
     }
 }
 
-/// Where values are written to.
+/// The output of serialization.
 #[derive(Debug, Default)]
 pub(crate) struct Sink {
     pub bytes: Vec<u8>,
-    /// Whose payloads are written; of others their lengths alone.
+    /// The payloads to write. Of the others, only the length is written.
     pub payloads: Payloads,
-    /// Nothing is left out, secrets neither: for what never leaves the process.
+    /// Omit nothing, not even secrets. Only for data that never leaves the process.
     pub whole: bool,
-    /// What is shared and was written already, by its place in memory, with its number. `None`: each is written anew.
+    /// The numbers of the shared values already written, by address. `None` outside a snapshot, where each is
+    /// written in full.
     shared: Option<HashMap<(usize, TypeId), u64, FixedState>>,
 }
 
@@ -59,19 +60,19 @@ impl Sink {
         Sink { payloads, ..Sink::default() }
     }
 
-    /// Everything is written, whatever it is.
+    /// A sink that omits nothing.
     pub fn whole() -> Sink {
         Sink { whole: true, ..Sink::new(Payloads::All) }
     }
 
-    /// A value as it is at one moment. What is shared in it is written once.
+    /// Writes a snapshot of a value. Each shared value in it is written once.
     pub fn moment(&mut self, value: &impl Field) {
         self.shared = Some(HashMap::default());
         value.put(self);
         self.shared = None;
     }
 
-    /// What is put is part of such a value.
+    /// Whether a snapshot is being written.
     pub const fn is_moment(&self) -> bool {
         self.shared.is_some()
     }
@@ -80,7 +81,7 @@ impl Sink {
         self.bytes.push(v);
     }
 
-    /// Seven bits a byte, least significant first: most numbers are small.
+    /// Writes a varint: seven bits per byte, least significant first.
     pub fn number(&mut self, mut v: u64) {
         while v >= 0x80 {
             self.bytes.push(v as u8 | 0x80);
@@ -89,7 +90,7 @@ impl Sink {
         self.bytes.push(v as u8);
     }
 
-    /// A difference, near 0 on either side.
+    /// Writes a signed difference as a zigzag varint.
     pub fn difference(&mut self, to: u64, from: u64) {
         let d = to.wrapping_sub(from) as i64;
         self.number((d << 1 ^ d >> 63) as u64);
@@ -100,12 +101,12 @@ impl Sink {
         self.bytes.extend_from_slice(v);
     }
 
-    /// What an application sent: its length, and its bytes if they are wanted. `of`: whose it is, where that is known.
+    /// Writes a payload, or only its length if it is not to be recorded. `of` is its tenant, if known.
     pub fn payload(&mut self, of: Option<TenantId>, v: &[u8]) {
         if self.payloads.has(of) { self.plain(v) } else { self.secret(v) }
     }
 
-    /// What is in no recording: its length alone.
+    /// Writes only the length of a secret, unless `whole` is set.
     pub fn secret(&mut self, v: &[u8]) {
         if self.whole {
             return self.plain(v);
@@ -114,20 +115,20 @@ impl Sink {
         self.number(v.len() as u64);
     }
 
-    /// The same where there is nothing to hide.
+    /// Writes bytes in full, in the same encoding as a payload.
     pub fn plain(&mut self, v: &[u8]) {
         self.u8(1);
         self.raw(v);
     }
 }
 
-/// Where values are read from.
+/// The input of deserialization.
 #[derive(Debug)]
 pub(crate) struct Source<'a> {
     pub rest: &'a [u8],
-    /// What is shared and was read already, by its number. `None`: see [`Sink::shared`].
+    /// The shared values already read, by number. `None` outside a snapshot; see [`Sink::shared`].
     shared: Option<Vec<Box<dyn Any>>>,
-    /// Blank bytes for whatever only needs a length.
+    /// Filler shared by all values of which only the length is known.
     blank: Bytes,
 }
 
@@ -136,7 +137,7 @@ impl<'a> Source<'a> {
         Source { rest, shared: None, blank: Bytes::new() }
     }
 
-    /// What [`Sink::moment`] wrote; what was shared is shared again.
+    /// Reads a snapshot written by [`Sink::moment`], and restores its sharing.
     pub fn moment<T: Field>(&mut self) -> Option<T> {
         self.shared = Some(Vec::new());
         let value = T::take(self);
@@ -144,7 +145,8 @@ impl<'a> Source<'a> {
         value
     }
 
-    /// Longest text that was left out, bytes: more than a store or a packet takes. A longer one is damage.
+    /// Maximum length of an omitted value in bytes. It exceeds any packet or stored value, so a longer one
+    /// indicates corruption.
     const BLANK_MAX: u64 = 1 << 29;
 
     pub fn take(&mut self, n: usize) -> Option<&'a [u8]> {
@@ -179,7 +181,7 @@ impl<'a> Source<'a> {
         self.take(usize::try_from(n).ok()?)
     }
 
-    /// Blank bytes, all in one block, however many ask for them.
+    /// `n` filler bytes, sliced from one shared block.
     pub fn blank(&mut self, n: usize) -> Option<Bytes> {
         if n as u64 > Source::BLANK_MAX {
             return None;
@@ -190,7 +192,7 @@ impl<'a> Source<'a> {
         Some(self.blank.slice(..n))
     }
 
-    /// What [`Sink::payload`] or [`Sink::secret`] wrote.
+    /// Reads a value written by [`Sink::payload`] or [`Sink::secret`].
     pub fn payload(&mut self) -> Option<Vec<u8>> {
         match self.u8()? {
             0 => {
@@ -203,15 +205,15 @@ impl<'a> Source<'a> {
     }
 }
 
-/// A value that can be in a recording.
+/// A value that can be serialized in a recording.
 pub(crate) trait Field: Sized + 'static {
     fn put(&self, out: &mut Sink);
     fn take(from: &mut Source<'_>) -> Option<Self>;
 }
 
-/// Structs: `fields! { Name { a, b } }`, and `Name<T> where T { a, b }` for those that hold values of any type. A field that
-/// is written in another way has functions for it: `fields! { Name { a; b(put_b, take_b) } }`, the first of which is given
-/// the whole struct.
+/// Implements `Field` for structs: `fields! { Name { a, b } }`, or `Name<T> where T { a, b }` for generic
+/// ones. A field with a custom encoding names its functions: `fields! { Name { a; b(put_b, take_b) } }`. The
+/// first function receives the whole struct.
 macro_rules! fields {
     ($($name:ty $(where $($any:ident),+)? {
         $($field:ident),* $(,)? $(; $($odd:ident($put:ident, $take:ident)),+ $(,)?)?
@@ -232,16 +234,16 @@ macro_rules! fields {
     )* };
 }
 
-/// Puts nothing for a field that has nothing in it whenever a shard is written down.
+/// Skips a field that is empty in every snapshot or can be rebuilt.
 pub(crate) const fn put_none<T>(_: &T, _: &mut Sink) {}
 
-/// Makes such a field.
+/// Restores a skipped field with its default.
 pub(crate) fn take_new<T: Default>(_: &mut Source<'_>) -> Option<T> {
     Some(T::default())
 }
 
-/// Structs whose fields come and go with releases: each is written with its name. One that is unknown is passed over, one
-/// that is missing has its default.
+/// Implements `Field` for structs whose fields change between releases. Each field is written with its name.
+/// Unknown fields are skipped, and missing ones get their default.
 macro_rules! named_fields {
     ($($name:ty { $($field:ident),* $(,)? })*) => { $(
         impl $crate::field::Field for $name {
@@ -269,7 +271,7 @@ macro_rules! named_fields {
     )* };
 }
 
-/// Structs around one value.
+/// Implements `Field` for newtypes.
 macro_rules! newtypes {
     ($($name:ty),* $(,)?) => { $(
         impl $crate::field::Field for $name {
@@ -283,7 +285,8 @@ macro_rules! newtypes {
     )* };
 }
 
-/// Enums, each variant with its number: `variants! { Name { 0 A, 1 B(x), 2 C { y, z } } }`. A number is never given anew.
+/// Implements `Field` for enums with numbered variants: `variants! { Name { 0 A, 1 B(x), 2 C { y, z } } }`.
+/// Never reuse a number.
 macro_rules! variants {
     ($($name:ty { $($number:literal $variant:ident $(($($part:ident),*))? $({$($field:ident),*})?),* $(,)? })*) => { $(
         impl $crate::field::Field for $name {
@@ -312,7 +315,7 @@ macro_rules! variants {
 
 pub(crate) use {fields, named_fields, newtypes, variants};
 
-/// The bytes of one value.
+/// Serializes one value, including its payloads.
 pub(crate) fn encoded(value: &impl Field) -> Vec<u8> {
     let mut out = Sink::new(Payloads::All);
     value.put(&mut out);
@@ -385,8 +388,7 @@ impl<T: Field> Field for Box<T> {
     }
 }
 
-/// Puts what is shared, once for each moment of a shard. It is known by its place in memory, so it may not be made for the
-/// purpose.
+/// Writes a shared value once per snapshot. It is identified by its address, so it must not be a temporary.
 pub(crate) fn put_shared<T: ?Sized + 'static>(
     value: &Arc<T>,
     out: &mut Sink,
@@ -399,13 +401,13 @@ pub(crate) fn put_shared<T: ?Sized + 'static>(
     }
     out.u8(0);
     put(value, out);
-    // Behind what is shared within it.
+    // Numbered after any shared values nested in it, which is the order in which they are read.
     if let Some(shared) = &mut out.shared {
         shared.insert(name, shared.len() as u64 + 1);
     }
 }
 
-/// Takes what is shared; `take` makes it if it comes for the first time.
+/// Reads a shared value, calling `take` for its first occurrence.
 pub(crate) fn take_shared<T: ?Sized + 'static>(
     from: &mut Source<'_>,
     take: impl FnOnce(&mut Source<'_>) -> Option<Arc<T>>,
@@ -450,7 +452,7 @@ impl<T: Field> Field for Vec<T> {
         put_all(self.iter(), out);
     }
     fn take(from: &mut Source<'_>) -> Option<Vec<T>> {
-        // Nothing is allocated for a number that the file only claims.
+        // Do not preallocate, because the count may be corrupt.
         let n = from.number()?;
         (0..n).map(|_| T::take(from)).collect()
     }
@@ -496,7 +498,8 @@ impl<T: Field, const N: usize> Field for SmallVec<[T; N]> {
     }
 }
 
-/// Nobody depends on the order in such a map, nor on who can guess it once it was read back.
+/// The map is restored with the default seed. Nothing depends on its order, and a replay needs no collision
+/// resistance.
 impl<K: Field + Eq + Hash, V: Field> Field for HashMap<K, V, FixedState> {
     fn put(&self, out: &mut Sink) {
         out.number(self.len() as u64);
@@ -594,7 +597,7 @@ mod tests {
         assert!(from.rest.is_empty() && back == all);
         assert!(Arc::ptr_eq(&back.0[0], &back.0[1]));
         assert!(Arc::ptr_eq(&back.0[0].0, &back.1) && Arc::ptr_eq(&back.0[0].1, &back.2));
-        // Between moments nothing is: the steps of a recording stand for themselves.
+        // Outside a snapshot nothing is shared, so each step of a recording is self-contained.
         let mut out = Sink::default();
         all.put(&mut out);
         assert_eq!(out.bytes.iter().filter(|b| **b == b'x').count(), 3);

@@ -1,4 +1,4 @@
-//! Who a client is, as authentication found it, and what else its proof says: that decides over its rights.
+//! A client's authenticated identity and the claims that authorization uses.
 
 use crate::ids::TenantId;
 use crate::time::Wall;
@@ -17,21 +17,21 @@ const UNOWNED: &str = "\0unowned";
 /// Attributes of a client by name, for rules.
 pub type Attributes = BTreeMap<Box<str>, Box<str>>;
 
-/// Who a connection is.
+/// The result of authenticating a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The tenant: never from anything that the client asserts in a topic or property.
+    /// The tenant. It is never taken from a topic or property that the client sends.
     pub tenant: TenantId,
-    /// The user; `None` = anonymous. Owns the sessions that it makes.
+    /// The user, which owns the sessions that it creates; `None` if anonymous.
     pub principal: Option<Box<str>>,
-    /// When the proof ends (a token's expiry): so does the connection. `None` = never.
+    /// When the credential, such as a token, expires. The connection is closed then. `None` means never.
     pub expires: Option<Wall>,
-    /// What rules may ask about besides.
+    /// Further facts that authorization rules can test.
     pub claims: Claims,
 }
 
 impl Identity {
-    /// A client of which nothing else is known, for as long as it likes.
+    /// An identity without claims or expiry.
     #[must_use]
     pub fn new(tenant: TenantId, principal: Option<Box<str>>) -> Identity {
         Identity { tenant, principal, expires: None, claims: Claims::default() }
@@ -70,16 +70,17 @@ impl ClientType {
     }
 }
 
-/// What a proof says besides the name. Most say nothing, so nothing is allocated for it.
+/// Facts about a client other than its user name. Most credentials have none, in which case nothing is
+/// allocated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
-    /// The rules of its tenant don't apply to it; denials of the node's operator do.
+    /// The tenant's rules do not apply to this client. The operator's deny rules still do.
     pub superuser: bool,
-    /// Attributes; `None` = none.
+    /// Named attributes, if there are any.
     pub attributes: Option<Arc<Attributes>>,
-    /// Groups that the user is in; `None` = none.
+    /// The user's groups, if there are any.
     pub groups: Option<Arc<[Box<str>]>>,
-    /// The client's address, behind trusted proxies; `None` for unix sockets.
+    /// The client's address, as reported by any trusted proxy; `None` for Unix sockets.
     pub source: Option<IpAddr>,
 }
 
@@ -132,7 +133,7 @@ impl Claims {
         self.groups.as_ref().is_some_and(|g| g.iter().any(|name| &**name == group))
     }
 
-    /// Whether the proof says anything of its user, so that a session's record must keep it.
+    /// Whether there are any claims about the user, which the session record must then store.
     #[must_use]
     pub fn says_something(&self) -> bool {
         self.superuser || self.attributes.is_some() || self.groups.is_some()

@@ -1,5 +1,5 @@
-//! Small handles. Each that names a reusable slot carries a generation, so that a late completion or a
-//! stale reference for a slot's former owner is recognised and dropped.
+//! Small ID types. Those that refer to a reusable slot carry a generation, so that a late completion or a
+//! stale reference to the slot's previous occupant is detected and ignored.
 
 macro_rules! slot_id {
     ($(#[$doc:meta])* $name:ident) => {
@@ -37,12 +37,12 @@ pub struct TenantId(pub u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardIx(pub u16);
 
-/// A session's identity for its whole life, on any node and over restarts: drawn once when the session
-/// is created. Two sessions under one client id, one after the other, differ in it.
+/// A session's unique ID, chosen at random when it is created and stable across nodes and restarts.
+/// Successive sessions with the same client ID have different values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionUid(pub u64);
 
-/// A node of a cluster: a process that shares its store with others. Drawn anew at each start, so a node that comes back
-/// is another one.
+/// A node of a cluster: one process that shares its store with others. The ID is chosen anew at each start,
+/// so a restarted node is a different node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);

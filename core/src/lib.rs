@@ -1,7 +1,7 @@
 //! mast-core: all MQTT logic of the broker as a deterministic, sans-IO state machine.
 //!
-//! The crate knows no clock, socket, thread, file or random source: time and entropy come in with every
-//! input, work goes out as effects. `no_std` is the cheapest proof of that.
+//! The crate uses no clock, socket, thread, file or random source. Time and entropy arrive as inputs, and
+//! work leaves as effects. `no_std` enforces this.
 //!
 //! Entry points: [`conn::handshake`] admits a connection, [`shard::Shard`] runs it.
 #![no_std]

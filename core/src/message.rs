@@ -43,13 +43,13 @@ pub struct Message {
     pub retain: bool,
     /// When it expires, from Message Expiry Interval and the time of receipt.
     pub expires: Option<Wall>,
-    /// The session that published it: for No Local and for order. Zero for the broker's own.
+    /// The session that published it, for No Local and ordering. Zero for the broker's own messages.
     pub publisher: SessionUid,
     /// Client kind of the publisher (reserved for retention by kind; 0 until then).
     pub kind: u8,
     topic_len: u16,
     props_len: u32,
-    /// topic, forwardable properties, payload, in this order.
+    /// The topic, forwardable properties and payload, in this order.
     body: Bytes,
 }
 
@@ -99,7 +99,7 @@ impl Message {
     /// The tenant-local topic name.
     #[must_use]
     pub fn topic(&self) -> &str {
-        // The bytes came in as `&str`, so they are UTF-8; an empty answer would be a bug of this file.
+        // The bytes came from a `&str`, so they are valid UTF-8 and the fallback is unreachable.
         core::str::from_utf8(&self.body[..self.topic_len as usize]).unwrap_or_default()
     }
 
@@ -121,13 +121,13 @@ impl Message {
         self.body.slice(self.topic_len as usize + self.props_len as usize..)
     }
 
-    /// Bytes of topic, properties and payload: what limits and quotas count.
+    /// Total bytes of topic, properties and payload. This is the size that limits and quotas count.
     #[must_use]
     pub fn size(&self) -> usize {
         self.body.len()
     }
 
-    /// As [`Message::new`] takes it.
+    /// The borrowed form that [`Message::new`] takes.
     pub(crate) fn parts(&self) -> MessageParts<'_> {
         MessageParts {
             tenant: self.tenant,
@@ -148,7 +148,7 @@ impl Message {
     }
 }
 
-/// In a recording, the payload is replaced unless it is asked for.
+/// A recording replaces the payload with filler unless payloads were requested.
 impl Field for Message {
     fn put(&self, out: &mut Sink) {
         out.u8(self.kind);
@@ -170,12 +170,12 @@ impl MessageParts<'_> {
         publisher.put(out);
         out.raw(topic.as_bytes());
         out.raw(props);
-        // The broker compares its own values, where it keeps them, with new ones.
+        // A snapshot needs the broker's own `$SYS` values, because it compares them with new ones.
         let is_own = out.is_moment() && *publisher == SessionUid(0) && topic.starts_with("$SYS/");
         if is_own { out.plain(payload) } else { out.payload(Some(*tenant), payload) }
     }
 
-    /// What `make` makes of the parts that stand next.
+    /// Reads the next parts and passes them to `make`.
     pub(crate) fn take<T>(from: &mut Source<'_>, mut make: impl FnMut(&MessageParts<'_>) -> T) -> Option<T> {
         let (tenant, qos) = Field::take(from)?;
         let (retain, expires) = Field::take(from)?;

@@ -1,20 +1,20 @@
-//! Planted faults: a dozen ways to be wrong that brokers have been wrong in. With the feature `planted` one of them can
-//! be switched on, and the simulator has to find it (docs/simulation.md). Without the feature there is nothing of this.
+//! Injected bugs: twelve mistakes that brokers have made. With the feature `planted`, one can be enabled, and
+//! the simulator must detect it (docs/simulation.md). Without the feature they are compiled out.
 
-/// One of them.
+/// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Planted {
-    /// PUBACK and PUBREC leave before the store has answered.
+    /// PUBACK and PUBREC are sent before the commit completes.
     AckBeforeStore = 1,
-    /// The id of a QoS 2 publish is not stored with its message.
+    /// The packet ID of a QoS 2 publish is not stored with its message.
     Qos2IdForgotten,
-    /// A watermark tells how far the log is when it is written, and not how far it was when the cursors were: it passes sessions
-    /// that have got something since.
+    /// The watermark uses the log head at the time of its own write instead of the start of the flush, so it
+    /// passes sessions that have received messages since.
     CursorPastWatermark,
-    /// After a reconnect, unacknowledged messages are sent in another order.
+    /// After a reconnect, unacknowledged messages are resent out of order.
     ResentOutOfOrder,
-    /// What is in flight at a reconnect is read from the log as well.
+    /// Messages in flight at a reconnect are also read from the log again.
     DuplicateOnResume,
     /// `#` and `+` match topics that begin with `$`.
     WildcardMatchesSys,
@@ -26,14 +26,14 @@ pub enum Planted {
     WillTwice,
     /// One message more than the client's Receive Maximum is in flight.
     WindowOffByOne,
-    /// A message's expiry interval is passed on as it came.
+    /// The Message Expiry Interval is not reduced correctly on delivery.
     ExpiryNotCounted,
-    /// A subscription gets what the log has from before it.
+    /// A subscription receives logged messages that predate it.
     FilterStartIgnored,
 }
 
 impl Planted {
-    /// All of them.
+    /// All injectable bugs.
     pub const ALL: [Planted; 12] = [
         Planted::AckBeforeStore,
         Planted::Qos2IdForgotten,
@@ -63,19 +63,19 @@ impl core::str::FromStr for Planted {
 #[cfg(feature = "planted")]
 static ON: core::sync::atomic::AtomicU8 = core::sync::atomic::AtomicU8::new(0);
 
-/// Switches one on, for the whole process and before anything runs.
+/// Enables one bug for the whole process. Call it before any shard runs.
 #[cfg(feature = "planted")]
 pub fn plant(fault: Option<Planted>) {
     ON.store(fault.map_or(0, |f| f as u8), core::sync::atomic::Ordering::Relaxed);
 }
 
-/// Whether this one is on.
+/// Whether this bug is enabled.
 #[cfg(feature = "planted")]
 pub(crate) fn is_planted(fault: Planted) -> bool {
     ON.load(core::sync::atomic::Ordering::Relaxed) == fault as u8
 }
 
-/// Nothing is.
+/// Always false without the feature `planted`.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 pub(crate) const fn is_planted(_: Planted) -> bool {

@@ -1,4 +1,4 @@
-//! Integers, strings and positions as bytes, big-endian: what stored records and mail between nodes are made of.
+//! Big-endian encoding of integers, strings and positions, for stored records and inter-node messages.
 
 use crate::identity::{Attributes, Claims};
 use crate::store::position::{Partition, Position, Seq};
@@ -58,7 +58,7 @@ impl Out {
     }
 }
 
-/// Reads them back; `None` where the value ends too early.
+/// Reads what `Out` wrote. Methods return `None` if the input is truncated.
 pub(crate) struct In<'a>(pub &'a [u8]);
 
 impl<'a> In<'a> {

@@ -1,5 +1,5 @@
-//! Events of which many are equal: one entry for each kind, in bounded memory. When all places are taken, those who
-//! have many give way first, so one noisy client or topic cannot push out what is rare.
+//! A bounded table that merges equal events into one entry. When it is full, clients and topics with many
+//! entries are evicted first, so a noisy one cannot displace rare events.
 
 use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
@@ -7,14 +7,15 @@ use core::hash::{BuildHasher, Hash};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-/// Most bytes kept of a client id or topic. Longer ones that differ behind it are different entries.
+/// Maximum stored bytes of a client ID or topic. Longer ones that differ only after that are still separate
+/// entries.
 const KEPT: usize = 256;
-/// The part of all places that one client, or one topic, may hold in a class once they are short: 1/8.
+/// Once the table is full, a client or topic with 1/8 of all entries in one class evicts its own.
 const SHARES: usize = 8;
-/// Classes that are told apart.
+/// Number of distinct event classes.
 const CLASSES: usize = 32;
 
-/// What makes events equal.
+/// The key of an event. Events with the same key share an entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mark {
     whole: u64,
@@ -28,23 +29,23 @@ crate::field::fields! { Mark { whole, class, client, topic } }
 #[derive(Clone, Debug)]
 struct Place<T> {
     mark: Mark,
-    /// The turn of the last event.
+    /// The value of `turn` at this entry's latest event.
     touched: u64,
     value: T,
 }
 
 crate::field::fields! { Place<T> where T { mark, touched, value } }
 
-/// See the module.
+/// A bounded table of recent events, with one entry per key.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentEvents<T> {
     seed: u64,
     hasher: FixedState,
     places: Vec<Place<T>>,
     by_mark: HashMap<u64, usize, FixedState>,
-    /// Counts events: which entry was touched last.
+    /// An event counter, used to find the least recently updated entry.
     turn: u64,
-    /// Entries that gave way.
+    /// Number of evicted entries.
     forgotten: u64,
 }
 
@@ -65,20 +66,20 @@ impl<T: Field> Field for RecentEvents<T> {
 }
 
 impl<T> RecentEvents<T> {
-    /// Empty; `seed` places the entries.
+    /// Creates an empty table. `seed` keys its hash.
     pub fn new(seed: u64) -> RecentEvents<T> {
         let hasher = FixedState::with_seed(seed);
         let by_mark = HashMap::with_hasher(hasher.clone());
         RecentEvents { seed, hasher, places: Vec::new(), by_mark, turn: 0, forgotten: 0 }
     }
 
-    /// The mark of an event; `class` is below [`CLASSES`].
+    /// The key of an event. `class` must be below [`CLASSES`].
     pub fn mark(&self, class: u8, client: impl Hash, topic: impl Hash) -> Mark {
         let (client, topic) = (self.hasher.hash_one(client), self.hasher.hash_one(topic));
         Mark { whole: self.hasher.hash_one((class, client, topic)), class, client, topic }
     }
 
-    /// The entry of an event that came again.
+    /// The existing entry for a key, which is marked as recently updated.
     pub fn again(&mut self, mark: &Mark) -> Option<&mut T> {
         let place = self.places.get_mut(*self.by_mark.get(&mark.whole)?)?;
         self.turn += 1;
@@ -86,7 +87,7 @@ impl<T> RecentEvents<T> {
         Some(&mut place.value)
     }
 
-    /// Adds an entry that is not there. `most` = entries that may be kept.
+    /// Adds an entry for a new key, evicting another if the table already has `most` entries.
     pub fn add(&mut self, most: usize, mark: Mark, value: T) {
         if most == 0 {
             return;
@@ -106,7 +107,8 @@ impl<T> RecentEvents<T> {
         self.forgotten += 1;
     }
 
-    /// Who leaves for a new one: of its own client or topic, if that has its share; else of the class that has most.
+    /// Chooses the entry to evict: one of the new event's client or topic if that has used its share,
+    /// otherwise one of the largest class.
     fn gives_way(&self, new: &Mark) -> usize {
         let share = (self.places.len() / SHARES).max(1);
         let of_client = self.stalest(|m| m.class == new.class && m.client == new.client);
@@ -130,7 +132,7 @@ impl<T> RecentEvents<T> {
         self.stalest(|m| usize::from(m.class) % CLASSES == class).1
     }
 
-    /// How many there are, and the one that was not touched for longest.
+    /// The number of matching entries, and the index of the least recently updated one.
     fn stalest(&self, of: impl Fn(&Mark) -> bool) -> (usize, usize) {
         let (mut count, mut found, mut since) = (0, 0, u64::MAX);
         for (at, place) in self.places.iter().enumerate().filter(|(_, p)| of(&p.mark)) {
@@ -142,18 +144,18 @@ impl<T> RecentEvents<T> {
         (count, found)
     }
 
-    /// All entries, in no order that means anything.
+    /// All entries, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.places.iter().map(|p| &p.value)
     }
 
-    /// How many entries gave way to others.
+    /// Number of entries evicted so far.
     pub const fn forgotten(&self) -> u64 {
         self.forgotten
     }
 }
 
-/// As much as is kept of a text.
+/// Truncates a string to the stored length, at a character boundary.
 pub(crate) fn beginning(text: &str) -> &str {
     &text[..text.floor_char_boundary(KEPT)]
 }

@@ -1,4 +1,4 @@
-//! The shard's own deterministic generator. Never for secrets: those come in as inputs.
+//! The shard's deterministic random number generator. Never use it for secrets, which arrive as inputs.
 
 /// SplitMix64 (Steele, Lea, Flood 2014): one multiply-xor chain per draw, any seed is good.
 #[derive(Clone, Debug)]

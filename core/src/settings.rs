@@ -1,5 +1,5 @@
-//! What an operator can set about a shard's behaviour. The shell's configuration fills it; every bound
-//! of the core is here, with its unit and its default.
+//! The settings that control a shard's behaviour, with their units and defaults. The shell fills them from
+//! its configuration.
 
 use crate::ids::TenantId;
 use crate::message::QoS;
@@ -17,7 +17,7 @@ pub enum ShareStrategy {
     RoundRobin,
     /// Any member, drawn from the shard's seeded generator.
     Random,
-    /// The same member until it is full or gone.
+    /// The same member until its window is full or it leaves.
     Sticky,
     /// By hash of the publisher's session: one publisher's messages stay with one member.
     HashClient,
@@ -25,43 +25,43 @@ pub enum ShareStrategy {
     HashTopic,
 }
 
-/// What happens when an absent session has all that it may have.
+/// What happens when an offline session's backlog reaches its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WhenFull {
-    /// Its oldest messages give way when it returns; the drop is counted.
+    /// Its oldest messages are dropped and counted when it reconnects.
     #[default]
     DropOldest,
-    /// Publishes of QoS 1 and 2 that it would get are refused, to their publishers.
+    /// Matching QoS 1 and 2 publishes are refused.
     RefuseNew,
 }
 
-/// Limits on what is kept for a session while it is away.
+/// Limits on an offline session's backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OfflineLimits {
     /// Messages per session.
     pub max_messages: u64,
     /// Bytes (topic + properties + payload) per session.
     pub max_bytes: u64,
-    /// Beyond.
+    /// What happens at either limit.
     pub when_full: WhenFull,
 }
 
 /// All settings of a shard. Shared by all shards of a node.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Largest packet accepted from a client, whole packet, bytes.
+    /// Maximum size of a packet from a client, including its header, in bytes.
     pub max_packet: u32,
     /// Receive Maximum announced to clients: unacknowledged QoS 1 and 2 publishes of one client.
     pub receive_maximum: u16,
     /// Upper bound on unacknowledged deliveries to one client, whatever it announces.
     pub max_inflight_out: u16,
-    /// A higher bound for sessions that end with their connection, which keep no message in flight; 0 = none.
+    /// A higher bound for clean sessions, which store no bodies of in-flight messages; 0 means none.
     pub max_inflight_clean: u16,
     /// MQTT 3.1 and 3.1.1 are accepted.
     pub accept_v3: bool,
     /// MQTT 5 is accepted.
     pub accept_v5: bool,
-    /// A client without an id gets one.
+    /// Assign a client ID to a client that sends none.
     pub assign_client_id: bool,
     /// Highest QoS accepted.
     pub max_qos: QoS,
@@ -75,7 +75,7 @@ pub struct Settings {
     pub shared_available: bool,
     /// Topic Alias Maximum announced to clients.
     pub topic_alias_max: u16,
-    /// Most aliases used towards one client, whatever it allows.
+    /// Maximum number of topic aliases assigned to one client, even if it allows more.
     pub topic_alias_out_max: u16,
     /// Longest keep alive granted, seconds; 0 = no bound, and keep alive 0 stays off.
     pub keep_alive_max: u16,
@@ -89,37 +89,40 @@ pub struct Settings {
     pub message_expiry_max: u32,
     /// Bounds on topic names and filters.
     pub topic_limits: TopicLimits,
-    /// Most filters in one SUBSCRIBE; further ones get 0x97.
+    /// Maximum number of filters in one SUBSCRIBE. Further ones get 0x97.
     pub max_filters_per_subscribe: u32,
-    /// Most filters of one session.
+    /// Maximum number of filters per session.
     pub max_filters_per_session: u32,
-    /// Most nodes of a topic index that the matching of one publish may visit; beyond, it is refused.
+    /// Maximum number of topic index nodes that matching one publish may visit. A publish that needs more is
+    /// refused.
     pub max_match_nodes: u32,
-    /// Most user properties in one packet.
+    /// Maximum number of User Properties in one packet.
     pub max_user_properties: u32,
-    /// Most bytes of user properties in one packet.
+    /// Maximum total bytes of User Properties in one packet.
     pub max_user_property_bytes: u32,
-    /// Bytes waiting for one socket above which QoS 0 is dropped and QoS 1 and 2 wait in the session.
+    /// Pending output per socket, in bytes, above which QoS 0 is dropped and QoS 1 and 2 wait in the
+    /// session's queue.
     pub out_high_water: usize,
-    /// Messages that wait in memory for one connected session; beyond, the log holds them.
+    /// Maximum number of messages queued in memory per connected session. Further ones stay in the log.
     pub queue_messages: usize,
-    /// Bytes that wait in memory for one connected session; beyond, the log holds them.
+    /// Maximum bytes queued in memory per connected session. Further messages stay in the log.
     pub queue_bytes: usize,
     /// Bytes of retained messages that a single node keeps in memory, in equal shares for its tenants. Others are read from
     /// the store when they are needed.
     pub retained_memory: u64,
-    /// How long a clean session's socket may stand still with bytes waiting, milliseconds.
+    /// How long a clean session's pending output may make no progress before it is disconnected, in
+    /// milliseconds.
     pub stall_ms: u64,
-    /// Longest wait for a store operation before its outcome counts as unknown, milliseconds.
+    /// Timeout for a store operation, in milliseconds. After it, the outcome counts as unknown.
     pub gate_deadline_ms: u64,
-    /// How often cursors of busy sessions are written, milliseconds.
+    /// Interval at which moved cursors are written, in milliseconds.
     pub cursor_flush_ms: u64,
-    /// When an acknowledgement may leave.
+    /// The durability that a commit must reach before it is acknowledged.
     pub durability: Durability,
-    /// Limits while away.
+    /// Limits on an offline session's backlog.
     pub offline: OfflineLimits,
-    /// Publishes of QoS 0 that a durable subscription wants are logged like others, and so reach its session
-    /// later if it is away or behind.
+    /// Log QoS 0 publishes that match a durable subscription, so that an offline or lagging session receives
+    /// them later.
     pub keep_qos0: bool,
     /// The most bytes stored for an offline application session.
     pub application_max_bytes: u64,
@@ -128,27 +131,27 @@ pub struct Settings {
     /// The client events that each tenant's connectors want, as bits.
     #[doc(hidden)]
     pub client_events: BTreeMap<TenantId, u8>,
-    /// Largest will: topic, properties and payload, bytes.
+    /// Maximum size of a will's topic, properties and payload, in bytes.
     pub max_will_size: u32,
     /// Longest Will Delay Interval granted, seconds.
     pub will_delay_max: u32,
-    /// How long an incomplete packet may take, within what keep alive allows, milliseconds.
+    /// Time allowed to complete a partly received packet, in milliseconds. Keep alive still applies.
     pub packet_timeout_ms: u64,
-    /// Check payloads that say they are UTF-8.
+    /// Validate payloads whose Payload Format Indicator declares UTF-8.
     pub payload_format_check: bool,
-    /// Choice among group members.
+    /// How a shared subscription chooses a member.
     pub share_strategy: ShareStrategy,
-    /// How long an absent group member keeps its unacknowledged QoS 1 messages, milliseconds.
+    /// How long an offline group member keeps its unacknowledged QoS 1 messages, in milliseconds.
     pub share_absence_ms: u64,
-    /// Most members of one shared subscription.
+    /// Maximum number of members in one shared subscription.
     pub max_group_members: u32,
     /// Deliveries, log entries and retained nodes handled in one poll step.
     pub step_budget: u32,
     /// How often `$SYS` is published, milliseconds; 0 = never.
     pub sys_interval_ms: u64,
-    /// MQTT 5 clients are told which rule denied them something.
+    /// Tell MQTT 5 clients which rule denied their request.
     pub explain_denials: bool,
-    /// Kinds of denied attempts that a shard remembers of a tenant; 0 = none.
+    /// Number of distinct denials that a shard keeps per tenant; 0 disables this.
     pub denials_kept: u16,
 }
 

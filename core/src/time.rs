@@ -1,4 +1,4 @@
-//! The two kinds of time that enter the core. Neither can be read here; both arrive with an input.
+//! The two kinds of time in the core. It cannot read either clock; both arrive with each input.
 
 use core::time::Duration;
 
@@ -6,8 +6,8 @@ use core::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mono(pub u64);
 
-/// Wall-clock time in milliseconds since the Unix epoch. Used for expiry alone, because only it
-/// survives a restart.
+/// Wall-clock time in milliseconds since the Unix epoch. Used for expiry, because only wall time survives a
+/// restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Wall(pub u64);
 

@@ -1,7 +1,7 @@
 //! The timers of a shard: a hierarchical wheel of four levels with 64 slots each.
 //!
-//! Timers are lazy: there is no handle and no cancelling. The owner looks, when one fires, whether it is
-//! still due and arms another if not, so that a keep-alive costs nothing per packet.
+//! Timers are lazy: they have no handle and cannot be cancelled. When one fires, its owner checks whether it
+//! is still due and otherwise sets another, so keep alive costs nothing per packet.
 
 use crate::field::{Field, Sink, Source};
 use crate::time::Mono;
@@ -9,12 +9,12 @@ use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-/// A tick is 2^14 µs (16.4 ms): far within the 0.5 s that keep-alive allows.
+/// A tick is 2^14 µs (16.4 ms), well within the 0.5 s tolerance of keep alive.
 const TICK_BITS: u32 = 14;
 const SLOT_BITS: u32 = 6;
 const SLOTS: usize = 1 << SLOT_BITS;
 const LEVELS: usize = 4;
-/// A slot keeps the memory for this many timers after it was emptied.
+/// An emptied slot keeps capacity for this many timers.
 const KEEP: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ impl<T> Entry<T> {
     }
 }
 
-/// The earlier entry is the greater one, as the heap wants it.
+/// Reversed, so that the max-heap yields the earliest entry.
 impl<T> Ord for Entry<T> {
     fn cmp(&self, other: &Self) -> Ordering {
         other.order().cmp(&self.order())
@@ -57,7 +57,7 @@ impl<T> Eq for Entry<T> {}
 #[derive(Clone, Debug)]
 struct Slot<T> {
     entries: Vec<Entry<T>>,
-    /// The least `at` in it; `u64::MAX` if empty.
+    /// The earliest `at` in the slot; `u64::MAX` if it is empty.
     earliest: u64,
 }
 
@@ -71,7 +71,7 @@ impl<T> Slot<T> {
         self.entries.push(entry);
     }
 
-    /// Takes the entries; memory for a few stays.
+    /// Moves the entries to `due`, keeping a little capacity.
     fn drain_into(&mut self, due: &mut Vec<Entry<T>>) {
         self.earliest = u64::MAX;
         due.append(&mut self.entries);
@@ -84,26 +84,26 @@ impl<T> Slot<T> {
     }
 }
 
-/// One level: slot `i` has the timers whose tick has the digit `i` at this level and agrees with the wheel's
-/// place in all higher digits.
+/// One level of the wheel. Slot `i` holds the timers whose tick has digit `i` at this level and equals the
+/// current tick in all higher digits.
 #[derive(Clone, Debug)]
 struct Level<T> {
     occupied: u64,
     slots: [Slot<T>; SLOTS],
 }
 
-/// Items that become due at a point of time each.
+/// A set of items, each due at a given time.
 #[derive(Clone, Debug)]
 pub struct Wheel<T> {
-    /// Timers of the tick that `place` is in, and of earlier ones. A heap, because `expire` may be called many
-    /// times within a tick.
+    /// Timers of the current tick (`place`) and earlier ones. This is a heap because `expire` may be called
+    /// many times within a tick.
     current: BinaryHeap<Entry<T>>,
     levels: [Level<T>; LEVELS],
-    /// Timers beyond the 76 hours (2^24 ticks) that `place` is in; looked through when these end.
+    /// Timers after the current span of 2^24 ticks (76 hours). They are re-sorted when that span ends.
     far: Slot<T>,
     /// The tick up to which the wheel has advanced.
     place: u64,
-    /// Least `at` of all timers; `u64::MAX` without any.
+    /// The earliest `at` of all timers; `u64::MAX` if there are none.
     earliest: u64,
     count: usize,
     inserted: u64,
@@ -159,9 +159,9 @@ impl<T: Copy> Wheel<T> {
         (self.count > 0).then_some(end_of_tick(Mono(self.earliest)))
     }
 
-    /// Appends all timers with `at <= now` to `out`, ordered by `at`, then by insertion. O(1) if there is
-    /// none; otherwise in proportion to the timers that are due (n log n) or
-    /// change level, however far `now` jumps.
+    /// Appends all timers with `at <= now` to `out`, ordered by `at` and then by insertion. O(1) if there are
+    /// none. Otherwise the cost depends on the timers that are due (n log n) or change level, not on how far
+    /// `now` jumps.
     pub fn expire(&mut self, now: Mono, out: &mut Vec<(Mono, T)>) {
         if self.count == 0 || now.0 < self.earliest {
             return;
@@ -171,7 +171,7 @@ impl<T: Copy> Wheel<T> {
         while self.current.peek().is_some_and(|e| e.at <= now.0) {
             due.extend(self.current.pop());
         }
-        // `nth` differs for all, so the unstable sort has one outcome.
+        // `nth` is unique, so the unstable sort is deterministic.
         due.sort_unstable_by_key(Entry::order);
         out.extend(due.iter().map(|e| (Mono(e.at), e.item)));
         self.count -= due.len();
@@ -184,8 +184,8 @@ impl<T: Copy> Wheel<T> {
         self.earliest = self.find_earliest();
     }
 
-    /// Moves the wheel to `now`: what is due goes to `due`, what now shares more digits with the wheel's
-    /// place moves to a lower level.
+    /// Advances the wheel to `now`. Due timers move to `due`, and those that now share more digits with the
+    /// current tick move to a lower level.
     fn advance(&mut self, now: u64, due: &mut Vec<Entry<T>>) {
         let target = now >> TICK_BITS;
         if target <= self.place {
@@ -194,7 +194,8 @@ impl<T: Copy> Wheel<T> {
         let top = ((target ^ self.place).ilog2() / SLOT_BITS) as usize;
         self.place = target;
         for level in 0..LEVELS.min(top + 1) {
-            // Below the highest digit that changes, everything lies behind; at it, the lower slots.
+            // Below the highest digit that changes, all slots are in the past. At that digit, only the lower
+            // slots are.
             let behind = if level < top { u64::MAX } else { (1 << digit(target, level)) - 1 };
             let l = &mut self.levels[level];
             let mut slots = l.occupied & behind;
@@ -224,24 +225,24 @@ impl<T: Copy> Wheel<T> {
         }
         let first =
             |l: &Level<T>| (l.occupied != 0).then(|| l.slots[l.occupied.trailing_zeros() as usize].earliest);
-        // Every timer of a level is earlier than all of the next one.
+        // Every timer in a level is earlier than all timers in the next level.
         self.levels.iter().find_map(first).unwrap_or(self.far.earliest)
     }
 
-    /// Timers armed and not yet fired.
+    /// Number of pending timers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// True without timers.
+    /// Whether no timer is pending.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 }
 
-/// Where a timer is follows from its time and the wheel's place.
+/// Slots are not serialized, because a timer's slot follows from its time and the current tick.
 impl<T: Copy + Field> Field for Wheel<T> {
     fn put(&self, out: &mut Sink) {
         let Wheel { current, levels, far, place, earliest: _, count, inserted, due: _ } = self;
