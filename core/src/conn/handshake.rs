@@ -505,8 +505,9 @@ fn assign_client_id(rng: &mut Rng) -> Box<str> {
     id.into_boxed_str()
 }
 
-/// The shard that owns a session, chosen by hash. Nodes with the same shard count agree on it. With `spread`,
-/// the tenant's clients are distributed over all shards; otherwise they all use one.
+/// The shard that owns a session, chosen by a hash of the tenant ID and, with `spread`, the client ID.
+/// Without `spread`, all clients of the tenant use one shard. Nodes agree on the result only if they have the
+/// same shard count and the same ID for the tenant.
 #[must_use]
 pub fn shard_of(tenant: TenantId, client_id: &str, shards: u16, spread: bool) -> crate::ids::ShardIx {
     let mut hash = fnv(0xcbf2_9ce4_8422_2325, &tenant.0.to_be_bytes());
