@@ -92,7 +92,7 @@ section! {
         max_bytes: u64 = "8GiB", Kind::Size { min: 64 * MIB, max: 1 << 50 };
         /// On an edge: the number of log partitions of a new or migrated cluster. `mast cluster partitions` raises it later.
         partitions: u16 = "1", Kind::Int { min: 1, max: 64 };
-        /// On an edge: the highest [format level](cluster-upgrade.md) that it offers; 0 means the newest. A new cluster is
+        /// On an edge: the highest [format level](upgrade.md) that it offers; 0 means the newest. A new cluster is
         /// created at this level.
         max_format_level: u64 = "0", Kind::Int { min: 0, max: 1000 };
         /// On an edge: topic filters whose QoS 1 and 2 messages are stored in packs, for all tenants. Packs cost far less to

@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Two clients of 3.1.1 with full sessions: each publishes to the other first thing, and is disconnected for it
-    /// because the other, disconnected for the same, has no room (docs/overload.md, "refuse-new").
+    /// because the other, disconnected for the same, has no room (docs/offline-queues.md, "refuse-new").
     fn are_deadlocked(&self) -> bool {
         let stuck = |c: &&crate::client::Client| !c.online() && !c.idle() && !c.spec.v5;
         self.scenario.knobs.offline_refuse_new && self.clients.iter().filter(stuck).count() > 1
