@@ -345,6 +345,63 @@ tests:
         exp_samples:
           - {labels: '{job="mast", instance="a"}', value: 1}
 
+  - name: The storage alerts fire when three replicas are spread over five core nodes
+    interval: 1m
+    input_series:
+      - {series: 'mast_cluster_bytes{job="mast/full", instance="a"}', values: 54x60}
+      - {series: 'mast_cluster_bytes{job="mast/full", instance="b"}', values: 54x60}
+      - {series: 'mast_cluster_bytes{job="mast/full", instance="c"}', values: 54x60}
+      - {series: 'mast_cluster_bytes{job="mast/full", instance="d"}', values: 54x60}
+      - {series: 'mast_cluster_bytes{job="mast/full", instance="e"}', values: 54x60}
+      - {series: 'mast_cluster_max_bytes{job="mast/full", instance="a"}', values: 100x60}
+      - {series: 'mast_cluster_bytes{job="mast/high", instance="a"}', values: 70x60}
+      - {series: 'mast_cluster_bytes{job="mast/high", instance="b"}', values: 60x60}
+      - {series: 'mast_cluster_bytes{job="mast/high", instance="c"}', values: 50x60}
+      - {series: 'mast_cluster_bytes{job="mast/high", instance="d"}', values: 40x60}
+      - {series: 'mast_cluster_bytes{job="mast/high", instance="e"}', values: 30x60}
+      - {series: 'mast_cluster_max_bytes{job="mast/high", instance="a"}', values: 100x60}
+      - {series: 'mast_cluster_bytes{job="mast/fine", instance="a"}', values: 75x60}
+      - {series: 'mast_cluster_bytes{job="mast/fine", instance="b"}', values: 75x60}
+      - {series: 'mast_cluster_bytes{job="mast/fine", instance="c"}', values: 75x60}
+      - {series: 'mast_cluster_bytes{job="mast/fine", instance="d"}', values: 0x60}
+      - {series: 'mast_cluster_bytes{job="mast/fine", instance="e"}', values: 0x60}
+      - {series: 'mast_cluster_max_bytes{job="mast/fine", instance="a"}', values: 100x60}
+    promql_expr_test:
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastClusterStorageHigh", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{job="mast/full"}', value: 1}
+          - {labels: '{job="mast/high"}', value: 1}
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastClusterStorageFull", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{job="mast/full"}', value: 1}
+
+  - name: The storage alerts follow the replica count
+    interval: 1m
+    input_series:
+      - {series: 'mast_cluster_bytes{job="mast/five", instance="a"}', values: 60x60}
+      - {series: 'mast_cluster_bytes{job="mast/five", instance="b"}', values: 60x60}
+      - {series: 'mast_cluster_bytes{job="mast/five", instance="c"}', values: 60x60}
+      - {series: 'mast_cluster_bytes{job="mast/five", instance="d"}', values: 60x60}
+      - {series: 'mast_cluster_bytes{job="mast/five", instance="e"}', values: 60x60}
+      - {series: 'mast_cluster_max_bytes{job="mast/five", instance="a"}', values: 100x60}
+      - {series: 'mast_cluster_replicas{job="mast/five", instance="a"}', values: 5x60}
+      - {series: 'mast_cluster_bytes{job="mast/one", instance="a"}', values: 30x60}
+      - {series: 'mast_cluster_bytes{job="mast/one", instance="b"}', values: 30x60}
+      - {series: 'mast_cluster_bytes{job="mast/one", instance="c"}', values: 30x60}
+      - {series: 'mast_cluster_max_bytes{job="mast/one", instance="a"}', values: 100x60}
+      - {series: 'mast_cluster_replicas{job="mast/one", instance="a"}', values: 1x60}
+    promql_expr_test:
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastClusterStorageHigh", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{job="mast/one"}', value: 1}
+      - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastClusterStorageFull", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{job="mast/one"}', value: 1}
+
   - name: MastNatsServerRestarted resolves by itself
     interval: 1m
     input_series:

@@ -163,16 +163,28 @@ groups:
           summary: A core node is offline
           description: "{{ $labels.job }} may not tolerate another failure. Run `mast cluster status`."
 
+      # The limit counts one replica of each stream. With more core nodes than replicas, no node holds all streams, so
+      # their sum is compared too. Without mast_cluster_replicas, the default of three replicas is assumed.
       - alert: MastClusterStorageHigh
-        expr: mast_cluster_bytes / mast_cluster_max_bytes > 0.8
+        expr: |
+          mast_cluster_bytes / mast_cluster_max_bytes > 0.8
+          or on (job)
+          sum without (instance, pod) (mast_cluster_bytes)
+            / (max without (instance, pod) (mast_cluster_replicas) or 3 * group without (instance, pod) (mast_cluster_bytes))
+            / max without (instance, pod) (mast_cluster_max_bytes) > 0.8
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: Cluster storage is over 80% full
-          description: "{{ $labels.instance }} holds {{ $value | humanizePercentage }} of cluster.max_bytes."
+          description: "{{ or $labels.instance $labels.job }} holds {{ $value | humanizePercentage }} of cluster.max_bytes."
 
       - alert: MastClusterStorageFull
-        expr: mast_cluster_bytes / mast_cluster_max_bytes >= 0.9
+        expr: |
+          mast_cluster_bytes / mast_cluster_max_bytes >= 0.9
+          or on (job)
+          sum without (instance, pod) (mast_cluster_bytes)
+            / (max without (instance, pod) (mast_cluster_replicas) or 3 * group without (instance, pod) (mast_cluster_bytes))
+            / max without (instance, pod) (mast_cluster_max_bytes) >= 0.9
         for: 2m
         labels: {severity: critical}
         annotations:
