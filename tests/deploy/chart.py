@@ -22,6 +22,8 @@ BAD_VALUES = {
     "mode=ha": "'standalone', 'cluster'",
     "egde.replicas=2": "'egde' not allowed",
     "core.replicas=2": "/core/replicas",
+    "core.updateStrategy=Never": "/core/updateStrategy",
+    "core.admissionPolicy=sometimes": "/core/admissionPolicy",
     "core.storage.size=big": "/core/storage/size",
     "listeners.mqtt.port=443": "/listeners/mqtt/port",
     "listeners.mqtt.port=18083": "listeners.mqtt.port and admin.port are both 18083",
@@ -71,9 +73,29 @@ def check_restarts() -> None:
         "config.mqtt.max_qos=1": {"mast-edge"},
         "config.cluster.max_bytes=4GiB": {"mast-core", "mast-edge"},
         "edge.replicas=5": set(),
+        "core.replicas=4": set(),
     }.items():
         replaced = {name for name, template in templates("--set", value).items() if template != before[name]}
         expect(replaced == expected, f"{value} replaces the pods of {replaced}, expected {expected}")
+
+
+def check_memory_limits() -> None:
+    """nats-server's share of the limit, in any notation."""
+
+    def limits(core: str, edge: str) -> str:
+        return f"--set-json=core.resources.limits.memory={core},edge.resources.limits.memory={edge}"
+
+    for argument, expected in {
+        limits('"2Gi"', '"1.5G"'): (["1638MiB"], ["357MiB"]),
+        limits("1073741824", '"1e9"'): (["819MiB"], ["238MiB"]),
+        limits('"1048576Ki"', '"1073741824000m"'): (["819MiB"], ["256MiB"]),
+        "--set=core.resources=null,edge.resources.limits=null": ([], []),
+        "--set=extraEnv[0].name=GOMEMLIMIT,extraEnv[0].value=1GiB": (["1638MiB"], ["1GiB"]),
+    }.items():
+        workloads = of_kind(render(CLUSTER, argument), "StatefulSet", "Deployment")
+        pods = (workloads[name]["spec"]["template"]["spec"] for name in ("mast-core", "mast-edge"))
+        found = tuple([v["value"] for v in pod["containers"][0]["env"] if v["name"] == "GOMEMLIMIT"] for pod in pods)
+        expect(found == expected, f"{argument} gives GOMEMLIMIT {found}, expected {expected}")
 
 
 def check_selectors(manifests: list[Manifest]) -> None:

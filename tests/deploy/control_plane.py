@@ -38,6 +38,9 @@ class ControlPlane:
     def kubectl(self, *arguments: str) -> list[str]:
         return ["kubectl", self._access, self._cache, *arguments]
 
+    def helm(self, *arguments: str) -> list[str]:
+        return ["helm", self._access, *arguments]
+
     def create(self, manifest: Manifest, namespace: str = "default") -> None:
         run(*self.kubectl("create", "-n", namespace, "-f", "-"), stdin=json.dumps(manifest))
 
@@ -46,7 +49,7 @@ class ControlPlane:
         return list(json.loads(run(*self.kubectl("get", kinds, "-n", namespace, "-o", "json")))["items"])
 
     def upgrade(self, namespace: str, *arguments: str) -> list[str]:
-        return ["helm", self._access, "upgrade", "--install", "-n", namespace, "mast", str(CHART), IMAGE, *arguments]
+        return self.helm("upgrade", "--install", "-n", namespace, "mast", str(CHART), IMAGE, *arguments)
 
     def install(self, namespace: str, existing: list[Manifest], *arguments: str) -> list[Manifest]:
         """Installs into a new namespace that enforces the restricted level; returns the objects, including pods."""
@@ -72,7 +75,7 @@ class ControlPlane:
         run(*self.upgrade(namespace, CLUSTER, "--set=core.replicas=5,image.tag=next,edge.replicas=null"))
         expect_failure(attempt(*self.upgrade(namespace, CLUSTER)), "cannot lower")
         expect(secret() == before, "an upgrade changed the generated cluster secret")
-        run("helm", self._access, "uninstall", "-n", namespace, "mast")
+        run(*self.helm("uninstall", "-n", namespace, "mast"))
         claims = run(*self.kubectl("get", "pvc", "-n", namespace, "-o", "name"))
         expect("data-mast-core-0" in claims, "uninstalling deleted the volumes")
 
@@ -130,7 +133,7 @@ def control_plane(directory: Path) -> Iterator[ControlPlane]:
         start(
             "kube-controller-manager",
             f"--kubeconfig={kubeconfig}",
-            "--controllers=statefulset,deployment,replicaset,serviceaccount",
+            "--controllers=statefulset,deployment,replicaset,serviceaccount,pvc-protection",
             "--leader-elect=false",
             "--secure-port=0",
         )

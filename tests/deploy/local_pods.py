@@ -142,6 +142,13 @@ class LocalPod:
             words += [flag, str(self._credentials / name)]
         return [*words, "-p", str(self._ports["mqtts"])]
 
+    def check_nats_memory_limit(self) -> None:
+        assert self._process
+        threads = Path(f"/proc/{self._process.pid}/task")
+        (child,) = (pid for children in threads.glob("*/children") for pid in children.read_text().split())
+        variables = Path(f"/proc/{child}/environ").read_text().split("\0")
+        expect(f"GOMEMLIMIT={self._env.get('GOMEMLIMIT')}" in variables, f"nats-server of {self.name} lacks GOMEMLIMIT")
+
     def terminate(self) -> None:
         """Sends SIGTERM and expects a clean exit within what preStop leaves of the grace period."""
         assert self._process

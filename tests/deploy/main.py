@@ -12,8 +12,10 @@ from pathlib import Path
 import chart
 import local_pods
 import monitoring
+import quorum
+import rollouts
 from chart import ALL_FEATURES, CLUSTER, Manifest
-from control_plane import control_plane
+from control_plane import ControlPlane, control_plane
 from processes import CheckError
 
 STARTED = time.monotonic()
@@ -40,6 +42,8 @@ def check_all_features(directory: Path, releases: dict[str, list[Manifest]], qui
         cluster = local_pods.start_pods(stack, releases["cluster"], directory / "cluster", credentials)
         first, second = (pod for pod in cluster if pod.role == "edge")
         local_pods.check_delivery(first, second)
+        for pod in cluster:
+            pod.check_nats_memory_limit()
 
         step("every metric in the dashboard and the rules exists")
         monitoring.provoke_drop(single)
@@ -64,6 +68,15 @@ def check_defaults(directory: Path, releases: dict[str, list[Manifest]]) -> None
             local_pods.check_first_user(brokers[0], brokers[-1])
 
 
+def check_rollouts(directory: Path, plane: ControlPlane) -> None:
+    step("kube-controller-manager: no update or scaling step stops a second core node")
+    rollouts.check_upgrade_with_a_core_down(plane)
+    rollouts.check_scaling(plane)
+    rollouts.check_failure_during_an_update(plane)
+    rollouts.check_without_helm_upgrade(plane)
+    rollouts.check_released_chart(plane, directory)
+
+
 def check(directory: Path, quick: bool) -> None:
     step("chart: lint, invalid values, selectors and restarts")
     chart.check_lint()
@@ -72,6 +85,10 @@ def check(directory: Path, quick: bool) -> None:
     rendered = {name: chart.render(*RELEASES[name]) for name in ("standalone", "cluster")}
     for manifests in rendered.values():
         chart.check_selectors(manifests)
+
+    step("chart: memory limits, and upgrades that would stop a second core node")
+    chart.check_memory_limits()
+    quorum.check_refusals(directory)
 
     step("promtool: rules, their tests and the dashboard's queries")
     monitoring.check_rules(directory)
@@ -84,6 +101,7 @@ def check(directory: Path, quick: bool) -> None:
         with control_plane(directory / "kubernetes") as plane:
             releases = {name: plane.install(name, secrets, *arguments) for name, arguments in RELEASES.items()}
             plane.check_upgrades("default-cluster")
+            check_rollouts(directory, plane)
         check_defaults(directory, releases)
     check_all_features(directory, releases, quick)
 

@@ -88,6 +88,7 @@ podSecurityContext:
 
 # standalone, core and edge also take podAnnotations, podLabels, nodeSelector, tolerations, affinity,
 # topologySpreadConstraints and priorityClassName. mast sheds load as it approaches the memory limit.
+# nats-server gets a share of that limit as GOMEMLIMIT: 80% on a core node and 25% on an edge.
 standalone:
   # An empty storageClass selects the default class.
   storage: {size: 10Gi, storageClass: ""}
@@ -111,6 +112,11 @@ core:
   antiAffinity: required
   # Pause in a rolling update between a core node becoming ready and the restart of the next.
   minReadySeconds: 60
+  # "OnDelete": a changed pod is replaced only when you delete it. Use it to apply a fix while a core node is down.
+  updateStrategy: RollingUpdate
+  # Admission policies that pause a rolling update while another core node is down. They are cluster-wide objects:
+  # set false if you have rights only in the namespace. "auto": on for a new release; an upgrade keeps the state.
+  admissionPolicy: auto
   disruptionBudget: true
   resources:
     requests: {cpu: "1", memory: 2Gi}

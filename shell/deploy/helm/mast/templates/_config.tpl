@@ -40,7 +40,7 @@ which mast rejects, so values are written as JSON instead.
 {{- end -}}
 {{- end }}
 
-{{/* The keys that the chart derives from its values, as YAML. Takes root and role. */}}
+{{/* The keys that the chart derives from its values, as YAML. Takes root, role and, optionally, a count of cores. */}}
 {{- define "mast.chartConfig" -}}
 {{- $values := .root.Values -}}
 node:
@@ -70,7 +70,7 @@ cluster:
   bind: {{ $values.ipv6 | ternary "::" "0.0.0.0" | quote }}
   {{- end }}
   {{ eq .role "core" | ternary "cores" "join" }}:
-    {{- range until (int $values.core.replicas) }}
+    {{- range until (int (.cores | default $values.core.replicas)) }}
     - {{ $core }}-{{ . }}.{{ $core }}.{{ $.root.Release.Namespace }}.svc.{{ $values.clusterDomain }}
     {{- end }}
   {{- if $values.cluster.tlsSecretName }}
@@ -106,7 +106,7 @@ tls:
 {{- end }}
 {{- end }}
 
-{{/* A role's mast.toml. Takes root and role. */}}
+{{/* A role's mast.toml. Takes root, role and, optionally, a count of cores. */}}
 {{- define "mast.config" -}}
 {{- $chart := include "mast.chartConfig" . | fromYaml -}}
 {{- $user := deepCopy (.root.Values.config | default dict) -}}

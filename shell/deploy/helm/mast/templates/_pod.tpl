@@ -34,7 +34,8 @@ metadata:
   labels:
     {{- merge (include "mast.selector" . | fromYaml) ($own.podLabels | default dict) | toYaml | nindent 4 }}
   annotations:
-    checksum/config: {{ include "mast.config" . | sha256sum | quote }}
+    {{- /* Scaling must restart no pod. Running nodes learn of new core nodes from the cluster. */}}
+    checksum/config: {{ include "mast.config" (dict "root" .root "role" .role "cores" 3) | sha256sum | quote }}
     {{- with $own.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -82,6 +83,10 @@ spec:
         - name: MAST__ADMIN__TOKEN
           valueFrom:
             secretKeyRef: {name: {{ quote . }}, key: token}
+        {{- end }}
+        {{- with include "mast.goMemoryLimit" . }}
+        - name: GOMEMLIMIT
+          value: {{ . }}
         {{- end }}
         {{- if and $values.extraEnv (not $isCore) }}
         {{- toYaml $values.extraEnv | nindent 8 }}

@@ -48,17 +48,9 @@
 {{- end -}}
 
 {{- /* These need the installed release, so `helm template` skips them. */ -}}
-{{- $cores := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-core" $fullname) -}}
+{{- $cores := include "mast.installedCores" . | fromJson -}}
 {{- $standalone := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname -}}
 {{- if and .Release.IsUpgrade (eq .Values.mode "cluster" | ternary $standalone $cores) -}}
   {{- fail (printf "cannot change mode to %s: the broker would start without its data; install a new release instead" .Values.mode) -}}
 {{- end -}}
-{{- if and $cores $cores.spec.replicas -}}
-  {{- $from := int $cores.spec.replicas -}}
-  {{- $to := int .Values.core.replicas -}}
-  {{- if lt $to (sub $from 1) -}}
-    {{- fail (printf "cannot lower core.replicas from %d to %d: remove one core node at a time, or streams may lose their quorum" $from $to) -}}
-  {{- else if ge $to (mul $from 2) -}}
-    {{- fail (printf "cannot raise core.replicas from %d to %d in one step: the existing core nodes must remain a majority" $from $to) -}}
-  {{- end -}}
-{{- end -}}
+{{- if eq .Values.mode "cluster" }}{{ include "mast.checkQuorum" . }}{{ end -}}
