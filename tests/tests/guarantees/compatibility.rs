@@ -1,14 +1,20 @@
-//! Data and names of release e80f533. See `tests/fixtures/README.md`.
+//! Data and names of the releases e80f533 and 97677fd. See `tests/fixtures/README.md`.
 
-use crate::support::{assert_contains, sh, start_after, try_sh};
+use crate::support::{Browser, assert_contains, sh, start_after, try_sh};
+use mast_tests::http::{Answer, Server};
 use mast_tests::{Api, Broker, Connect, nats};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 
-fn unpack(kind: &str) -> String {
-    format!("tar -xf '{FIXTURES}/e80f533/{kind}.tar.gz'")
+const FIRST: &str = "e80f533";
+/// Added connectors, console accounts, backups and cluster level 3.
+const SECOND: &str = "97677fd";
+
+fn unpack(release: &str, kind: &str) -> String {
+    format!("tar -xf '{FIXTURES}/{release}/{kind}.tar.gz'")
 }
 
 fn check_tenant(broker: &Broker, tenant: &str) {
@@ -27,6 +33,45 @@ fn check_tenant(broker: &Broker, tenant: &str) {
     assert_contains(&Api::first(broker).get(&format!("/api/v1/tenants/{tenant}/limits")).text, &[":50"]);
 }
 
+fn check_console_and_connectors(broker: &Broker) {
+    let api = Api::first(broker);
+    assert_eq!(api.get("/api/v1/console").ok()["branding"]["name"], "Fixture IoT");
+    let log_in = |name: &str| Browser::log_in(broker, &json!({ "name": name, "password": "console-secret" }));
+    assert_eq!(log_in("root").send("GET", "/operators", "").items("id").len(), 3);
+    for (tenant, other) in [("acme", "globex"), ("globex", "acme")] {
+        let viewer = log_in(&format!("{tenant}:viewer"));
+        assert_eq!(viewer.send("GET", &format!("/tenants/{tenant}/users"), "").status, 200);
+        assert_eq!(viewer.send("GET", &format!("/tenants/{other}/users"), "").status, 403);
+
+        let target = Server::start(|_| Answer::ok(""));
+        api.run(&[
+            "connector",
+            "set",
+            "-t",
+            tenant,
+            "hook",
+            &format!("url={}", target.url("/")),
+            "password=hook-secret",
+        ]);
+        let received = || -> BTreeSet<String> {
+            let bodies =
+                target.seen().into_iter().map(|request| serde_json::from_str::<Vec<Value>>(&request.body));
+            let envelopes = bodies.flat_map(|body| body.expect("an array"));
+            envelopes.map(|envelope| envelope["payload"].as_str().expect("text").to_owned()).collect()
+        };
+        broker.until("the connector's backlog", || received().len() >= 2);
+        assert_eq!(received(), [1, 2].map(|n| format!("{tenant} {n}")).into());
+    }
+}
+
+fn check_data(release: &str, broker: &Broker) {
+    check_tenant(broker, "acme");
+    check_tenant(broker, "globex");
+    if release != FIRST {
+        check_console_and_connectors(broker);
+    }
+}
+
 fn settings(more: &str) -> String {
     format!("{}[node]\nname = 'fixture'\nshards = 8\n{more}", include_str!("../../fixtures/settings.toml"))
 }
@@ -38,11 +83,10 @@ fn cluster_section() -> String {
     )
 }
 
-fn opens_whole(kind: &str, config: &str) {
-    let broker = start_after(&unpack(kind), &settings(config));
-    check_tenant(&broker, "acme");
-    check_tenant(&broker, "globex");
-    let released = std::fs::read_to_string(format!("{FIXTURES}/e80f533/{kind}.txt")).expect("the list");
+fn opens_whole(release: &str, kind: &str, config: &str) {
+    let broker = start_after(&unpack(release, kind), &settings(config));
+    check_data(release, &broker);
+    let released = std::fs::read_to_string(format!("{FIXTURES}/{release}/{kind}.txt")).expect("the list");
     let mut missing: BTreeSet<&str> = released.lines().collect();
     // Some metrics appear only after their first sample.
     broker.until("every released name", || {
@@ -56,18 +100,34 @@ fn opens_whole(kind: &str, config: &str) {
 
 #[test]
 fn a_single_node_keeps_its_data_routes_flags_keys_and_metrics() {
-    opens_whole("single", "");
+    for release in [FIRST, SECOND] {
+        opens_whole(release, "single", "");
+    }
 }
 
 #[test]
 fn a_cluster_keeps_its_data_and_metrics() {
-    opens_whole("cluster", &cluster_section());
+    for release in [FIRST, SECOND] {
+        opens_whole(release, "cluster", &cluster_section());
+    }
+}
+
+#[test]
+fn the_backups_of_a_node_and_of_a_cluster_restore_whole() {
+    for kind in ["single", "cluster"] {
+        // The restored tokens are those of the source.
+        let restore = format!(
+            "{}; mv data source; mast restore {kind}.backup --data-dir data; cp source/bootstrap-token data",
+            unpack(SECOND, kind)
+        );
+        check_data(SECOND, &start_after(&restore, &settings("")));
+    }
 }
 
 #[test]
 fn a_migration_that_is_killed_at_each_stage_completes() {
     let mut broker = Broker::prepared();
-    sh(&broker, &unpack("cluster"));
+    sh(&broker, &unpack(FIRST, "cluster"));
     broker.configure(&settings(&format!("{}\npartitions = 4", cluster_section())));
     for stage in
         ["sealed the stream", "migrating the cluster's data", "copying offline queues", "migration complete"]
@@ -89,13 +149,15 @@ fn a_migration_that_is_killed_at_each_stage_completes() {
 
 #[test]
 fn recordings_are_read_to_their_end() {
-    let scratch = Broker::prepared();
-    let files = sh(&scratch, &format!("{}; ls recordings/*", unpack("single")));
-    // The replay may report a difference where behaviour was corrected.
-    let traces: Vec<String> =
-        files.lines().map(|file| try_sh(&scratch, &format!("mast replay --trace {file}")).1).collect();
-    assert_contains(&traces.concat(), &["queue/2"]);
-    traces.iter().for_each(|trace| assert_contains(trace, &["Drain"]));
+    for release in [FIRST, SECOND] {
+        let scratch = Broker::prepared();
+        let files = sh(&scratch, &format!("{}; ls recordings/*", unpack(release, "single")));
+        // The replay may report a difference where behaviour was corrected.
+        let traces: Vec<String> =
+            files.lines().map(|file| try_sh(&scratch, &format!("mast replay --trace {file}")).1).collect();
+        assert_contains(&traces.concat(), &["queue/2"]);
+        traces.iter().for_each(|trace| assert_contains(trace, &["Drain"]));
+    }
 }
 
 #[test]
