@@ -12,8 +12,6 @@ from processes import NETWORK, CheckError, expect, get, run, server, wait_for
 MONITORING = ROOT / "shell/deploy/monitoring"
 RULES = MONITORING / "alerts.yml"
 VARIABLES = {"$job": "mast", "$instance": ".*", "$tenant": ".*", "$__rate_interval": "1m"}
-# Queries that use these have a fallback.
-OPTIONAL_METRICS = {"mast_cluster_replicas"}
 
 
 def dashboard_queries() -> list[str]:
@@ -63,7 +61,7 @@ def missing_series(exposition: str) -> list[str]:
         selectors = re.sub(r" (by|without|on) \(.*?\)|\[.*?\]|\boffset \w+", "", query)
         for name, matchers in re.findall(r"\b([a-z_]\w*)\b(?! ?\()(\{.*?\})?", selectors):
             # Operators, and the series that Prometheus adds.
-            if name in ("and", "or", "unless", "up") or name in OPTIONAL_METRICS:
+            if name in ("and", "or", "unless", "up"):
                 continue
             wanted = [
                 f'{label}="{value}"' if operator == "=" else f'{label}="'

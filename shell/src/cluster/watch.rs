@@ -358,6 +358,12 @@ impl Watch {
                 &[],
                 seen.cores,
             );
+            out.gauge(
+                "mast_cluster_replicas",
+                "Replicas that each stream should have.",
+                &[],
+                u64::from(watch.replicas()),
+            );
             let help = "Voting cores that are offline, as seen by the JetStream leader.";
             out.gauge("mast_cluster_cores_away", help, &[], seen.away.len() as u64);
             let help = "Streams with a replica on this core that have no leader.";
