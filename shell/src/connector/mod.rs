@@ -6,11 +6,13 @@
 mod batches;
 mod dial;
 mod http;
+#[cfg(feature = "kafka")]
 mod kafka;
 mod link;
 mod mqtt;
 mod nats;
 mod record;
+#[cfg(feature = "kafka")]
 mod socks;
 mod status;
 
@@ -26,6 +28,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
+
+/// A stored Kafka connector reports this and keeps its backlog.
+const NO_KAFKA: &str = "this build of mast has no Kafka client: rebuild it with the `kafka` feature";
 
 /// Connectors have their own threads, so that a large backlog does not delay logins.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
@@ -72,6 +77,9 @@ impl Target {
 
     /// Checks the certificates and credentials without contacting the target.
     pub fn check(&self) -> Result<(), Failure> {
+        if !cfg!(feature = "kafka") && self.connector.kind == ConnectorType::Kafka {
+            return Err(Failure::new(NO_KAFKA));
+        }
         if self.connector.addresses.iter().any(|address| address.tls) {
             dial::tls_config(&self.connector.keys, None)?;
         }
@@ -85,7 +93,10 @@ impl Target {
             let outcome = match self.connector.kind {
                 ConnectorType::Mqtt => mqtt::test(&self, address).await,
                 ConnectorType::Http => http::Webhook::open(&self, address).await.map(drop),
+                #[cfg(feature = "kafka")]
                 ConnectorType::Kafka => kafka::Producer::open(&self, address).await.map(drop),
+                #[cfg(not(feature = "kafka"))]
+                ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
                 ConnectorType::Nats => nats::test(&self, address).await,
             };
             outcomes.push((address.authority(), outcome));
@@ -113,6 +124,9 @@ async fn attempt(
         ConnectorType::Http => {
             http::Webhook::open(target, address).await?.run(link, target, &mut progress.batch).await
         }
+        #[cfg(not(feature = "kafka"))]
+        ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),
+        #[cfg(feature = "kafka")]
         ConnectorType::Kafka => {
             kafka::Producer::open(target, address).await?.run(link, target, &mut progress.batch).await
         }

@@ -1,6 +1,7 @@
 //! Mosquitto's stored sessions and messages, from mosquitto.db or from the SQLite plugin's database.
 
 mod binary;
+#[cfg(feature = "sqlite")]
 mod sqlite;
 
 use super::Progress;
@@ -144,6 +145,11 @@ impl File {
                 return Database::default();
             }
             Err(error) => Err(error.to_string()),
+            #[cfg(not(feature = "sqlite"))]
+            Ok(_) if self.sqlite => {
+                Err("this build of mast cannot read SQLite: rebuild it with the `sqlite` feature".to_owned())
+            }
+            #[cfg(feature = "sqlite")]
             Ok(bytes) if self.sqlite => {
                 let log = plan.source.read(format!("{}-wal", self.path.display()).as_ref());
                 let log = log.or_else(|error| {
