@@ -4,6 +4,7 @@ use clap::Parser;
 use mast_sim::marks::{Marks, RARELY, SOMETIMES};
 use mast_sim::scenario::Scenario;
 use mast_sim::scenario::generate::generate;
+use mast_sim::scenario::new_groups::new_groups;
 use mast_sim::scenario::pipelined::pipelined;
 use mast_sim::scenario::quiet::quiet;
 use mast_sim::shrink::shrink;
@@ -44,7 +45,7 @@ struct Options {
     /// Runs at the same time; as many as there are processors without it.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
-    /// Run only the scenarios without faults: quiet and pipelined.
+    /// Run only the directed scenarios: quiet, pipelined and new groups.
     #[arg(long)]
     quiet: bool,
     /// Run the scenario of a file.
@@ -213,6 +214,7 @@ fn runs_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
         if options.quiet || both {
             runs.push((format!("{name} --quiet --seed {seed}"), quiet(seed, *nodes, shards)));
             runs.push((format!("{name} --quiet --seed {seed}"), pipelined(seed, *nodes, shards)));
+            runs.push((format!("{name} --quiet --seed {seed}"), new_groups(seed, *nodes, shards)));
         }
     }
     runs

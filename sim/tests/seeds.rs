@@ -2,6 +2,7 @@
 
 use mast_sim::marks::{Marks, SOMETIMES};
 use mast_sim::scenario::generate::generate;
+use mast_sim::scenario::new_groups::new_groups;
 use mast_sim::scenario::pipelined::pipelined;
 use mast_sim::scenario::quiet::quiet;
 use mast_sim::world::run;
@@ -51,6 +52,17 @@ fn pipelined_packets_take_effect_in_order_and_survive_a_close() {
     for (seed, nodes) in (0..150).map(|seed| (seed, 1)).chain((0..30).map(|seed| (seed, 3))) {
         if let Some(failure) = run(&pipelined(seed, nodes, 8)).failure {
             failures.entry(failure.oracle).or_insert((seed, nodes, failure.how));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn a_new_shared_group_loses_nothing_when_its_node_dies() {
+    let mut failures = Vec::new();
+    for (seed, nodes) in (0..30).flat_map(|seed| [(seed, 1), (seed, 2), (seed, 3)]) {
+        if let Some(failure) = run(&new_groups(seed, nodes, SHARDS)).failure {
+            failures.push(format!("seed {seed} of {nodes} nodes: {}: {}", failure.oracle, failure.how));
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");

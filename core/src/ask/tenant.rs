@@ -112,7 +112,7 @@ impl Shard {
     }
 
     pub(super) fn forget_tenant(&mut self, tenant: TenantId) {
-        self.groups.forget_tenant(tenant);
+        self.groups.forget_tenant(&mut self.cx, tenant);
         self.quotas.forget_tenant(tenant);
         self.cx.links.forget_tenant(tenant);
         self.cx.plane.drops.forget(tenant);

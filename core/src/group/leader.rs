@@ -5,6 +5,7 @@ use crate::group::Groups;
 use crate::group::deliveries::Deliveries;
 use crate::group::election;
 use crate::group::rejoin;
+use crate::group::start::{HeldJoin, Start};
 use crate::group::{Finished, Group, Member, Outstanding, Waiting};
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
@@ -17,6 +18,7 @@ use crate::shard::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
 use crate::shard::timers::Timer;
 use crate::store::key::Space;
 use crate::store::port::{Durability, Expect, Write};
+use crate::store::position::Position;
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::tenant::limits::Row;
@@ -56,7 +58,7 @@ impl Groups {
                 return;
             }
         }
-        self.add_member(cx, quotas, from, join);
+        self.add_member(cx, quotas, from, join, None);
     }
 
     fn refuse_join(&mut self, cx: &mut Context, from: ShardIx, join: &GroupJoin) {
@@ -86,19 +88,28 @@ impl Groups {
         } else if self.by_name.contains_key(&key) {
             // Somebody else made it meanwhile.
             quotas.release(cx, join.tenant, Row::SharedGroups, u64::from(granted));
-            self.add_member(cx, quotas, from, join);
+            self.add_member(cx, quotas, from, join, None);
         } else if granted {
-            self.add_member(cx, quotas, from, join);
+            self.add_member(cx, quotas, from, join, None);
         } else {
             self.refuse_join(cx, from, &join);
         }
     }
 
-    fn add_member(&mut self, cx: &mut Context, quotas: &mut Quotas, from: ShardIx, join: GroupJoin) {
+    /// Adds a member, and creates the group if it is the first. `resume` is set for a group that is taken over from another
+    /// leader: without a stored cursor, the group reads from there at the latest.
+    pub(super) fn add_member(
+        &mut self,
+        cx: &mut Context,
+        quotas: &mut Quotas,
+        from: ShardIx,
+        join: GroupJoin,
+        resume: Option<Position>,
+    ) {
         let max = cx.plane.settings.max_group_members as usize;
         let key = (join.tenant, join.group.clone(), join.filter.clone());
         let known = self.by_name.get(&key).copied();
-        let id = known.unwrap_or_else(|| self.create(cx, quotas, &join));
+        let id = known.unwrap_or_else(|| self.create(cx, quotas, &join, resume));
         let mut changes = Vec::new();
         if known.is_none()
             && let Some(tenant) = cx.tenant(join.tenant)
@@ -120,18 +131,23 @@ impl Groups {
         }
         let now = cx.plane.now.mono;
         let Some(group) = self.get(id) else { return };
+        if group.start.holds(join.member, join.token) {
+            return;
+        }
+        let is_member = group.members.iter().any(|m| m.at.uid == join.member.uid);
+        let subscribes_durably = join.start.is_none() && join.persistent && join.qos > QoS::AtMostOnce;
+        let waits = subscribes_durably && !group.start.is_stored();
         let member = Member {
             at: join.member,
             qos: join.qos,
             persistent: join.persistent,
-            window: if cut_off { 0 } else { join.window },
+            window: if cut_off || waits && !is_member { 0 } else { join.window },
             held: 0,
             away_since: cut_off.then_some(now),
             since: join.since,
             holds: join.holds,
         };
         let (has, stored) = (group.members.len(), join.start.is_some());
-        let is_member = group.members.iter().any(|m| m.at.uid == join.member.uid);
         // Who was in it before a restart is in it again.
         let room = stored
             || has < max && (is_member || !quotas.over(join.tenant, Row::GroupMembers, has as u64 + 1));
@@ -153,18 +169,35 @@ impl Groups {
         changes.extend(self.refresh_durable(cx, id));
         let group = group_ref(cx, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
-        match cx.announce(join.tenant, changes) {
-            Some(token) => {
-                let left = u32::from(cx.shards) - 1;
-                self.waiting.insert(token, Waiting { left, to: from, reply });
+        let announced = cx.announce(join.tenant, changes);
+        let waits = waits && ok && self.get(id).is_some_and(|group| group.durable);
+        let left = announced.map_or(0, |_| u32::from(cx.shards) - 1) + u32::from(waits);
+        if left == 0 {
+            cx.send(from, reply);
+        } else {
+            let response = announced.unwrap_or_else(|| cx.new_token());
+            self.waiting.insert(response, Waiting { left, to: from, reply });
+            let held = HeldJoin { response, token: join.token, member: join.member, window: join.window };
+            if waits && self.get(id).is_some_and(|group| group.start.hold(held)) {
+                self.write_cursor(cx, id);
             }
-            None => cx.send(from, reply),
         }
         self.assign(cx, id);
     }
 
-    fn create(&mut self, cx: &mut Context, quotas: &Quotas, join: &GroupJoin) -> (u32, u32) {
+    fn create(
+        &mut self,
+        cx: &mut Context,
+        quotas: &Quotas,
+        join: &GroupJoin,
+        resume: Option<Position>,
+    ) -> (u32, u32) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
+        let earliest = resume.into_iter().chain(join.start.clone()).reduce(|mut earliest, other| {
+            earliest.lower_to(&other);
+            earliest
+        });
+        let (existed, start) = (earliest.is_some(), Start::new(self.restored.contains_key(&key)));
         let mut feed = Feed::default();
         let mut finished = Finished::default();
         let mut uid = SessionUid(cx.rng.next_u64() | 1);
@@ -179,9 +212,9 @@ impl Groups {
             feed.read_pos = at;
             finished =
                 Finished { base: record.base, unfinished: record.inflight.iter().map(|e| e.pos.1).collect() };
-        } else if let Some(start) = &join.start {
+        } else if let Some(earliest) = earliest {
             feed.behind = true;
-            feed.read_pos = start.clone();
+            feed.read_pos = earliest;
         }
         let group = Group {
             tenant: join.tenant,
@@ -197,13 +230,14 @@ impl Groups {
             finished,
             moved: false,
             inherited: None,
+            start,
         };
         let id = self.slab.insert(group);
         self.by_name.insert(key, id);
         if let Some(tenant) = cx.tenant(join.tenant) {
             tenant.usage.shared_groups += 1;
         }
-        if join.start.is_some() {
+        if existed {
             quotas.charge(cx, join.tenant, Row::SharedGroups, 1);
         }
         id
@@ -230,8 +264,8 @@ impl Groups {
         if durable { tenant.add_durable(&filter) } else { tenant.remove_durable(&filter) }
     }
 
-    /// An interest change is in effect on one more shard; true if a join waited for it.
-    pub(crate) fn interest_applied(&mut self, cx: &mut Context, token: u64) -> bool {
+    /// Counts one confirmation for a waiting join, and responds after the last. Returns false if no join has this token.
+    pub(crate) fn join_step_done(&mut self, cx: &mut Context, token: u64) -> bool {
         let Some(waiting) = self.waiting.get_mut(&token) else { return false };
         waiting.left -= 1;
         if waiting.left == 0
@@ -288,6 +322,7 @@ impl Groups {
 
     /// A group without members ends; `record` = what the store has of it goes too.
     pub(super) fn end(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32), record: bool) {
+        self.release_joins(cx, id);
         let mut changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
         let Some(group) = self.slab.remove(id.0, id.1) else { return };
         let Group { tenant, name, filter, .. } = group;

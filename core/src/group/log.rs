@@ -162,44 +162,48 @@ impl Groups {
 
     /// Writes the cursors of groups that moved.
     pub(crate) fn flush_cursors(&mut self, cx: &mut Context) {
-        let head = cx.plane.head.clone();
         let ids: Vec<(u32, u32)> =
             self.slab.iter().filter(|(_, _, g)| g.moved).map(|(i, g, _)| (i, g)).collect();
         for id in ids {
             self.read_next(cx, id);
             let Some(group) = self.get(id) else { continue };
             group.moved = false;
-            if !group.durable {
-                continue;
+            // Joins may still wait for the cursor of a group that is no longer durable.
+            if group.durable || group.start.is_awaited() {
+                self.write_cursor(cx, id);
             }
-            let inflight = group
-                .outstanding
-                .values()
-                .map(|o| &o.queued)
-                .filter_map(|o| {
-                    Some(StoredInflight {
-                        packet_id: 0,
-                        pos: o.pos?,
-                        qos: o.qos,
-                        retain: o.retain,
-                        released: false,
-                        apart: true,
-                        sub_ids: Vec::new(),
-                        name: None,
-                    })
-                })
-                .collect();
-            let base = group.feed.floor(&head);
-            let owner = if group.uid.0.is_multiple_of(2) { group.uid } else { SessionUid(0) };
-            let record = CursorRecord { owner, base, inflight, ..CursorRecord::default() };
-            if cx.is_clustered() {
-                self.flush_led(cx, id, record);
-                continue;
-            }
-            let Some(key) = self.key(cx, id) else { continue };
-            let put = Write::Put { key, value: record.encode(), expect: Expect::Any };
-            cx.commit(Op::GroupCursor { idx: id.0, generation: id.1 }, alloc::vec![put], Durability::Stored);
         }
+    }
+
+    pub(super) fn write_cursor(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let Some(group) = self.get(id) else { return };
+        let inflight = group
+            .outstanding
+            .values()
+            .map(|o| &o.queued)
+            .filter_map(|o| {
+                Some(StoredInflight {
+                    packet_id: 0,
+                    pos: o.pos?,
+                    qos: o.qos,
+                    retain: o.retain,
+                    released: false,
+                    apart: true,
+                    sub_ids: Vec::new(),
+                    name: None,
+                })
+            })
+            .collect();
+        let base = group.feed.floor(&cx.plane.head);
+        let owner = if group.uid.0.is_multiple_of(2) { group.uid } else { SessionUid(0) };
+        let record = CursorRecord { owner, base, inflight, ..CursorRecord::default() };
+        if cx.is_clustered() {
+            self.flush_led(cx, id, record);
+            return;
+        }
+        let Some(key) = self.key(cx, id) else { return };
+        let put = Write::Put { key, value: record.encode(), expect: Expect::Any };
+        cx.commit(Op::GroupCursor { idx: id.0, generation: id.1 }, alloc::vec![put], Durability::Stored);
     }
 
     fn flush_led(&mut self, cx: &mut Context, id: (u32, u32), record: CursorRecord) {
@@ -222,11 +226,13 @@ impl Groups {
 
     /// A cursor that could not be written is written with the next flush.
     pub(crate) fn cursor_stored(&mut self, cx: &mut Context, id: (u32, u32), result: &CommitResult) {
-        if !matches!(result, CommitResult::Done { .. })
-            && let Some(group) = self.get(id)
-        {
+        let Some(group) = self.get(id) else { return };
+        if !matches!(result, CommitResult::Done { .. }) {
             group.moved = true;
             cx.arm_flush();
+        } else if !group.start.is_stored() {
+            self.release_joins(cx, id);
+            self.assign(cx, id);
         }
     }
 

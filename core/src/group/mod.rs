@@ -9,6 +9,7 @@ pub(crate) mod log;
 mod orphans;
 pub(crate) mod places;
 mod rejoin;
+mod start;
 
 use crate::ids::NodeId;
 use crate::ids::SessionId;
@@ -17,6 +18,7 @@ use crate::message::QoS;
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::record::CursorRecord;
 use crate::settings::ShareStrategy;
+use crate::shard::context::Context;
 use crate::shard::peer::GroupJoin;
 use crate::shard::peer::{MemberRef, PeerMsg};
 use crate::shard::slab::Slab;
@@ -92,6 +94,7 @@ pub(crate) struct Group {
     pub moved: bool,
     /// When this shard went on with it from another leader's record.
     pub inherited: Option<Mono>,
+    pub start: start::Start,
 }
 
 impl Group {
@@ -201,9 +204,10 @@ fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// A join whose interest is on its way to the other shards.
+/// A join whose response waits for the other shards to apply its interest, or for the group's first cursor write.
 #[derive(Debug)]
 pub(crate) struct Waiting {
+    /// Confirmations still missing.
     pub left: u32,
     pub to: ShardIx,
     pub reply: PeerMsg,
@@ -284,9 +288,10 @@ impl Groups {
         self.joins.values().filter(|join| join.member.session == session).map(|join| join.token).collect()
     }
 
-    pub fn forget_tenant(&mut self, tenant: TenantId) {
+    pub fn forget_tenant(&mut self, cx: &mut Context, tenant: TenantId) {
         let groups = self.slab.iter().filter(|(_, _, group)| group.tenant == tenant);
         for (idx, generation) in groups.map(|(idx, generation, _)| (idx, generation)).collect::<Vec<_>>() {
+            self.release_joins(cx, (idx, generation));
             self.slab.remove(idx, generation);
         }
         self.by_name.retain(|name, _| name.0 != tenant);
@@ -330,7 +335,6 @@ mod tests {
     use crate::message::Message;
     use crate::quota::Quotas;
     use crate::session::outgoing::Outgoing;
-    use crate::shard::context::Context;
     use crate::shard::fixture::*;
     use crate::shard::peer::GroupRef;
     use crate::shard::peer::Settled;

@@ -173,7 +173,7 @@ impl Shard {
 
     /// An interest change is in effect on one more shard.
     pub(crate) fn gate_token(&mut self, token: u64) {
-        if self.groups.interest_applied(&mut self.cx, token) {
+        if self.groups.join_step_done(&mut self.cx, token) {
             return;
         }
         let Some(gate_id) = self.tokens.get(&token).copied() else { return };

@@ -7,6 +7,7 @@ pub mod generate;
 mod guests;
 mod later;
 mod limits;
+pub mod new_groups;
 pub mod pipelined;
 pub mod quiet;
 

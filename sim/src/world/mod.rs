@@ -35,6 +35,7 @@ use mast_core::conn::handshake::HandshakeConfig;
 use mast_core::settings::{OfflineLimits, Settings, ShareStrategy, WhenFull};
 use mast_core::store::port::{Durability, ReadResult};
 use mast_core::tenant::registry::Registry;
+pub(crate) use node::LEASE_MS;
 use node::Node;
 pub use probe::{Probe, Segments};
 use std::collections::BTreeMap;

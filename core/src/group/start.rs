@@ -1,0 +1,81 @@
+//! A persistent member's SUBACK waits until its group has a stored cursor. Without one, the next leader would not know where
+//! the group started, and would skip messages that were acknowledged in the meantime.
+
+use crate::group::Groups;
+use crate::shard::context::Context;
+use crate::shard::peer::MemberRef;
+use alloc::vec::Vec;
+
+/// Whether a group's cursor has reached the store, and the joins that wait for it.
+#[derive(Debug, Default)]
+pub(crate) struct Start {
+    stored: bool,
+    /// At most one per member and SUBSCRIBE. Empty once `stored` is set.
+    held: Vec<HeldJoin>,
+}
+
+crate::field::fields! { Start { stored, held } }
+
+/// A join whose response is held back.
+#[derive(Debug)]
+pub(super) struct HeldJoin {
+    /// The response's key in `Groups::waiting`.
+    pub response: u64,
+    /// The join's own token, which a resent join repeats.
+    pub token: u64,
+    pub member: MemberRef,
+    /// The window that the member gets with the response. An earlier delivery would lack its Subscription Identifier.
+    pub window: u16,
+}
+
+crate::field::fields! { HeldJoin { response, token, member, window } }
+
+impl Start {
+    pub(super) fn new(stored: bool) -> Start {
+        Start { stored, held: Vec::new() }
+    }
+
+    pub(super) fn is_stored(&self) -> bool {
+        self.stored
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    pub(super) fn holds(&self, member: MemberRef, token: u64) -> bool {
+        self.held.iter().any(|join| (join.member, join.token) == (member, token))
+    }
+
+    /// Returns true for the first join, which has to start the cursor write.
+    pub(super) fn hold(&mut self, join: HeldJoin) -> bool {
+        debug_assert!(!self.stored);
+        self.held.push(join);
+        self.held.len() == 1
+    }
+}
+
+impl Groups {
+    /// Responds to the held joins, because the cursor is stored or the group is ending.
+    pub(super) fn release_joins(&mut self, cx: &mut Context, id: (u32, u32)) {
+        let Some(group) = self.get(id) else { return };
+        let held = core::mem::replace(&mut group.start, Start::new(true)).held;
+        for join in &held {
+            let present = group.members.iter_mut().find(|m| m.at == join.member && m.away_since.is_none());
+            if let Some(member) = present {
+                member.window = member.window.max(join.window);
+            }
+        }
+        for join in held {
+            self.join_step_done(cx, join.response);
+        }
+    }
+
+    /// Drops the held joins of a group that has another leader. Their sessions resend them.
+    pub(super) fn discard_joins(&mut self, id: (u32, u32)) {
+        let Some(group) = self.get(id) else { return };
+        for join in core::mem::take(&mut group.start.held) {
+            self.waiting.remove(&join.response);
+        }
+    }
+}
