@@ -5,6 +5,7 @@
 //! fails, the marker's text tells whether an earlier try went through.
 
 use super::api::{ApiError, Pause, answer_of};
+use super::fault::Fault;
 use super::plan::{Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
 use super::records::last_of;
 use super::refusal::{classify, needs_space};
@@ -246,7 +247,8 @@ impl Lane {
 
     /// Sends a group until it is known how each of its commits ended, and reports it.
     async fn settle(&mut self, group: &mut Group) {
-        let part = format!("lane {}", self.ix);
+        let (shared, part) = (Arc::clone(&self.shared), format!("lane {}", self.ix));
+        let mut fault = Fault::of(&shared, &part);
         let mut pause = Pause::default();
         // A former try of this group may still be on its way.
         let mut silent = false;
@@ -267,7 +269,7 @@ impl Lane {
                     if group.commits.iter().any(|commit| commit.told.is_some()) {
                         self.shared.pace.stored(sent.elapsed());
                     }
-                    self.shared.trouble(&part, None);
+                    fault.clear();
                     return self.done(group, last, count - first);
                 }
                 Sent::Miscounted(last) => {
@@ -281,7 +283,7 @@ impl Lane {
                 }
                 Sent::Conflict => {
                     if let Some(last) = self.resolve(group).await {
-                        self.shared.trouble(&part, None);
+                        fault.clear();
                         return self.done(group, last, count - first);
                     }
                     if self.fenced {
@@ -291,16 +293,16 @@ impl Lane {
                 }
                 Sent::Silence => {
                     silent = true;
-                    self.shared.trouble(&part, Some("the stream is not responding".to_owned()));
+                    fault.raise("the stream is not responding");
                 }
                 Sent::Again(why) => {
-                    self.shared.trouble(&part, Some(why));
+                    fault.raise(why);
                     pause.wait().await;
                 }
                 Sent::Incomplete(why) if incomplete < INCOMPLETE_TIMES[1] => {
                     incomplete += 1;
                     if incomplete > INCOMPLETE_TIMES[0] {
-                        self.shared.trouble(&part, Some(why));
+                        fault.raise(why);
                     }
                     pause.wait().await;
                 }
@@ -313,8 +315,7 @@ impl Lane {
                         Sent::Incomplete(why) => (Refusal::Unavailable, why),
                         _ => unreachable!("the pattern"),
                     };
-                    // The server does answer.
-                    self.shared.trouble(&part, None);
+                    fault.clear();
                     tracing::warn!(part, why, commits = group.commits.len(), "store: a batch was refused");
                     return self.refuse(group, &refusal);
                 }

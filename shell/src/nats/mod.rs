@@ -23,6 +23,7 @@ pub(crate) mod cluster_record;
 mod deletions;
 pub mod error;
 pub(crate) mod external;
+mod fault;
 pub mod feed;
 pub mod lane;
 pub(crate) mod log;

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 const SHARDS: u16 = 8;
 const ROUNDS: u64 = 12;
+const RECOVERY_SECS: u64 = 10;
 const TOPICS: [&str; 4] = ["a", "a/1", "a/2", "b/1"];
 const FILTERS: [&str; 5] = ["#", "a/#", "a/2", "+/1", "none"];
 
@@ -235,7 +236,14 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
             return Err(format!("a working feed is reported as failed: {reason}"));
         }
     }
-    Ok(())
+    // No commit follows, so an edge must become writable by itself.
+    for _ in 0..RECOVERY_SECS {
+        if edges.iter().all(|edge| edge.store.health().writable) {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Err(format!("an idle edge stays unwritable: {:?}", edges.map(|edge| edge.store.health().reason)))
 }
 
 /// Runs one seed. `colliding_batch_ids` injects a bug.

@@ -269,14 +269,13 @@ impl Log {
         part: &str,
         step: impl Fn() -> F,
     ) -> T {
-        let mut pause = Pause::default();
+        let (mut pause, mut fault) = (Pause::default(), super::fault::Fault::of(&self.state, part));
         loop {
-            let result = step().await;
-            self.state.trouble(part, result.as_ref().err().map(ToString::to_string));
-            match result {
+            match step().await {
                 Ok(value) => return value,
-                Err(_) => pause.wait().await,
+                Err(error) => fault.raise(error),
             }
+            pause.wait().await;
         }
     }
 }

@@ -418,6 +418,8 @@ pub(super) async fn run(log: Arc<Log>, partition: Partition) {
     while !log.feeds.epoch(partition).closed {
         let mut items = log.writers.take(partition);
         if items.is_empty() {
+            // The last attempt may have failed after it finished its items.
+            writer.trouble(None);
             changed.changed().await.unwrap_or_default();
             continue;
         }

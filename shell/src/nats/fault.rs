@@ -1,0 +1,36 @@
+//! A fault in the store's health that cannot outlive the work that reports it.
+
+use super::shared::Shared;
+
+/// Held while an operation is retried. Dropping it clears the fault, however the operation ends: an idle edge has no later
+/// operation that could.
+pub(super) struct Fault<'a> {
+    shared: &'a Shared,
+    part: &'a str,
+    raised: bool,
+}
+
+impl<'a> Fault<'a> {
+    pub fn of(shared: &'a Shared, part: &'a str) -> Fault<'a> {
+        Fault { shared, part, raised: false }
+    }
+
+    /// Marks the store as not writable.
+    pub fn raise(&mut self, cause: impl ToString) {
+        self.raised = true;
+        self.shared.trouble(self.part, Some(cause.to_string()));
+    }
+
+    /// To be called before results are reported, so that their receiver sees a writable store.
+    pub fn clear(&mut self) {
+        if std::mem::take(&mut self.raised) {
+            self.shared.trouble(self.part, None);
+        }
+    }
+}
+
+impl Drop for Fault<'_> {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
