@@ -17,7 +17,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// Reports what lagging readers without a stored cursor still need.
-pub(crate) fn report_low_water(cx: &mut Context, groups: &Groups, request: u64) {
+pub(crate) fn report_low_water(cx: &mut Context, groups: &mut Groups, request: u64) {
+    groups.refresh_cursors(cx);
     let lagging =
         cx.plane.sessions.iter().filter(|(_, _, session)| !session.persistent && session.feed.behind);
     let sessions =

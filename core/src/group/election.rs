@@ -33,8 +33,6 @@ pub(crate) struct Led {
     pub cursor: CursorRecord,
     /// This shard has a write of the record in flight.
     pub writing: bool,
-    /// The log position at the leader's last heartbeat, once the leader has lost its lease.
-    pub last_heartbeat: Option<Position>,
 }
 
 /// Joins that wait for this shard to become a group's leader.
@@ -100,27 +98,20 @@ impl Groups {
             let joins = self.candidacies.remove(&name).map(|c| c.joins).unwrap_or_default();
             let before = self.led.remove(&name);
             let cursor = before.as_ref().map(|led| led.cursor.clone()).unwrap_or_default();
-            let led = Led {
-                leader: own,
-                shard: me,
-                revision: *last,
-                cursor: cursor.clone(),
-                writing: false,
-                last_heartbeat: None,
-            };
+            let led = Led { leader: own, shard: me, revision: *last, cursor: cursor.clone(), writing: false };
             self.led.insert(name.clone(), led);
             let inherited = before.is_some();
-            let mut resume = before.as_ref().and_then(|led| led.last_heartbeat.clone());
-            if let Some(before) = before.filter(|led| led.cursor != CursorRecord::default()) {
-                resume = (before.leader != own).then_some(before.cursor.base);
+            let before = before.filter(|led| led.cursor != CursorRecord::default());
+            if before.is_some() {
                 self.restored.insert(name.clone(), cursor);
             }
+            let taken_over = before.is_some_and(|led| led.leader != own);
             for join in joins {
-                // The first join may be a new subscriber's. The group is not new for that: it keeps its place in the log,
-                // and the limit on groups cannot refuse it.
-                match resume.take() {
-                    None => self.join_local(cx, quotas, join.member.shard, join),
-                    resume => self.add_member(cx, quotas, join.member.shard, join, resume),
+                // The first join may be a new subscriber's. Refusing it for the limit on groups would delete the cursor.
+                if taken_over {
+                    self.add_member(cx, quotas, join.member.shard, join, true);
+                } else {
+                    self.join_local(cx, quotas, join.member.shard, join);
                 }
             }
             let now = cx.plane.now.mono;
@@ -259,10 +250,7 @@ impl Groups {
         };
         let GroupRecord { leader, shard, cursor } = record;
         let writing = before.is_some_and(|led| led.writing);
-        self.led.insert(
-            name.clone(),
-            Led { leader, shard, revision: seq, cursor, writing, last_heartbeat: None },
-        );
+        self.led.insert(name.clone(), Led { leader, shard, revision: seq, cursor, writing });
         if former == Some((leader, shard)) {
             return;
         }
@@ -300,9 +288,6 @@ impl Groups {
         for id in self.suspend_members(cx, &numbers) {
             // A persistent member's session is taken over by another node and rejoins from there.
             self.remove_members(cx, quotas, id, |m| !m.persistent && numbers.contains(&m.at.shard));
-        }
-        for led in self.led.values_mut().filter(|led| led.leader == node) {
-            led.last_heartbeat = Some(last_sign.clone());
         }
         quotas.forget_node(node);
         cx.links.close(Some(node));

@@ -18,7 +18,6 @@ use crate::shard::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
 use crate::shard::timers::Timer;
 use crate::store::key::Space;
 use crate::store::port::{Durability, Expect, Write};
-use crate::store::position::Position;
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::tenant::limits::Row;
@@ -58,7 +57,7 @@ impl Groups {
                 return;
             }
         }
-        self.add_member(cx, quotas, from, join, None);
+        self.add_member(cx, quotas, from, join, false);
     }
 
     fn refuse_join(&mut self, cx: &mut Context, from: ShardIx, join: &GroupJoin) {
@@ -88,28 +87,27 @@ impl Groups {
         } else if self.by_name.contains_key(&key) {
             // Somebody else made it meanwhile.
             quotas.release(cx, join.tenant, Row::SharedGroups, u64::from(granted));
-            self.add_member(cx, quotas, from, join, None);
+            self.add_member(cx, quotas, from, join, false);
         } else if granted {
-            self.add_member(cx, quotas, from, join, None);
+            self.add_member(cx, quotas, from, join, false);
         } else {
             self.refuse_join(cx, from, &join);
         }
     }
 
-    /// Adds a member, and creates the group if it is the first. `resume` is set for a group that is taken over from another
-    /// leader: without a stored cursor, the group reads from there at the latest.
+    /// Adds a member, and creates the group if it is the first. A group that is `taken_over` was not counted on this node yet.
     pub(super) fn add_member(
         &mut self,
         cx: &mut Context,
         quotas: &mut Quotas,
         from: ShardIx,
         join: GroupJoin,
-        resume: Option<Position>,
+        taken_over: bool,
     ) {
         let max = cx.plane.settings.max_group_members as usize;
         let key = (join.tenant, join.group.clone(), join.filter.clone());
         let known = self.by_name.get(&key).copied();
-        let id = known.unwrap_or_else(|| self.create(cx, quotas, &join, resume));
+        let id = known.unwrap_or_else(|| self.create(cx, quotas, &join, taken_over));
         let mut changes = Vec::new();
         if known.is_none()
             && let Some(tenant) = cx.tenant(join.tenant)
@@ -135,8 +133,8 @@ impl Groups {
             return;
         }
         let is_member = group.members.iter().any(|m| m.at.uid == join.member.uid);
-        let subscribes_durably = join.start.is_none() && join.persistent && join.qos > QoS::AtMostOnce;
-        let waits = subscribes_durably && !group.start.is_stored();
+        let waits =
+            join.start.is_none() && needs_cursor(cx, join.persistent, join.qos) && !group.start.is_stored();
         let member = Member {
             at: join.member,
             qos: join.qos,
@@ -170,7 +168,7 @@ impl Groups {
         let group = group_ref(cx, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
         let announced = cx.announce(join.tenant, changes);
-        let waits = waits && ok && self.get(id).is_some_and(|group| group.durable);
+        let waits = waits && ok && self.get(id).is_some_and(|group| group.stores_cursor);
         let left = announced.map_or(0, |_| u32::from(cx.shards) - 1) + u32::from(waits);
         if left == 0 {
             cx.send(from, reply);
@@ -190,14 +188,10 @@ impl Groups {
         cx: &mut Context,
         quotas: &Quotas,
         join: &GroupJoin,
-        resume: Option<Position>,
+        taken_over: bool,
     ) -> (u32, u32) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        let earliest = resume.into_iter().chain(join.start.clone()).reduce(|mut earliest, other| {
-            earliest.lower_to(&other);
-            earliest
-        });
-        let (existed, start) = (earliest.is_some(), Start::new(self.restored.contains_key(&key)));
+        let start = Start::new(self.restored.contains_key(&key));
         let mut feed = Feed::default();
         let mut finished = Finished::default();
         let mut uid = SessionUid(cx.rng.next_u64() | 1);
@@ -212,9 +206,9 @@ impl Groups {
             feed.read_pos = at;
             finished =
                 Finished { base: record.base, unfinished: record.inflight.iter().map(|e| e.pos.1).collect() };
-        } else if let Some(earliest) = earliest {
+        } else if let Some(start) = &join.start {
             feed.behind = true;
-            feed.read_pos = earliest;
+            feed.read_pos = start.clone();
         }
         let group = Group {
             tenant: join.tenant,
@@ -227,6 +221,7 @@ impl Groups {
             next_delivery: 1,
             turn: 0,
             durable: false,
+            stores_cursor: false,
             finished,
             moved: false,
             inherited: None,
@@ -237,7 +232,7 @@ impl Groups {
         if let Some(tenant) = cx.tenant(join.tenant) {
             tenant.usage.shared_groups += 1;
         }
-        if existed {
+        if taken_over || join.start.is_some() {
             quotas.charge(cx, join.tenant, Row::SharedGroups, 1);
         }
         id
@@ -250,16 +245,19 @@ impl Groups {
         id: (u32, u32),
     ) -> Option<crate::shard::peer::InterestChange> {
         let group = self.get(id)?;
+        let stores_cursor = group.members.iter().any(|m| needs_cursor(cx, m.persistent, m.qos));
+        if stores_cursor != group.stores_cursor {
+            (group.stores_cursor, group.moved) = (stores_cursor, stores_cursor || group.start.is_awaited());
+            if stores_cursor {
+                cx.arm_flush();
+            }
+        }
         let durable = group.members.iter().any(|m| m.persistent && m.qos > QoS::AtMostOnce);
         if durable == group.durable {
             return None;
         }
         group.durable = durable;
-        group.moved = durable;
         let (tenant, filter) = (group.tenant, group.filter.clone());
-        if durable {
-            cx.arm_flush();
-        }
         let tenant = cx.tenant(tenant)?;
         if durable { tenant.add_durable(&filter) } else { tenant.remove_durable(&filter) }
     }
@@ -435,7 +433,7 @@ impl Groups {
         }
         if logged {
             group.feed.offered = item.pos;
-            if group.durable && !group.moved {
+            if group.stores_cursor && !group.moved {
                 group.moved = true;
                 cx.arm_flush();
             }
@@ -478,7 +476,7 @@ impl Groups {
                 let Some(next) = group.feed.pop() else { break };
                 let lost = Lost::message(&next.message, next.qos);
                 cx.plane.dropped(Drop::Expired, &group.party(), &lost);
-                if group.durable {
+                if group.stores_cursor {
                     group.moved = true;
                     cx.arm_flush();
                 }
@@ -545,7 +543,7 @@ impl Groups {
         if outcome == Settled::Returned {
             group.put_back(outstanding);
         }
-        if group.durable && !group.moved {
+        if group.stores_cursor && !group.moved {
             group.moved = true;
             cx.arm_flush();
         }
@@ -559,6 +557,11 @@ impl Groups {
             (group.tenant, group.name.clone(), group.filter.clone());
         Some(cx.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]))
     }
+}
+
+/// Whether a member can outlive the group's leader while it is owed messages. In a cluster, even a clean session can.
+fn needs_cursor(cx: &Context, persistent: bool, qos: QoS) -> bool {
+    qos > QoS::AtMostOnce && (persistent || cx.is_clustered())
 }
 
 pub(super) fn group_ref(cx: &Context, id: (u32, u32)) -> GroupRef {

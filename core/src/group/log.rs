@@ -69,6 +69,17 @@ impl Groups {
             .map(|(_, _, group)| ((group.tenant, &*group.filter), &group.feed.read_pos))
     }
 
+    /// Advances the cursors of groups of clean sessions before the log is trimmed. They have no offline queue, so a new leader
+    /// would count everything after an idle group's old cursor as lost.
+    pub(crate) fn refresh_cursors(&mut self, cx: &mut Context) {
+        for id in self.by_name.values().copied().collect::<Vec<_>>() {
+            if let Some(group) = self.get(id).filter(|group| group.stores_cursor && !group.durable) {
+                group.moved = true;
+                cx.arm_flush();
+            }
+        }
+    }
+
     /// Asks for the next page, if the group is behind and has room.
     pub(super) fn read_next(&mut self, cx: &mut Context, id: (u32, u32)) {
         let (max_messages, max_bytes) =
@@ -168,8 +179,8 @@ impl Groups {
             self.read_next(cx, id);
             let Some(group) = self.get(id) else { continue };
             group.moved = false;
-            // Joins may still wait for the cursor of a group that is no longer durable.
-            if group.durable || group.start.is_awaited() {
+            // Joins may still wait for the cursor after their members have left.
+            if group.stores_cursor || group.start.is_awaited() {
                 self.write_cursor(cx, id);
             }
         }

@@ -88,7 +88,10 @@ pub(crate) struct Group {
     pub next_delivery: u64,
     /// Where round robin stands, or the member that sticky keeps.
     pub turn: usize,
+    /// A persistent member has QoS 1 or 2, so the log keeps the group's messages.
     pub durable: bool,
+    /// A member needs the group's position to survive a crash of this node.
+    pub stores_cursor: bool,
     pub finished: Finished,
     /// The cursor moved since it was stored.
     pub moved: bool,
@@ -154,7 +157,7 @@ impl Group {
     fn resolve(&mut self, which: impl Fn(&Outstanding) -> bool) {
         let of: Vec<u64> =
             self.outstanding.iter().filter(|(_, o)| which(o)).map(|(number, _)| number).collect();
-        self.moved |= self.durable && !of.is_empty();
+        self.moved |= self.stores_cursor && !of.is_empty();
         for number in of.into_iter().rev() {
             let Some(outstanding) = self.outstanding.remove(number) else { continue };
             let member = self.members.iter_mut().find(|m| m.at.uid == outstanding.to.uid);

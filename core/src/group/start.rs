@@ -1,5 +1,5 @@
-//! A persistent member's SUBACK waits until its group has a stored cursor. Without one, the next leader would not know where
-//! the group started, and would skip messages that were acknowledged in the meantime.
+//! The SUBACK of a member that can outlive its leader waits until the group has a stored cursor. Without one, the next leader
+//! would not know where the group started, and would skip messages that were acknowledged in the meantime.
 
 use crate::group::Groups;
 use crate::shard::context::Context;

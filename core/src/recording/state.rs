@@ -89,11 +89,11 @@ fields! {
     Finished { base, unfinished }
     Group {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, durable, finished, moved, inherited,
-        start,
+        start, stores_cursor,
     }
     Waiting { left, to, reply }
     Elsewhere { owner, uid, revision, offline, seen }
-    Led { leader, shard, revision, cursor, writing, last_heartbeat }
+    Led { leader, shard, revision, cursor, writing }
     Connecting { conn, session, present, admission, previous }
     InboundId { session, packet_id, again }
     Gate { kind, conn, session, packet_id, codes, why, pending, scans, stored, joins }

@@ -128,7 +128,7 @@ impl Shard {
             Op::Asked { token, then } => self.asked_stored(token, then, &result),
             Op::LowWater { request } => {
                 if matches!(result, CommitResult::Done { .. }) {
-                    crate::cluster::trimming::report_low_water(&mut self.cx, &self.groups, request);
+                    crate::cluster::trimming::report_low_water(&mut self.cx, &mut self.groups, request);
                 }
             }
             // Not commits.
