@@ -35,10 +35,10 @@ def executable(path: str | Path) -> Path:
 
 
 def build(package: str, *options: str) -> Path:
-    command = ["cargo", "build", "--release", "--locked", "--target-dir", str(TARGET), "-p", package, *options]
+    command = ["cargo", "build", "--profile=dist", "--locked", "--target-dir", str(TARGET), "-p", package, *options]
     if subprocess.run(command, cwd=ROOT, check=False).returncode != 0:
         sys.exit(f"failed to build {package}")
-    return TARGET / "release"
+    return TARGET / "dist"
 
 
 def mast() -> Path:
@@ -48,7 +48,7 @@ def mast() -> Path:
 def load_tools() -> tuple[Path, Path]:
     """Returns mqload and nullfwd."""
     # The roofline is a lower bound, so it does not pay for the workspace's overflow checks.
-    unchecked = "profile.release.package.mast-load.overflow-checks=false"
+    unchecked = "profile.dist.package.mast-load.overflow-checks=false"
     directory = Path(os.environ.get("LOADGEN_BIN") or build("mast-load", "--config", unchecked))
     return executable(directory / "mqload"), executable(directory / "nullfwd")
 

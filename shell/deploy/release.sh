@@ -15,7 +15,7 @@ usage() {
   cat <<END
 Usage: release.sh [OPTIONS]
 
-  --out DIR             Output directory; must be new or empty. Default: target/dist
+  --out DIR             Output directory; must be new or empty. Default: target/release-files
   --arch LIST           x86_64, aarch64. Default: those given with --binary, or both
   --format LIST         archive, deb, rpm, image. Default: all
   --binary ARCH=FILE    Package this mast binary instead of building one. Repeatable
@@ -130,9 +130,9 @@ build_binary() {
   local arch="$1" target="$1-unknown-linux-musl" source="${prebuilt[$1]:-}" strip
   if [[ -z "$source" ]]; then
     # An empty RUSTFLAGS drops the simulator's cfg in .cargo/config.toml.
-    RUSTFLAGS="" CARGO_PROFILE_RELEASE_STRIP=symbols \
-      cargo zigbuild --locked --release --package mast --bin mast --target "$target" --target-dir "$target_dir"
-    install -m 755 "$target_dir/$target/release/mast" "$work/$arch/mast"
+    RUSTFLAGS="" CARGO_PROFILE_DIST_STRIP=symbols \
+      cargo zigbuild --locked --profile dist --package mast --bin mast --target "$target" --target-dir "$target_dir"
+    install -m 755 "$target_dir/$target/dist/mast" "$work/$arch/mast"
     return
   fi
   [[ "$(readelf -h "$source" 2>/dev/null)" == *"${ELF_MACHINE[$arch]}"* ]] || fail "$source is not an $arch executable"
@@ -315,7 +315,7 @@ package="$source_dir/shell/deploy/package"
 target_dir="$(realpath -m "${CARGO_TARGET_DIR:-$source_dir/target}")"
 ca_bundle=/etc/ssl/certs/ca-certificates.crt
 host="$(uname -m)"
-out="$target_dir/dist" maintainer="" level=9
+out="$target_dir/release-files" maintainer="" level=9
 arches=() formats=(archive deb rpm image)
 declare -A prebuilt=()
 
@@ -333,6 +333,9 @@ work="$(mktemp -d)"
 trap clean_up EXIT
 dist="$work/dist"
 mkdir "$dist"
+
+# A release that is built from this source must not break the Rust API of the last one.
+((${#prebuilt[@]} == ${#arches[@]})) || bash tests/api.sh
 
 download SHA256SUMS
 for arch in "${arches[@]}"; do

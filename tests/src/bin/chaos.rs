@@ -1,4 +1,4 @@
-//! `cargo run --profile ci -p mast-tests --bin chaos -- --minutes 10 --seed 1`: runs of clients over breaking lines to a broker
+//! `cargo run --release -p mast-tests --bin chaos -- --minutes 10 --seed 1`: runs of clients over breaking lines to a broker
 //! that is killed, stopped and gets no room on its disk, each judged by the oracles of the simulation. It ends with 1 at the
 //! first broken promise, and keeps the history of that run; `--judge FILE` judges a history again.
 

@@ -1,4 +1,4 @@
-//! `cargo run --release -p mast-tests --bin cluster_bench [SCENARIO…]`: what a cluster of three cores and two edges costs,
+//! `cargo run --profile dist -p mast-tests --bin cluster_bench [SCENARIO…]`: what a cluster of three cores and two edges costs,
 //! all on this machine, beside raw NATS between the same servers. `MAST_BIN` names a release build. The scenarios
 //! `connects` and `sessions` need the load generator of benches/compare: `MQLOAD` names its program.
 

@@ -1,4 +1,4 @@
-//! `cargo run --release -p mast-tests --bin cluster_scale size|cores|edges`: how a cluster's costs change with its data, its
+//! `cargo run --profile dist -p mast-tests --bin cluster_scale size|cores|edges`: how a cluster's costs change with its data, its
 //! cores and its edges. `MAST_BIN` names a release build.
 
 use mast_tests::broker::fresh_ip;

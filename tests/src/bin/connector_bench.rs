@@ -1,4 +1,4 @@
-//! `cargo run --release -p mast-tests --bin connector_bench [NAME]`: how fast each connector type, and Mosquitto's bridge, drains a
+//! `cargo run --profile ci -p mast-tests --bin connector_bench [NAME]`: how fast each connector type, and Mosquitto's bridge, drains a
 //! backlog. `MAST_BIN` names a release build.
 
 use mast_core::codec;

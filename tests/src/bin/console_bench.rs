@@ -1,4 +1,4 @@
-//! `cargo run --release -p mast-tests --bin console_bench`: the console's requests with 100,000 offline sessions, each with one
+//! `cargo run --profile ci -p mast-tests --bin console_bench`: the console's requests with 100,000 offline sessions, each with one
 //! retained and queued message, and the CPU that an open console adds. `MAST_BIN` names a release build.
 
 use mast_tests::{Api, Broker, Connect, raw};

@@ -1,4 +1,4 @@
-//! `cargo run --release -p mast-tests --bin many_tenants -- 1000 10`: that many tenants with that many sessions each:
+//! `cargo run --profile dist -p mast-tests --bin many_tenants -- 1000 10`: that many tenants with that many sessions each:
 //! memory, start, and CPU per message beside a single tenant; ends with 1 if it is more than 1.2 times as much.
 //! It holds a socket for each session, so the limit on open files must allow that.
 

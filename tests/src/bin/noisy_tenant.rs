@@ -1,4 +1,4 @@
-//! `cargo run --release -p mast-tests --bin noisy_tenant -- 5`: what a tenant that floods at its limit costs another's
+//! `cargo run --profile dist -p mast-tests --bin noisy_tenant -- 5`: what a tenant that floods at its limit costs another's
 //! messages, in pairs of measurements with and without the flood; ends with 1 if the median of the pairs is above both
 //! 2 times and 2 ms more than it was quiet.
 

@@ -1,4 +1,4 @@
-//! `cargo run --release -p mast-tests --bin slow_consumer -- 5`: a consumer stopped for 60 s while 200,000 messages of
+//! `cargo run --profile dist -p mast-tests --bin slow_consumer -- 5`: a consumer stopped for 60 s while 200,000 messages of
 //! QoS 1 are published for it, each time beside the same without the stop; ends with 1 if a promise was broken.
 
 use std::{process::ExitCode, time::Duration};
