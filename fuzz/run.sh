@@ -10,10 +10,13 @@ case $1 in
 *) targets=$(basename -s .rs fuzz/fuzz_targets/*.rs) seconds=$1 ;;
 esac
 target_dir=${CARGO_TARGET_DIR:-target}
+# Full optimisation takes minutes to compile, which only a long run repays.
+level=$((seconds < 60 ? 1 : 3))
 # The whole workspace's features, almost as the tests have them: else every dependency is built again.
-# shellcheck disable=SC2046
+# shellcheck disable=SC2046,SC2086
 RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/instrumented.sh \
-    cargo build --workspace --locked $(printf -- '--bin %s ' $targets)
+    cargo build --workspace --locked $(printf -- '--bin %s ' $targets) \
+    --config "profile.dev.package.mast-core.opt-level=$level" --config "profile.dev.package.mast-sim.opt-level=$level"
 export target_dir seconds
 # shellcheck disable=SC2016
 echo "$targets" | xargs -n 1 -P "$(nproc)" sh -c '

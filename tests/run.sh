@@ -7,8 +7,15 @@ cd "$(dirname "$0")/.."
 export INSTA_UPDATE="${INSTA_UPDATE:-no}"
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 
-bash tests/setup.sh
-# Built with its tests.
+# Installing mostly waits for the network, so it runs beside the build.
+bash tests/setup.sh &
+setup=$!
+cargo test --workspace --locked --no-run || {
+  wait "$setup"
+  exit 1
+}
+wait "$setup"
+
 export MAST_BIN="$target/debug/mast"
 # Brokers get more shards than this machine may have CPUs, unless a test sets node.shards.
 export MAST_SHARDS="${MAST_SHARDS:-8}"
@@ -47,7 +54,9 @@ mqtt_suite() {
 }
 
 if has_nextest; then
-  nextest 'all()' "${skipped[@]}"
+  # The contract rules share their NATS servers, which needs one process.
+  nextest 'all()' store_contract_nats:: "${skipped[@]}"
+  cargo_test --test cluster -- --test-threads "$NEXTEST_TEST_THREADS" store_contract_nats::
 else
   cargo_test --lib --bins --tests -- "${skipped[@]/#/--skip=}"
 fi

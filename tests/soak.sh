@@ -1,0 +1,12 @@
+#!/usr/bin/env bash
+# Runs .ci/run with long rounds of the checks that it otherwise runs briefly. Takes hours on two CPU cores.
+# A variable that is already set keeps its value.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+: "${MAST_SEEDS:=10000}" "${MAST_NATS_SEEDS:=0..100}" "${MAST_FUZZ_SECONDS:=600}" "${MAST_FUZZ_SEED:=0}"
+: "${MAST_KILL_ROUNDS:=50}" "${MAST_CLUSTER_ROUNDS:=3}" "${MAST_EVERY_BYTE:=1}" "${MAST_FRESH_EDGES:=10}"
+: "${MAST_RETAINED_ROUNDS:=5000}" "${MAST_IMPORT_SEEDS:=30}"
+export "${!MAST_@}"
+export NEXTEST_PROFILE=soak
+exec bash .ci/run
