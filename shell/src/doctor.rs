@@ -115,9 +115,16 @@ fn cluster(config: &Config, found: &mut Findings) {
 }
 
 fn certificates(config: &Config, found: &mut Findings) {
-    if let Err(error) = serve::load_tls(config) {
-        found.add(Grade::Bad, "certificates", error);
-        return;
+    let listeners = match serve::load_tls(config) {
+        Ok(listeners) => listeners,
+        Err(error) => return found.add(Grade::Bad, "certificates", error),
+    };
+    for (listener, tls) in listeners {
+        for crl in tls.crl_expiries().iter().filter(|crl| crl.expires <= Clock::wall().0 / 1000) {
+            let issuer = crate::obs::log::ClientText::new(&crl.issuer, 256);
+            let text = format!("listener {listener}: the CRL of {issuer} has expired; replace the crl file");
+            found.add(Grade::Bad, "certificates", text);
+        }
     }
     let mut seen = Vec::new();
     for files in config.listeners.iter().filter_map(|l| l.tls.as_ref()) {

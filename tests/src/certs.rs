@@ -130,7 +130,8 @@ pub fn client_config(authority: &str, own: Option<&Pair>) -> Arc<ClientConfig> {
     Arc::new(match own {
         None => builder.with_no_client_auth(),
         Some(pair) => {
-            let chain = vec![CertificateDer::from_pem_slice(pair.cert.as_bytes()).expect("PEM")];
+            let chain =
+                CertificateDer::pem_slice_iter(pair.cert.as_bytes()).map(|der| der.expect("PEM")).collect();
             let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).expect("PEM");
             builder.with_client_auth_cert(chain, key).expect("a client certificate")
         }

@@ -266,7 +266,8 @@ impl Greeter {
             }
             None => proxied,
         };
-        let transport = Transport::new(Some(Box::new(session)), None);
+        let tracked = tls.track(&session, now);
+        let transport = Transport::new(Some(Box::new(session)), None).with_certificate(tracked);
         let socket = NewSocket::Registered(Registered::Tcp(prefixed.into_stream()));
         Ok(Greeting { socket, transport, peer, ip, mqtt, certificate, admitted, listener, in_force })
     }

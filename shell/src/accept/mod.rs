@@ -78,6 +78,9 @@ impl Acceptor {
         let OpenListener { settings, sockets, tls } = open;
         let backlog = self.in_force.load().config.limits.backlog;
         bind::listen(&settings, &sockets, backlog).map_err(io::Error::other)?;
+        if let Some(tls) = &tls {
+            tokio::spawn(Arc::clone(tls).watch());
+        }
         let name = Arc::from(settings.name.as_str());
         let greeter = Arc::new(Greeter { acceptor: Arc::clone(self), name, opened: Arc::new(settings), tls });
         let mut loops = Vec::new();

@@ -360,9 +360,7 @@ impl Admin {
 
     /// Puts a listener's certificates in force as they are now, if it is open and speaks TLS.
     fn renew_certificates(&self, door: &DoorObject) {
-        if door.tls.is_none() || self.doors.tls(&door.name).is_none() {
-            return;
-        }
+        let Some(tls) = self.doors.tls(&door.name).filter(|_| door.tls.is_some()) else { return };
         match self.prepare_certificates(door) {
             Ok(new) => new.apply(),
             Err(problem) => {
@@ -370,7 +368,8 @@ impl Admin {
                     listener = door.name,
                     "failed to update the listener's certificates; keeping the previous ones: {}",
                     problem.what
-                )
+                );
+                tls.report_failure(problem.what);
             }
         }
     }

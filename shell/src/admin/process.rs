@@ -52,20 +52,31 @@ impl Process {
                     expires,
                 );
             }
+            for (listener, tls) in admin.tls_listeners() {
+                if let Some(expires) = tls.crl_expiries().iter().map(|crl| crl.expires).min() {
+                    out.gauge(
+                        "mast_crl_expiry_timestamp_seconds",
+                        "When the first of a listener's current CRLs expires.",
+                        &[("listener", &listener)],
+                        expires,
+                    );
+                }
+            }
         });
     }
 }
 
 impl Admin {
+    /// The open TLS listeners by name, including the admin endpoint.
+    pub(super) fn tls_listeners(&self) -> impl Iterator<Item = (String, Arc<TlsListener>)> {
+        self.process.get().into_iter().flat_map(|process| process.tls.clone()).chain(self.doors.secured())
+    }
+
     /// Each TLS listener with the expiry of its certificate, in seconds since 1970.
     pub(super) fn certificates(&self) -> Vec<(String, u64)> {
-        let all = self
-            .process
-            .get()
-            .into_iter()
-            .flat_map(|process| process.tls.clone())
-            .chain(self.doors.secured());
-        all.filter_map(|(name, tls)| Some((name, tls.expires(self.clock.now().wall)?))).collect()
+        self.tls_listeners()
+            .filter_map(|(name, tls)| Some((name, tls.expires(self.clock.now().wall)?)))
+            .collect()
     }
 
     pub(super) fn health_problems(&self) -> Vec<String> {

@@ -3,6 +3,7 @@
 
 use crate::driver::flush::wake;
 use crate::driver::mailbox::{Arrival, Permit};
+use crate::driver::revocation::Revocable;
 use crate::driver::socket::{Got, Registered};
 use crate::driver::transport::{Flow, Transport};
 use crate::driver::{Driver, EARLY_FLUSH, READ_BLOCK};
@@ -63,6 +64,7 @@ pub(super) struct ConnIo {
     pub peer: Box<str>,
     pub tenant: TenantId,
     pub version: mast_core::codec::Version,
+    pub revocable: Option<Box<Revocable>>,
     _permit: Option<Permit>,
 }
 
@@ -70,9 +72,12 @@ impl Driver {
     /// Takes an admitted connection in; its task is to be spawned.
     pub(super) fn arrive(&mut self, arrival: Arrival) -> Option<ConnId> {
         let Arrival { socket, mut transport, admission, unwritten, peer, permit, last_look } = arrival;
-        if !(last_look.0)(&admission) {
+        let revocable = transport.take_certificate().map(|own| Revocable::new(own, &admission.client_id));
+        let revoked = revocable.as_deref().is_some_and(Revocable::is_revoked);
+        if revoked || !(last_look.0)(&admission) {
+            let reason = if revoked { Reason::NOT_AUTHORIZED } else { Reason::BANNED };
             let mut raw = unwritten;
-            if transport.send(&admission.refusal(Reason::BANNED), &mut raw).is_ok() {
+            if transport.send(&admission.refusal(reason), &mut raw).is_ok() {
                 // Nothing waits in front of it, so a socket that does not take it has lost its client.
                 socket.say(&raw).unwrap_or_default();
             }
@@ -107,6 +112,7 @@ impl Driver {
             peer,
             tenant: admission.identity.tenant,
             version: admission.version,
+            revocable,
             _permit: permit,
         };
         self.slots[id.idx as usize].io = Some(io);
@@ -131,6 +137,7 @@ impl Driver {
 
     /// The connection's poll. Ready when it is over. `moved` is true for the first poll on another thread.
     pub(super) fn poll_conn(&mut self, id: ConnId, cx: &mut Context<'_>, moved: bool) -> Poll<()> {
+        self.close_if_revoked(id, cx.waker());
         let Some(io) = self.slot(id) else { return Poll::Ready(()) };
         if moved && let Err(error) = io.socket.register_here() {
             tracing::debug!(%error, "failed to move a socket; its previous thread keeps reporting its events");
@@ -260,7 +267,7 @@ impl Driver {
     }
 
     /// A layer failed: the shard is told now, the socket follows when the layers' last bytes are out.
-    fn start_close(&mut self, id: ConnId) {
+    pub(super) fn start_close(&mut self, id: ConnId) {
         let begins = self.slot(id).is_some_and(|io| io.closing == Closing::No);
         if begins {
             self.close(id, true);

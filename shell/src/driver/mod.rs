@@ -15,6 +15,7 @@ mod conn;
 mod effects;
 mod flush;
 mod reads;
+mod revocation;
 mod tasks;
 mod thread;
 mod threads;

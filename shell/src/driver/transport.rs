@@ -1,6 +1,7 @@
 //! Layers between a socket's bytes and MQTT's: TLS, WebSocket, both, or neither. Without I/O: bytes in,
 //! bytes out, so that a connection can change threads between two of them.
 
+use crate::listen::revocation::TrackedCertificate;
 use crate::listen::ws_codec::{CloseCode, WsCodec, WsState, wrap, write_close};
 use rustls::ServerConnection;
 use std::io::{self, Read, Write};
@@ -12,6 +13,8 @@ pub struct Transport {
     ws: Option<Box<WsCodec>>,
     /// What the close frame will say.
     ws_end: CloseCode,
+    /// Travels with the TLS session from the acceptor to the shard.
+    certificate: Option<Box<TrackedCertificate>>,
 }
 
 /// What became of received bytes.
@@ -27,7 +30,15 @@ impl Transport {
     /// A transport with these layers.
     #[must_use]
     pub fn new(tls: Option<Box<ServerConnection>>, ws: Option<Box<WsCodec>>) -> Transport {
-        Transport { tls, ws, ws_end: CloseCode::Normal }
+        Transport { tls, ws, ws_end: CloseCode::Normal, certificate: None }
+    }
+
+    pub(crate) fn with_certificate(self, certificate: Option<TrackedCertificate>) -> Transport {
+        Transport { certificate: certificate.map(Box::new), ..self }
+    }
+
+    pub(super) fn take_certificate(&mut self) -> Option<Box<TrackedCertificate>> {
+        self.certificate.take()
     }
 
     /// True if socket bytes are MQTT bytes.

@@ -7,6 +7,7 @@ pub mod holder;
 mod open;
 pub(crate) mod outbound;
 pub mod proxy;
+pub(crate) mod revocation;
 mod rotation;
 pub mod tls;
 #[cfg(test)]

@@ -26,6 +26,11 @@ impl Rotation {
             return false;
         }
         self.checked = now;
+        self.changed_now(files)
+    }
+
+    /// Like [`Rotation::changed`], but it neither waits for nor delays that check.
+    pub fn changed_now(&mut self, files: &TlsFiles) -> bool {
         std::mem::replace(&mut self.stamps, stamps(files)) != self.stamps
     }
 }

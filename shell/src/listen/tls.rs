@@ -1,7 +1,10 @@
 //! TLS for listeners: configuration from files, reload without a drop.
 
+use super::revocation::{
+    Authorities, Connections, CrlExpiry, CrlSet, RevocationVerifier, TrackedCertificate,
+};
 use super::{client_hello, rotation::Rotation, x509_v1};
-use crate::user_file::pki::{Pem, PkiError};
+use crate::user_file::pki::Pem;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
@@ -9,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use mast_core::time::Wall;
 use rustls::{
     HandshakeKind, RootCertStore, ServerConfig, ServerConnection,
@@ -18,6 +21,7 @@ use rustls::{
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Notify;
 use tokio_rustls::{StartHandshake, server::TlsStream};
 
 use crate::config::{TlsFiles, UsernameFrom};
@@ -26,6 +30,8 @@ use crate::config::{TlsFiles, UsernameFrom};
 pub(crate) const MAX_RECORD_SIZE: u32 = 16_384;
 /// rustls counts the record header in its fragment size.
 const RECORD_HEADER: usize = 5;
+/// How often the files of an open listener are checked for changes.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why TLS cannot be set up. Names the file.
 #[derive(Debug, thiserror::Error)]
@@ -51,18 +57,27 @@ impl fmt::Debug for PemPair {
     }
 }
 
+/// The verification of client certificates.
+struct ClientAuth {
+    verifier: Arc<dyn ClientCertVerifier>,
+    authorities: Arc<Authorities>,
+    crls: Option<Arc<CrlSet>>,
+}
+
 /// What was made from one set of files.
 struct Loaded {
     /// For clients that offer `mqtt` (or, over WebSocket, `http/1.1`) as application protocol.
     with_alpn: Arc<ServerConfig>,
     /// For clients that offer none, or none that is known.
     plain: Arc<ServerConfig>,
-    /// Of client certificates; `None`: none is asked for.
-    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// `None` if clients are not asked for a certificate.
+    clients: Option<ClientAuth>,
     files: TlsFiles,
     rotation: Mutex<Rotation>,
     /// When the certificate expires, in seconds since 1970.
     expires: Option<u64>,
+    /// Why the last attempt to replace these files failed.
+    failure: ArcSwapOption<String>,
 }
 
 impl Loaded {
@@ -72,10 +87,9 @@ impl Loaded {
         let Some((own, others)) = session.peer_certificates().and_then(<[_]>::split_first) else {
             return Ok(());
         };
-        match &self.verifier {
-            Some(verifier) if session.handshake_kind() == Some(HandshakeKind::Resumed) => {
-                let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
-                verifier.verify_client_cert(own, others, now).map(|_| ())
+        match &self.clients {
+            Some(clients) if session.handshake_kind() == Some(HandshakeKind::Resumed) => {
+                clients.verifier.verify_client_cert(own, others, unix_time(now)).map(|_| ())
             }
             Some(_) | None => Ok(()),
         }
@@ -85,11 +99,15 @@ impl Loaded {
 /// Files that were loaded and checked, not yet in use.
 pub struct PreparedTls(Loaded);
 
-/// The TLS side of one listener. Handshakes use what was loaded last; connections keep what they began with.
+/// The TLS side of one listener. Handshakes use what was loaded last; connections stay open unless a CRL
+/// revokes their certificate.
 pub struct TlsListener {
     loaded: ArcSwap<Loaded>,
     protocol: &'static [u8],
     max_chain: usize,
+    connections: Arc<Connections>,
+    /// Wakes [`TlsListener::watch`].
+    reloaded: Notify,
 }
 
 impl TlsListener {
@@ -102,7 +120,8 @@ impl TlsListener {
     /// Loads the files. `websocket` chooses the application protocol; a client's chain may have `max_chain` bytes.
     pub fn load(files: &TlsFiles, websocket: bool, max_chain: usize) -> Result<Self, TlsError> {
         let protocol: &[u8] = if websocket { b"http/1.1" } else { b"mqtt" };
-        Ok(Self { loaded: ArcSwap::from_pointee(load(files, protocol)?), protocol, max_chain })
+        let loaded = ArcSwap::from_pointee(load(files, protocol)?);
+        Ok(Self { loaded, protocol, max_chain, connections: Arc::default(), reloaded: Notify::new() })
     }
 
     /// Loads files without using them yet, so that a reload of several listeners is all or nothing.
@@ -114,6 +133,7 @@ impl TlsListener {
     /// back by resumption.
     pub fn apply(&self, prepared: PreparedTls) {
         self.loaded.store(Arc::new(prepared.0));
+        self.reloaded.notify_one();
     }
 
     /// Loads again: on an error everything stays as it was.
@@ -123,17 +143,77 @@ impl TlsListener {
     }
 
     fn reload_if_rotated(&self, now: Wall) {
+        self.reload_if(|rotation, files| rotation.changed(files, now));
+    }
+
+    fn reload_if(&self, changed: impl FnOnce(&mut Rotation, &TlsFiles) -> bool) {
         let loaded = self.loaded.load_full();
-        if !loaded.rotation.lock().unwrap_or_else(PoisonError::into_inner).changed(&loaded.files, now) {
+        if !changed(&mut loaded.rotation.lock().unwrap_or_else(PoisonError::into_inner), &loaded.files) {
             return;
         }
         match load(&loaded.files, self.protocol) {
             Ok(rotated) => {
                 self.loaded.compare_and_swap(&loaded, Arc::new(rotated));
+                self.reloaded.notify_one();
                 tracing::info!(cert = %loaded.files.cert.display(), "loaded changed TLS files");
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to load changed TLS files; keeping the previous ones")
+                tracing::warn!(%error, "failed to load changed TLS files; keeping the previous ones");
+                loaded.failure.store(Some(Arc::new(error.to_string())));
+            }
+        }
+    }
+
+    /// Records that newer settings could not be loaded. The next successful load clears it.
+    pub(crate) fn report_failure(&self, error: String) {
+        self.loaded.load().failure.store(Some(Arc::new(error)));
+    }
+
+    /// Why newer files or settings than those in use could not be loaded.
+    pub(crate) fn failure(&self) -> Option<Arc<String>> {
+        self.loaded.load().failure.load_full()
+    }
+
+    /// Whether clients are asked for a certificate.
+    pub(crate) fn verifies_clients(&self) -> bool {
+        self.loaded.load().clients.is_some()
+    }
+
+    pub(crate) fn crl_expiries(&self) -> Vec<CrlExpiry> {
+        self.crls().map(|crls| crls.expiries().to_vec()).unwrap_or_default()
+    }
+
+    fn crls(&self) -> Option<Arc<CrlSet>> {
+        self.loaded.load().clients.as_ref()?.crls.clone()
+    }
+
+    /// Tracks the client certificate of a session that was accepted at `now`, if it has one.
+    pub(crate) fn track(&self, session: &ServerConnection, now: Wall) -> Option<TrackedCertificate> {
+        let chain = session.peer_certificates()?.to_vec();
+        let authorities = Arc::clone(&self.loaded.load().clients.as_ref()?.authorities);
+        let tracked = self.connections.track(chain, authorities, unix_time(now));
+        // CRLs that were loaded during the handshake have not seen this connection.
+        if let Some(crls) = self.crls() {
+            tracked.check(&crls);
+        }
+        Some(tracked)
+    }
+
+    /// Reloads changed files even if no client connects, and checks open connections after every load. Ends once the
+    /// listener is closed and its last connection with a client certificate has ended.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        while Arc::strong_count(&self) > 1 || !self.connections.is_empty() {
+            let reloaded = tokio::time::timeout(WATCH_INTERVAL, self.reloaded.notified()).await.is_ok();
+            let listener = Arc::clone(&self);
+            let step = tokio::task::spawn_blocking(move || {
+                if !reloaded {
+                    listener.reload_if(Rotation::changed_now);
+                } else if let Some(crls) = listener.crls() {
+                    listener.connections.check(&crls);
+                }
+            });
+            if step.await.is_err_and(|error| error.is_cancelled()) {
+                return;
             }
         }
     }
@@ -197,9 +277,9 @@ fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|e| TlsError::Setup(e.to_string()))?;
-    let verifier = client_verifier(files, &provider)?;
-    let builder = match &verifier {
-        Some(verifier) => builder.with_client_cert_verifier(Arc::clone(verifier)),
+    let clients = client_auth(files, &provider)?;
+    let builder = match &clients {
+        Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
         None => builder.with_no_client_auth(),
     };
     let certified = x509_v1::certified_key(certs, key, &provider).map_err(|e| TlsError::Pair {
@@ -218,10 +298,11 @@ fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
     Ok(Loaded {
         with_alpn: Arc::new(with_alpn),
         plain: Arc::new(plain),
-        verifier,
+        clients,
         files: files.clone(),
         rotation,
         expires,
+        failure: ArcSwapOption::empty(),
     })
 }
 
@@ -234,6 +315,9 @@ pub fn explain(error: &rustls::Error) -> String {
                 extensions (`openssl x509 -req -extfile`)"
             .to_owned();
     }
+    if matches!(error, rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownRevocationStatus)) {
+        return format!("{text}: the crl file has no valid CRL for this certificate from its issuer");
+    }
     if matches!(error, rustls::Error::PeerIncompatible(_)) {
         return format!(
             "{text}: mast requires TLS 1.2 or 1.3 with ECDHE and AES-GCM or ChaCha20; for clients that \
@@ -243,35 +327,43 @@ pub fn explain(error: &rustls::Error) -> String {
     text
 }
 
-fn client_verifier(
+fn client_auth(
     files: &TlsFiles,
     provider: &Arc<rustls::crypto::CryptoProvider>,
-) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
+) -> Result<Option<ClientAuth>, TlsError> {
     let Some(ca) = &files.client_ca else { return Ok(None) };
-    let bad = |path: &Path, problem: String| TlsError::File { path: path.to_owned(), problem };
+    let algorithms = provider.signature_verification_algorithms;
     let mut roots = RootCertStore::empty();
-    let authorities = Pem::read(ca).and_then(Pem::certificates).map_err(|e| file(ca, &e))?;
-    for cert in authorities.iter().cloned() {
-        roots.add(cert).map_err(|e| bad(ca, e.to_string()))?;
+    let certificates = Pem::read(ca).and_then(Pem::certificates).map_err(|e| file(ca, &e))?;
+    for cert in certificates.iter().cloned() {
+        roots.add(cert).map_err(|e| file(ca, &e))?;
     }
+    let authorities = Arc::new(Authorities::new(roots.roots.clone(), &certificates, algorithms));
+    let read_crls = |path: &PathBuf| {
+        let lists = Pem::read(path).and_then(Pem::revocation_lists).map_err(|e| file(path, &e))?;
+        let now = i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX);
+        CrlSet::new(&lists, &certificates, algorithms, now).map(Arc::new).map_err(|e| file(path, &e))
+    };
+    let crls = files.crl.as_ref().map(read_crls).transpose()?;
     let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-    let mut lists = Vec::new();
-    if let Some(crl) = &files.crl {
-        lists = Pem::read(crl).and_then(Pem::revocation_lists).map_err(|e| file(crl, &e))?;
-        // Few deployments publish a list for each intermediate authority: the client's own certificate counts.
-        builder = builder.with_crls(lists.clone()).only_check_end_entity_revocation();
-    }
     if !files.require_client_cert {
         builder = builder.allow_unauthenticated();
     }
-    let standard = builder.build().map_err(|e| bad(files.crl.as_ref().unwrap_or(ca), e.to_string()))?;
+    let mut verifier = builder.build().map_err(|e| file(ca, &e))?;
     if files.allow_v1_client_certs {
-        return Ok(Some(Arc::new(x509_v1::V1Verifier::new(standard, authorities, lists, provider))));
+        verifier = Arc::new(x509_v1::V1Verifier::new(verifier, certificates, provider));
     }
-    Ok(Some(standard))
+    if let Some(crls) = &crls {
+        verifier = Arc::new(RevocationVerifier::new(verifier, Arc::clone(&authorities), Arc::clone(crls)));
+    }
+    Ok(Some(ClientAuth { verifier, authorities, crls }))
 }
 
-fn file(path: &Path, error: &PkiError) -> TlsError {
+fn unix_time(time: Wall) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(time.0))
+}
+
+fn file(path: &Path, error: &impl fmt::Display) -> TlsError {
     let problem = error.to_string();
     TlsError::File { path: path.to_owned(), problem }
 }

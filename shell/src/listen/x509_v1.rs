@@ -3,8 +3,7 @@
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SignatureVerificationAlgorithm,
-    SubjectPublicKeyInfoDer, UnixTime,
+    CertificateDer, PrivateKeyDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
 };
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::CertifiedKey;
@@ -12,7 +11,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, InconsistentKeys, SignatureScheme,
 };
 use std::sync::Arc;
-use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate, parse_x509_crl};
+use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate};
 
 fn parse_v1(der: &[u8]) -> Option<X509Certificate<'_>> {
     let (rest, certificate) = parse_x509_certificate(der).ok()?;
@@ -36,13 +35,14 @@ pub(super) fn certified_key(
     Ok(CertifiedKey::new(chain, key))
 }
 
-fn has_signed(
-    signer: &X509Certificate<'_>,
+/// `key` is a SubjectPublicKeyInfo in DER.
+pub(super) fn has_signed(
+    key: &[u8],
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     message: &[u8],
     signature: &[u8],
 ) -> bool {
-    let spki = SubjectPublicKeyInfoDer::from(signer.public_key().raw);
+    let spki = SubjectPublicKeyInfoDer::from(key);
     webpki::RawPublicKeyEntity::try_from(&spki).is_ok_and(|key| {
         algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok())
     })
@@ -53,7 +53,6 @@ fn has_signed(
 pub(super) struct V1Verifier {
     standard: Arc<dyn ClientCertVerifier>,
     authorities: Vec<CertificateDer<'static>>,
-    crls: Vec<CertificateRevocationListDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -61,10 +60,9 @@ impl V1Verifier {
     pub fn new(
         standard: Arc<dyn ClientCertVerifier>,
         authorities: Vec<CertificateDer<'static>>,
-        crls: Vec<CertificateRevocationListDer<'static>>,
         provider: &CryptoProvider,
     ) -> V1Verifier {
-        V1Verifier { standard, authorities, crls, algorithms: provider.signature_verification_algorithms }
+        V1Verifier { standard, authorities, algorithms: provider.signature_verification_algorithms }
     }
 
     fn verify(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
@@ -73,7 +71,7 @@ impl V1Verifier {
             ca.subject().as_raw() == issuer
                 // Name constraints are not evaluated here, so such a CA cannot issue version 1.
                 && matches!(ca.name_constraints(), Ok(None))
-                && has_signed(&ca, self.algorithms.all, leaf.tbs_certificate.as_ref(), &leaf.signature_value.data)
+                && has_signed(ca.public_key().raw, self.algorithms.all, leaf.tbs_certificate.as_ref(), &leaf.signature_value.data)
         };
         if !self.authorities.iter().any(|der| parse_x509_certificate(der).is_ok_and(|(_, ca)| issued(ca))) {
             return Err(CertificateError::UnknownIssuer);
@@ -85,17 +83,7 @@ impl V1Verifier {
         if now > leaf.validity().not_after.timestamp() {
             return Err(CertificateError::Expired);
         }
-        let crls = self.crls.iter().filter_map(|der| parse_x509_crl(der).ok()).map(|(_, crl)| crl);
-        let crls: Vec<_> = crls.filter(|crl| crl.issuer().as_raw() == issuer).collect();
-        if crls.is_empty() && !self.crls.is_empty() {
-            return Err(CertificateError::UnknownRevocationStatus);
-        }
-        let mut revoked = crls.iter().flat_map(|crl| crl.iter_revoked_certificates());
-        if revoked.any(|entry| *entry.serial() == leaf.serial) {
-            Err(CertificateError::Revoked)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 }
 
@@ -135,7 +123,9 @@ impl ClientCertVerifier for V1Verifier {
             return self.standard.verify_tls12_signature(message, der, signed);
         };
         let scheme = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        if scheme.is_some_and(|(_, algorithms)| has_signed(&leaf, algorithms, message, signed.signature())) {
+        if scheme.is_some_and(|(_, algorithms)| {
+            has_signed(leaf.public_key().raw, algorithms, message, signed.signature())
+        }) {
             Ok(HandshakeSignatureValid::assertion())
         } else {
             Err(CertificateError::BadSignature.into())

@@ -51,7 +51,7 @@ struct Overview {
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct Alarm {
-    /// `certificate`, `disk`, `health`, `cluster`, `limit` or `connector`.
+    /// `certificate`, `crl`, `tls`, `disk`, `health`, `cluster`, `limit` or `connector`.
     kind: &'static str,
     /// Clients are or may be affected now. Otherwise it is a warning.
     critical: bool,
@@ -120,6 +120,20 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
                 if expired { "expired" } else { "expires" }
             ),
         );
+    }
+    for (listener, tls) in admin.tls_listeners() {
+        for crl in tls.crl_expiries().into_iter().filter(|crl| crl.expires <= now_secs) {
+            let (issuer, time) = (crl.issuer, crate::timestamp::rfc3339(1000 * crl.expires));
+            let message = format!(
+                "the CRL of {issuer} on listener {listener} expired at {time}, so recent revocations may be missing; \
+                 replace the crl file"
+            );
+            raise("crl", true, message);
+        }
+        if let Some(error) = tls.failure() {
+            let message = format!("listener {listener} still uses its previous TLS files: {error}");
+            raise("tls", tls.verifies_clients(), message);
+        }
     }
     // In a cluster, its status covers the store and the nodes' health.
     if !admin.is_shared() {
