@@ -266,6 +266,13 @@ impl Greeter {
             }
             None => proxied,
         };
+        // The authenticator chain depends on `client_ca`, which the API can add and remove while the listener is open.
+        let listener = match &listener.tls {
+            Some(opened) if opened.client_ca.is_some() != tls.verifies_clients() => {
+                Arc::new(Listener { tls: Some(tls.files()), ..Listener::clone(&listener) })
+            }
+            Some(_) | None => listener,
+        };
         let tracked = tls.track(&session, now);
         let transport = Transport::new(Some(Box::new(session)), None).with_certificate(tracked);
         let socket = NewSocket::Registered(Registered::Tcp(prefixed.into_stream()));

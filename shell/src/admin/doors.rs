@@ -1,19 +1,19 @@
 //! Listeners that are made while running: kept in the store, opened again at every start.
 
 use super::Admin;
+use super::listener_tls::public_part;
+pub use super::listener_tls::{DoorTls, Secret};
 use super::problem::Problem;
 use super::reconcile::{Cause, Resource};
 use super::records::Object;
-use crate::config::{Authenticator, Endpoint, Listener, TlsFiles, UsernameFrom, WsSettings};
+use crate::config::{Authenticator, Endpoint, Listener, TlsFiles, WsSettings};
 use crate::listen::OpenListener;
 use crate::listen::bind;
-use crate::listen::tls::{PemPair, PreparedTls, TlsListener};
+use crate::listen::tls::{PreparedTls, TlsError, TlsListener};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::task::JoinHandle;
 
@@ -24,46 +24,6 @@ pub enum DoorKind {
     Mqtt,
     /// MQTT in WebSocket, at any path.
     Ws,
-}
-
-/// A text that is not shown.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Secret(String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
-    }
-}
-
-/// A certificate and its key: as files on the broker's machine (`cert`, `key`), or as text (`cert_pem`, `key_pem`). Other
-/// files are on the broker's machine.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DoorTls {
-    /// File with the certificate chain.
-    #[serde(default)]
-    pub cert: Option<String>,
-    /// File with the private key.
-    #[serde(default)]
-    pub key: Option<String>,
-    /// The certificate chain itself.
-    #[serde(default)]
-    pub cert_pem: Option<String>,
-    /// The private key itself. It is kept in the data directory and never told.
-    #[serde(default)]
-    #[schema(value_type = Option<String>)]
-    pub key_pem: Option<Secret>,
-    /// Clients show certificates of these authorities.
-    #[serde(default)]
-    pub client_ca: Option<String>,
-    /// Certificates that were revoked.
-    #[serde(default)]
-    pub crl: Option<String>,
-    /// Clients without a certificate are refused.
-    #[serde(default)]
-    pub require_client_cert: bool,
 }
 
 /// A listener.
@@ -106,6 +66,9 @@ impl Object for DoorObject {
         let mut value = serde_json::to_value(self).unwrap_or_default();
         if let Some(tls) = value["tls"].as_object_mut() {
             tls.remove("key_pem");
+            if let Some(Value::String(chain)) = tls.get_mut("cert_pem") {
+                *chain = public_part(chain);
+            }
         }
         value
     }
@@ -156,7 +119,6 @@ impl Doors {
     /// Whether a listener is open that differs from this one in nothing but what changes in place: certificates and whom it
     /// asks.
     fn has(&self, wanted: &Listener) -> bool {
-        let asks = |listener: &Listener| listener.tls.as_ref().map(|tls| tls.client_ca.is_some());
         let fixed = |listener: &Listener| Listener {
             tls: None,
             authenticators: Vec::new(),
@@ -165,7 +127,11 @@ impl Doors {
         };
         let open = self.open();
         let open = open.get(&wanted.name).map(|open| &open.settings);
-        open.is_some_and(|open| asks(open) == asks(wanted) && fixed(open) == fixed(wanted))
+        open.is_some_and(|open| open.tls.is_some() == wanted.tls.is_some() && fixed(open) == fixed(wanted))
+    }
+
+    pub(super) fn is_open(&self, name: &str) -> bool {
+        self.open().contains_key(name)
     }
 
     /// The TLS side of a listener, if it is open and has one.
@@ -174,37 +140,14 @@ impl Doors {
     }
 }
 
-impl DoorTls {
-    /// As files, or what stands for them.
-    fn files(&self) -> Result<TlsFiles, Problem> {
-        let path = |text: &String| PathBuf::from(text);
-        let (cert, key, given) = match (&self.cert, &self.key, &self.cert_pem, &self.key_pem) {
-            (Some(cert), Some(key), None, None) => (path(cert), path(key), None),
-            (None, None, Some(cert), Some(key)) => {
-                let pair = PemPair { cert: cert.clone(), key: key.0.clone() };
-                ("cert_pem".into(), "key_pem".into(), Some(pair))
-            }
-            _ => {
-                let what = "tls needs a certificate and its key, both as files or both as text";
-                return Err(Problem::invalid(what, "send cert and key, or cert_pem and key_pem"));
-            }
-        };
-        if self.client_ca.is_none() && self.crl.is_some() {
-            return Err(Problem::invalid("crl requires client_ca", "send both"));
-        }
-        Ok(TlsFiles {
-            cert,
-            key,
-            given,
-            client_ca: self.client_ca.as_ref().map(path),
-            crl: self.crl.as_ref().map(path),
-            require_client_cert: self.require_client_cert,
-            username_from: UsernameFrom::None,
-            max_record_size: crate::listen::tls::MAX_RECORD_SIZE,
-            allow_v1_client_certs: false,
-            alpn_required: false,
-        })
-    }
+/// Points at the request field whose file is at fault.
+fn unusable(error: &TlsError, files: &TlsFiles) -> Problem {
+    let field = match error {
+        TlsError::File { path, .. } if files.crl.as_ref() == Some(path) => "crl",
+        TlsError::File { path, .. } if files.client_ca.as_ref() == Some(path) => "client_ca",
+        TlsError::File { .. } | TlsError::Pair { .. } | TlsError::Setup(_) => "cert",
+    };
+    Problem::invalid(error.to_string(), "correct the files, or use different ones").at(field)
 }
 
 /// Reads the names of authenticators; none: all, in the usual order.
@@ -308,11 +251,10 @@ impl Admin {
         let config = self.control.config();
         let max_chain = usize::try_from(config.limits.max_cert_chain).unwrap_or(usize::MAX);
         let tls = match &settings.tls {
-            Some(files) => {
-                Some(Arc::new(TlsListener::load(files, settings.ws.is_some(), max_chain).map_err(|e| {
-                    Problem::invalid(e.to_string(), "correct the files, or use different ones").at("cert")
-                })?))
-            }
+            Some(files) => Some(Arc::new(
+                TlsListener::load(files, settings.ws.is_some(), max_chain)
+                    .map_err(|e| unusable(&e, files))?,
+            )),
             None => None,
         };
         let opened = bind::open(&settings).and_then(|sockets| {
@@ -346,10 +288,18 @@ impl Admin {
         };
         let files = door.tls.as_ref().map(DoorTls::files).transpose()?;
         let files = files.ok_or_else(|| Problem::missing("certificate"))?;
-        let prepared = tls
-            .prepare(&files)
-            .map_err(|e| Problem::invalid(e.to_string(), "send valid certificates and keys").at("cert"))?;
+        let prepared = tls.prepare(&files).map_err(|e| unusable(&e, &files))?;
         Ok(NewCertificates(tls, prepared))
+    }
+
+    /// Like [`Admin::prepare_certificates`], but only checks the files if the listener is not open on this node.
+    pub(super) fn prepare_update(&self, door: &DoorObject) -> Result<Option<NewCertificates>, Problem> {
+        match door.settings()?.tls {
+            Some(files) if !self.doors.is_open(&door.name) => {
+                TlsListener::load(&files, false, 0).map(|_| None).map_err(|e| unusable(&e, &files))
+            }
+            Some(_) | None => self.prepare_certificates(door).map(Some),
+        }
     }
 
     /// Reads the certificates of all listeners that are kept in the store again, where they are files.
@@ -396,7 +346,7 @@ impl Admin {
     }
 
     /// Opens one, or says why it stays closed.
-    fn open_one(&self, door: &DoorObject) {
+    pub(super) fn open_one(&self, door: &DoorObject) {
         if self.control.config().listeners.iter().any(|l| l.name == door.name) {
             tracing::error!(
                 listener = door.name,

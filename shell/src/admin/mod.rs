@@ -23,6 +23,7 @@ pub mod follow;
 pub(crate) mod handover;
 mod history;
 mod identity;
+mod listener_tls;
 mod oidc;
 pub(crate) mod process;
 pub(crate) mod reconcile;

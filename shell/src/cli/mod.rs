@@ -100,7 +100,7 @@ enum Command {
     Token(admin::TokenArgs),
     /// List and replace access rules, and show denied attempts.
     Rule(admin::RuleArgs),
-    /// List, open and close listeners.
+    /// List, open, update and close listeners.
     Listener(Box<admin::ListenerArgs>),
     /// List, create, test and delete bridges and integrations.
     Connector(admin::ConnectorArgs),

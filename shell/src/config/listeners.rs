@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    error::ConfigError,
+    error::{ConfigError, Origin},
     http_auth::HttpAuth,
     identity::{self, Authenticator, Available, Jwt, Tenant},
     keys::{Auth, ListenerKeys, ListenerKind, Proxy, ProxyMode, Tls, UsernameFrom},
@@ -153,6 +153,9 @@ pub(super) fn build(
     if raw.is_empty() {
         raw = defaults(shared.tls.cert.is_some(), port_flag.is_some());
     }
+    for listener in raw.iter_mut().filter(|listener| !listener.has_own_tls()) {
+        listener.inherit_tls(layers, shared.tls);
+    }
     if let Some(port) = port_flag {
         let plain = raw.iter_mut().find(|l| l.keys.kind == ListenerKind::Mqtt && !l.is_secure());
         match plain {
@@ -173,7 +176,7 @@ pub(super) fn build(
     let authenticated = identity::has_passwords(shared.auth, shared.sections, None)
         || shared.jwt.is_configured()
         || shared.http.url.is_some()
-        || raw.iter().any(|l| l.proxy.client_identity || l.client_ca(shared.tls).is_some());
+        || raw.iter().any(|l| l.proxy.client_identity || l.client_ca().is_some());
     let mut listeners: Vec<Listener> = Vec::new();
     for listener in raw {
         let Some(listener) = finish(layers, listener, shared, authenticated) else { continue };
@@ -211,8 +214,28 @@ impl RawListener {
         if self.has_own_tls() { &self.tls } else { shared }
     }
 
-    fn client_ca<'a>(&'a self, shared: &'a Tls) -> Option<&'a PathBuf> {
-        self.is_secure().then(|| self.tls_section(shared).client_ca.as_ref()).flatten()
+    /// Takes from `[tls]` the keys that the listener's own section leaves unset.
+    fn inherit_tls(&mut self, layers: &Layers, shared: &Tls) {
+        let unset =
+            |key: &str| matches!(layers.origin(&["listener", &self.name, "tls", key]), Origin::Default);
+        let tls = &mut self.tls;
+        tls.client_ca = tls.client_ca.take().or_else(|| shared.client_ca.clone());
+        tls.crl = tls.crl.take().or_else(|| shared.crl.clone());
+        if unset("require_client_cert") {
+            tls.require_client_cert = shared.require_client_cert;
+        }
+        if unset("username_from") {
+            tls.username_from = shared.username_from;
+        }
+        if unset("alpn") {
+            tls.alpn = shared.alpn;
+        }
+        tls.max_record_size = tls.max_record_size.min(shared.max_record_size);
+        tls.allow_v1_client_certs |= shared.allow_v1_client_certs;
+    }
+
+    fn client_ca(&self) -> Option<&PathBuf> {
+        self.tls.client_ca.as_ref().filter(|_| self.is_secure())
     }
 }
 
@@ -276,7 +299,7 @@ fn finish(
         );
     }
     let available = Available {
-        certificate: raw.proxy.client_identity || raw.client_ca(shared.tls).is_some(),
+        certificate: raw.proxy.client_identity || raw.client_ca().is_some(),
         jwt: shared.jwt.is_configured(),
         http: shared.http.url.is_some(),
     };
@@ -374,7 +397,8 @@ fn tls_files(layers: &mut Layers, at: &[&str; 2], raw: &RawListener, shared: &Tl
     };
     let Some(cert) = section.cert.clone() else { return missing(layers, "cert") };
     let Some(key) = section.key.clone() else { return missing(layers, "key") };
-    if section.client_ca.is_none() && (section.crl.is_some() || section.username_from != UsernameFrom::None) {
+    let tls = &raw.tls;
+    if tls.client_ca.is_none() && (tls.crl.is_some() || tls.username_from != UsernameFrom::None) {
         let mut path = place.clone();
         path.push("client_ca");
         problem(layers, &path, "crl and username_from require client_ca".into());
@@ -383,13 +407,13 @@ fn tls_files(layers: &mut Layers, at: &[&str; 2], raw: &RawListener, shared: &Tl
         cert,
         key,
         given: None,
-        client_ca: section.client_ca.clone(),
-        crl: section.crl.clone(),
-        require_client_cert: section.require_client_cert,
-        username_from: section.username_from,
-        alpn_required: section.alpn,
-        max_record_size: section.max_record_size.min(raw.tls.max_record_size),
-        allow_v1_client_certs: section.allow_v1_client_certs || raw.tls.allow_v1_client_certs,
+        client_ca: tls.client_ca.clone(),
+        crl: tls.crl.clone(),
+        require_client_cert: tls.require_client_cert,
+        username_from: tls.username_from,
+        alpn_required: tls.alpn,
+        max_record_size: tls.max_record_size,
+        allow_v1_client_certs: tls.allow_v1_client_certs,
     })
 }
 

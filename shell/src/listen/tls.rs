@@ -28,6 +28,7 @@ use crate::config::{TlsFiles, UsernameFrom};
 
 /// The most plaintext that TLS allows in a record.
 pub(crate) const MAX_RECORD_SIZE: u32 = 16_384;
+pub(crate) const MIN_RECORD_SIZE: u32 = 512;
 /// rustls counts the record header in its fragment size.
 const RECORD_HEADER: usize = 5;
 /// How often the files of an open listener are checked for changes.
@@ -177,6 +178,11 @@ impl TlsListener {
     /// Whether clients are asked for a certificate.
     pub(crate) fn verifies_clients(&self) -> bool {
         self.loaded.load().clients.is_some()
+    }
+
+    /// The settings in use.
+    pub(crate) fn files(&self) -> TlsFiles {
+        self.loaded.load().files.clone()
     }
 
     pub(crate) fn crl_expiries(&self) -> Vec<CrlExpiry> {

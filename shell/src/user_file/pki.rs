@@ -55,6 +55,19 @@ impl Pem {
         self.items("certificate")
     }
 
+    /// The text without anything but its certificates.
+    pub fn certificate_sections(&self) -> String {
+        let mut inside = false;
+        let lines = self.0.lines().filter(|line| {
+            if line.starts_with("-----") {
+                let was_inside = std::mem::replace(&mut inside, *line == "-----BEGIN CERTIFICATE-----");
+                return inside || was_inside && *line == "-----END CERTIFICATE-----";
+            }
+            inside
+        });
+        lines.flat_map(|line| [line, "\n"]).collect()
+    }
+
     pub fn revocation_lists(self) -> Result<Vec<CertificateRevocationListDer<'static>>, PkiError> {
         self.items("revocation list")
     }

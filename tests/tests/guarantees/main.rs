@@ -26,6 +26,7 @@ mod import_differential;
 mod integrations;
 mod interest;
 mod layers;
+mod listener_updates;
 mod logins;
 mod memory_budget;
 mod one_binary;

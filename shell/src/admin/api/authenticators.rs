@@ -1,7 +1,7 @@
 //! Authenticators: who says who a client is, and in which order listeners ask them.
 
 use super::Routes;
-use super::listeners::{ListenerView, all};
+use super::listeners::{ListenerDetails, ListenerView, all, details};
 use super::wire::{Body, Caller, Names, Page, answer, answer_of};
 use crate::admin::Admin;
 use crate::admin::authenticators::{AuthenticatorObject, ChainObject};
@@ -178,7 +178,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
 /// Sets a listener's authenticator chain, in evaluation order. It applies to new connections.
 #[utoipa::path(put, path = "/api/v1/listeners/{name}/authenticators", tag = "authenticators", request_body = NewChain,
     params(("name" = String, Path, description = "Name of the listener")),
-    responses((status = 200, body = ListenerView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
 pub async fn chain(
     caller: Caller,
     Names(name): Names<String>,
@@ -210,8 +210,8 @@ pub async fn chain(
                 }
                 (None, None) => return Err(Problem::missing("listener")),
             }
-            all(&admin).remove(&name).ok_or_else(|| Problem::missing("listener"))
+            details(&admin, &name)
         })
         .await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(view.respond(200))
 }

@@ -4,12 +4,16 @@ use super::Routes;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
 use crate::admin::Admin;
 use crate::admin::doors::{DoorObject, DoorTls};
+use crate::admin::listener_tls::{TlsView, invalid_body, warning};
 use crate::admin::problem::Problem;
 use crate::config::{Endpoint, Listener};
 use axum::response::Response;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 use utoipa_axum::routes;
 
 /// A listener.
@@ -33,14 +37,51 @@ pub struct ListenerView {
     pub revision: u64,
 }
 
-/// The revision of a listener from the file, of which the API can change only the chain.
-fn chain_revision(admin: &Admin, name: &str) -> u64 {
-    admin.state().chains.get(&[name.to_owned()][..]).map_or(0, |kept| kept.revision)
+/// A listener.
+#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[schema(as = ListenerView)]
+pub(super) struct ListenerDetails {
+    #[serde(flatten)]
+    #[schema(inline)]
+    summary: ListenerView,
+    /// The chain as it was set, including authenticators that are off; empty means all. `authenticators` is its effect.
+    configured_authenticators: Vec<String>,
+    /// Null for a listener without TLS.
+    tls: Option<TlsView>,
+    /// Settings that accept more clients than they seem to, and a failure to open.
+    warnings: Vec<&'static str>,
 }
 
-fn view(admin: &Admin, listener: &Listener, owner: &'static str, revision: u64) -> ListenerView {
-    ListenerView {
-        chain_locked: owner == "file" && !listener.automatic,
+impl ListenerDetails {
+    pub fn respond(&self, status: u16) -> Response {
+        answer_of(status, self.summary.revision, self)
+    }
+}
+
+/// The fields of an update. They stay JSON because null and an absent field differ.
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct ListenerUpdate(Map<String, Value>);
+
+impl PartialSchema for ListenerUpdate {
+    fn schema() -> RefOr<Schema> {
+        ObjectBuilder::new().property("tls", Ref::from_schema_name(DoorTls::name())).into()
+    }
+}
+
+impl ToSchema for ListenerUpdate {}
+
+/// `chain` is the one that was set through the API.
+fn view(
+    admin: &Admin,
+    listener: &Listener,
+    owner: &'static str,
+    revision: u64,
+    chain: Vec<String>,
+) -> ListenerDetails {
+    let chain_locked = owner == "file" && !listener.automatic;
+    let summary = ListenerView {
+        chain_locked,
         name: listener.name.clone(),
         kind: listener.scheme(),
         addresses: match &listener.endpoint {
@@ -53,41 +94,77 @@ fn view(admin: &Admin, listener: &Listener, owner: &'static str, revision: u64) 
         max_connections: listener.max_connections,
         owner,
         revision,
+    };
+    // The file requires client certificates by default, even without `client_ca`.
+    let checked = listener.tls.as_ref().filter(|tls| owner == "store" || tls.client_ca.is_some());
+    let closed = owner == "store" && !admin.doors.is_open(&listener.name);
+    let closed = closed.then_some("the listener is not open on this node; its log has the cause");
+    ListenerDetails {
+        summary,
+        configured_authenticators: if chain_locked {
+            listener.authenticators.iter().map(|a| a.as_str().to_owned()).collect()
+        } else {
+            chain
+        },
+        tls: listener.tls.as_ref().map(TlsView::new),
+        warnings: checked.and_then(warning).into_iter().chain(closed).collect(),
     }
 }
 
-/// All listeners by name.
-pub fn all(admin: &Admin) -> BTreeMap<String, ListenerView> {
-    let mut all = BTreeMap::new();
-    for kept in admin.state().listeners.values() {
-        if let Ok(listener) = kept.value.settings() {
-            all.insert(listener.name.clone(), view(admin, &listener, "store", kept.revision));
+fn all_details(admin: &Admin) -> BTreeMap<String, ListenerDetails> {
+    let (config, state, mut all) = (admin.control.config(), admin.state(), BTreeMap::new());
+    for stored in state.listeners.values() {
+        if let Ok(listener) = stored.value.settings() {
+            let chain = stored.value.authenticators.clone();
+            all.insert(listener.name.clone(), view(admin, &listener, "store", stored.revision, chain));
         }
     }
-    for listener in &admin.control.config().listeners {
-        all.insert(
-            listener.name.clone(),
-            view(admin, listener, "file", chain_revision(admin, &listener.name)),
-        );
+    for listener in &config.listeners {
+        // The API can change only the chain of these, so its revision is theirs.
+        let stored = state.chains.get(std::slice::from_ref(&listener.name));
+        let (revision, chain) =
+            stored.map(|chain| (chain.revision, chain.value.authenticators.clone())).unwrap_or_default();
+        all.insert(listener.name.clone(), view(admin, listener, "file", revision, chain));
     }
     all
 }
 
+pub(super) fn details(admin: &Admin, name: &str) -> Result<ListenerDetails, Problem> {
+    all_details(admin).remove(name).ok_or_else(|| Problem::missing("listener"))
+}
+
+/// All listeners by name.
+pub fn all(admin: &Admin) -> BTreeMap<String, ListenerView> {
+    all_details(admin).into_iter().map(|(name, listener)| (name, listener.summary)).collect()
+}
+
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list, create)).routes(routes!(delete)).routes(routes!(certificate))
+    Routes::new()
+        .routes(routes!(list, create))
+        .routes(routes!(show_listener, update_listener, delete))
+        .routes(routes!(update_tls))
 }
 
 /// Lists all listeners.
 #[utoipa::path(get, path = "/api/v1/listeners", tag = "listeners", params(Part),
-    responses((status = 200, body = Page<ListenerView>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<ListenerDetails>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     caller.is_global()?;
-    Ok(answer(200, &page_of(all(&caller.admin).into_iter(), &part)?))
+    Ok(answer(200, &page_of(all_details(&caller.admin).into_iter(), &part)?))
+}
+
+/// Returns a listener. The response never contains its private key.
+#[utoipa::path(get, path = "/api/v1/listeners/{name}", tag = "listeners", operation_id = "listeners_show",
+    params(("name" = String, Path, description = "Listener name")),
+    responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
+async fn show_listener(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
+    caller.is_global()?;
+    Ok(details(&caller.admin, &name)?.respond(200))
 }
 
 /// Opens a listener. Clients can connect once the request returns.
 #[utoipa::path(post, path = "/api/v1/listeners", tag = "listeners", request_body = DoorObject,
-    responses((status = 201, body = ListenerView), (status = "4XX", body = Problem)))]
+    responses((status = 201, body = ListenerDetails), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
@@ -110,10 +187,10 @@ pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Resp
             batch.put(&admin.state(), door)?;
             admin.commit(batch).await?;
             admin.open_door(open)?;
-            all(&admin).remove(&name).ok_or_else(|| Problem::missing("listener"))
+            details(&admin, &name)
         })
         .await?;
-    Ok(answer_of(201, view.revision, &view))
+    Ok(view.respond(201))
 }
 
 /// Closes a listener. Its existing connections stay open.
@@ -136,37 +213,97 @@ fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Replaces a listener's certificate and related TLS settings. Existing connections stay open; new
-/// connections use the new certificate.
+/// Changes the TLS settings that the request names, such as the certificate, and keeps the others. Existing connections
+/// stay open unless the CRL revokes their certificate.
 #[utoipa::path(put, path = "/api/v1/listeners/{name}/certificate", tag = "listeners", request_body = DoorTls,
+    operation_id = "certificate",
     params(("name" = String, Path, description = "Listener name")),
-    responses((status = 200, body = ListenerView), (status = "4XX", body = Problem)))]
-pub async fn certificate(
+    responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
+async fn update_tls(
     caller: Caller,
     Names(name): Names<String>,
+    Body(changes): Body<Map<String, Value>>,
+) -> Result<Response, Problem> {
+    change(caller, name, Map::from_iter([("tls".to_owned(), Value::Object(changes))])).await
+}
+
+/// Sets the TLS settings that `tls` has a value for, and keeps the others. It never clears a setting or turns one off.
+pub async fn certificate(
+    caller: Caller,
+    name: Names<String>,
     Body(tls): Body<DoorTls>,
 ) -> Result<Response, Problem> {
+    let mut changes = json!(tls).as_object().cloned().unwrap_or_default();
+    changes.retain(|_, value| !value.is_null() && *value != false);
+    update_tls(caller, name, Body(changes)).await
+}
+
+/// Changes the fields of `tls` that the request names. Other fields of the listener may be sent back unchanged. Existing
+/// connections stay open unless the CRL revokes their certificate.
+#[utoipa::path(patch, path = "/api/v1/listeners/{name}", tag = "listeners", request_body = ListenerUpdate,
+    operation_id = "listeners_update",
+    params(("name" = String, Path, description = "Listener name")),
+    responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
+async fn update_listener(
+    caller: Caller,
+    Names(name): Names<String>,
+    Body(update): Body<ListenerUpdate>,
+) -> Result<Response, Problem> {
+    change(caller, name, update.0).await
+}
+
+/// The changes to `tls` among the fields of an update. Any other difference from `current` is an error.
+fn tls_changes(current: &ListenerDetails, fields: Map<String, Value>) -> Result<Map<String, Value>, Problem> {
+    let (current, mut changes) = (json!(current), Map::new());
+    for (field, value) in fields {
+        match (field.as_str(), current.get(&field), value) {
+            ("tls", Some(Value::Object(_)), Value::Object(tls)) => changes = tls,
+            ("revision" | "warnings", ..) => {}
+            (_, Some(own), value) if *own == value => {}
+            (_, None, _) => return Err(invalid_body(&format_args!("unknown field `{field}`"))),
+            ("authenticators" | "configured_authenticators", ..) => {
+                let hint = "use `mast authenticator chain`, or PUT /api/v1/listeners/{name}/authenticators";
+                return Err(Problem::invalid("this request cannot change the authenticators", hint));
+            }
+            ("tls", ..) => {
+                let what = "TLS cannot be turned on or off while the listener is open";
+                return Err(Problem::invalid(what, "delete the listener and create it again"));
+            }
+            _ => {
+                let what = format!("{field} cannot be changed while the listener is open");
+                return Err(Problem::invalid(what, "delete the listener and create it again"));
+            }
+        }
+    }
+    Ok(changes)
+}
+
+async fn change(caller: Caller, name: String, fields: Map<String, Value>) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
     let admin = Arc::clone(&caller.admin);
-    let view = admin
+    let listener = admin
         .change(|admin| async move {
             owned_by_file(&admin, &name)?;
-            let kept = admin.state().get::<DoorObject>(&[&name]).cloned();
-            let kept = kept.ok_or_else(|| Problem::missing("listener"))?;
-            let asked = |tls: &DoorTls| tls.client_ca.is_some();
-            if kept.value.tls.as_ref().is_some_and(|old| asked(old) != asked(&tls)) {
-                let what = "client_ca cannot be added or removed while the listener is open";
-                return Err(Problem::invalid(what, "delete the listener and create it again"));
+            let stored = admin.state().get::<DoorObject>(&[&name]).cloned();
+            let stored = stored.ok_or_else(|| Problem::missing("listener"))?;
+            caller.check_match(stored.revision)?;
+            let changes = tls_changes(&details(&admin, &name)?, fields)?;
+            if let Some(tls) = &stored.value.tls {
+                let door = DoorObject { tls: Some(tls.updated(changes)?), ..stored.value.clone() };
+                let (at_work, wanted) = (admin.clone(), door.clone());
+                let prepared = tokio::task::spawn_blocking(move || at_work.prepare_update(&wanted)).await;
+                let prepared = prepared.map_err(|_| Problem::slow())??;
+                if door != stored.value {
+                    caller.keep(&admin, door.clone()).await?;
+                }
+                match prepared {
+                    Some(certificates) => certificates.apply(),
+                    None => admin.open_one(&door),
+                }
             }
-            let door = DoorObject { tls: Some(tls), ..kept.value };
-            let (at_work, wanted) = (admin.clone(), door.clone());
-            let prepared = tokio::task::spawn_blocking(move || at_work.prepare_certificates(&wanted)).await;
-            let prepared = prepared.map_err(|_| Problem::slow())??;
-            caller.keep(&admin, door).await?;
-            prepared.apply();
-            all(&admin).remove(&name).ok_or_else(|| Problem::missing("listener"))
+            details(&admin, &name)
         })
         .await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(listener.respond(200))
 }

@@ -7,6 +7,7 @@ mod cluster;
 mod connectors;
 mod http;
 mod limits;
+mod listeners;
 mod messages;
 mod operators;
 mod recordings;
@@ -16,14 +17,12 @@ mod status;
 use super::{ConfigArgs, Failure, print};
 use crate::admin::recovery::{self, DirectoryKey};
 use crate::admin::rules::RuleSpec;
-use crate::user_file::{self, pki::Pem};
+use crate::user_file;
 pub use args::{
-    Access, AuditArgs, DropsArgs, ListenerArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs,
-    UserArgs,
+    Access, AuditArgs, DropsArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs, UserArgs,
 };
 use args::{
-    ListenerCommand, Of, RetainedCommand, RuleCommand, SessionCommand, TenantCommand, TlsFields,
-    TokenCommand, UserCommand, UserFields,
+    Of, RetainedCommand, RuleCommand, SessionCommand, TenantCommand, TokenCommand, UserCommand, UserFields,
 };
 pub use authenticators::{AuthenticatorArgs, run as authenticator};
 pub use bans::{BanArgs, run as ban};
@@ -31,6 +30,7 @@ pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
 pub use connectors::{ConnectorArgs, run as connector};
 use http::{Client, escape};
 pub use limits::{LimitArgs, LoginsArgs, limit, logins};
+pub use listeners::{ListenerArgs, run as listener};
 pub use messages::{PublishArgs, TraceArgs, publish, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
@@ -219,22 +219,6 @@ impl UserFields {
                 attributes.insert(name.to_owned(), json!(value));
             }
             body.insert("attributes".into(), Value::Object(attributes));
-        }
-        Ok(body)
-    }
-}
-
-impl TlsFields {
-    fn body(&self) -> Result<Value, Failure> {
-        let mut body = json!({ "client_ca": self.client_ca });
-        for (name, path) in [("cert", &self.cert), ("key", &self.key)] {
-            let path = path.as_deref().unwrap_or_default();
-            if self.send {
-                let text = Pem::read(path).map_err(|e| Failure::new(format!("{path}: {e}")))?;
-                body[format!("{name}_pem")] = json!(text.as_str());
-            } else {
-                body[name] = json!(path);
-            }
         }
         Ok(body)
     }
@@ -496,44 +480,6 @@ struct RulesFile {
     /// `rule list --json` adds it.
     #[serde(default, rename = "revision")]
     _revision: serde::de::IgnoredAny,
-}
-
-pub fn listener(args: ListenerArgs) -> Result<(), Failure> {
-    let job = args.access.job()?;
-    let listeners = "/api/v1/listeners";
-    match args.command {
-        ListenerCommand::List => {
-            let columns =
-                ["name", "kind", "addresses", "tenant", "allow_anonymous", "authenticators", "owner"];
-            job.list(listeners, &columns, u64::MAX)
-        }
-        ListenerCommand::Create { name, bind, port, ws, tenant, allow_anonymous, tls } => {
-            let body = json!({
-                "name": name, "kind": if ws { "ws" } else { "mqtt" }, "bind": bind, "port": port,
-                "tenant": tenant, "allow_anonymous": allow_anonymous,
-                "tls": if tls.cert.is_some() { tls.body()? } else { Value::Null },
-            });
-            job.send("POST", listeners, Some(&body))
-        }
-        ListenerCommand::Certificate { name, tls } => {
-            let path = format!("{listeners}/{}/certificate", escape(&name));
-            if tls.cert.is_none() {
-                return Err(Failure::usage("specify the new certificate with --cert and --key"));
-            }
-            job.send("PUT", &path, Some(&tls.body()?))
-        }
-        ListenerCommand::Delete { name } => {
-            job.send("DELETE", &format!("{listeners}/{}", escape(&name)), None)
-        }
-        ListenerCommand::Authenticators => {
-            let all = job.client.send("GET", "/api/v1/authenticators", None)?;
-            if job.json {
-                return job.show(&all["items"]);
-            }
-            let items = all["items"].as_array().map_or(&[][..], Vec::as_slice);
-            print(show::table(items, &["name", "on", "listeners"]).as_bytes())
-        }
-    }
 }
 
 pub fn drops(args: DropsArgs) -> Result<(), Failure> {

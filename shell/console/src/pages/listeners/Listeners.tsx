@@ -4,16 +4,30 @@ import { yesNo } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Literal, Locked, Status } from "../../ui/values";
-import { CertificateForm, ListenerForm } from "./forms";
+import { ListenerForm } from "./forms";
+import { ClientCertificates, TlsDetails, TlsForm } from "./tls";
 
 function Actions({ listener }: { listener: Schemas["ListenerView"] }) {
-  const { name, kind, owner } = listener;
-  if (owner === "file") return <Locked />;
+  const { name, owner, tls } = listener;
+  const details = tls && (
+    <RowButton label="Show TLS" needs="viewer">
+      <TlsDetails listener={listener} tls={tls} />
+    </RowButton>
+  );
+  if (owner === "file") {
+    return (
+      <>
+        {details}
+        <Locked />
+      </>
+    );
+  }
   return (
     <>
-      {(kind === "mqtts" || kind === "wss") && (
-        <RowButton label="Certificate">
-          <CertificateForm listener={listener} />
+      {details}
+      {tls && (
+        <RowButton label="Edit TLS">
+          <TlsForm listener={listener} tls={tls} />
         </RowButton>
       )}
       <ConfirmButton
@@ -49,6 +63,7 @@ export function Listeners() {
           Addresses: (listener) => <Literal>{listener.addresses.join("\n")}</Literal>,
           Tenant: (listener) => listener.tenant ?? "All",
           Anonymous: (listener) => yesNo(listener.allow_anonymous),
+          "Client certificate": (listener) => <ClientCertificates tls={listener.tls} />,
           "Max. clients": (listener) => listener.max_connections || "–",
           Authenticators: (listener) => listener.authenticators.join(" → ") || "None",
         }}

@@ -1,50 +1,13 @@
 import { Checkbox } from "@mantine/core";
 import { useState } from "react";
 import { api, ifMatch, type Schemas } from "../../api/client";
-import { Warning } from "../../ui/alerts";
 import { FormDialog } from "../../ui/dialog";
 import { TenantField } from "../../ui/fields";
 import type { FormValues } from "../../ui/form";
-import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
+import { NativeSelect, TextInput } from "../../ui/inputs";
+import { readTls, TlsFields } from "./tls";
 
 type Listener = Schemas["ListenerView"];
-
-function TlsFields() {
-  return (
-    <>
-      <Textarea
-        name="cert"
-        label="Certificate chain"
-        description="PEM text, or the path of a file on the broker."
-        required
-      />
-      <Textarea
-        name="key"
-        label="Private key"
-        description="PEM text, or the path of a file on the broker."
-        spellCheck={false}
-        required
-      />
-      <div className="columns">
-        <TextInput name="client_ca" label="Client CA file" />
-        <TextInput name="crl" label="Revocation list file" />
-      </div>
-      <Checkbox name="require_client_cert" label="Require a client certificate" />
-    </>
-  );
-}
-
-function readTls(form: FormValues) {
-  const pemOrPath = (name: string) =>
-    form.text(name).includes("-----BEGIN") ? { [`${name}_pem`]: form.text(name) } : { [name]: form.text(name).trim() };
-  return {
-    ...pemOrPath("cert"),
-    ...pemOrPath("key"),
-    client_ca: form.optional("client_ca"),
-    crl: form.optional("crl"),
-    require_client_cert: form.checked("require_client_cert"),
-  };
-}
 
 const ChainField = ({ chain }: { chain?: string[] }) => (
   <TextInput
@@ -98,7 +61,7 @@ export function ListenerForm() {
 }
 
 export function ChainForm({ listener }: { listener: Listener }) {
-  const { name, authenticators } = listener;
+  const { name, configured_authenticators } = listener;
   return (
     <FormDialog
       title={`Authenticators of ${name}`}
@@ -110,28 +73,7 @@ export function ChainForm({ listener }: { listener: Listener }) {
         })
       }
     >
-      <ChainField chain={authenticators} />
-    </FormDialog>
-  );
-}
-
-export function CertificateForm({ listener }: { listener: Listener }) {
-  const { name } = listener;
-  return (
-    <FormDialog
-      title={`Replace the certificate of ${name}`}
-      submit={(form) =>
-        api.PUT("/listeners/{name}/certificate", {
-          params: { path: { name } },
-          headers: ifMatch(listener),
-          body: readTls(form),
-        })
-      }
-    >
-      <Warning>
-        This replaces all TLS settings. If the listener verifies client certificates, enter those settings again.
-      </Warning>
-      <TlsFields />
+      <ChainField chain={configured_authenticators} />
     </FormDialog>
   );
 }
