@@ -173,7 +173,7 @@ pub fn run<E: Engine + Send + 'static>(
             // Nobody was let in yet, so there is nothing to drain.
             () = until_stopped(&mut signals, &mut reload) => return Ok(()),
         };
-        let (handle, mut reloads) = Process::new(health, tls.clone());
+        let (handle, mut reloads) = Process::new(health, tls.clone(), config.admin.token.is_none());
         if let Some(admin) = api.load_full() {
             handle.attach(&admin, &metrics);
         }

@@ -1,7 +1,9 @@
 //! What the admin API needs from the process around the engine: health, certificates and reloads.
 
 use crate::admin::Admin;
+use crate::config::console::parse_mapping;
 use crate::listen::tls::TlsListener;
+use crate::model::records::Object;
 use crate::obs::health::Health;
 use crate::obs::metrics::Metrics;
 use std::collections::BTreeMap;
@@ -19,12 +21,18 @@ pub(crate) struct Process {
     health: Health,
     tls: BTreeMap<String, Arc<TlsListener>>,
     reloads: mpsc::Sender<oneshot::Sender<Outcome>>,
+    /// `admin.token` was unset at startup. A reload does not change that.
+    metrics_open: bool,
 }
 
 impl Process {
-    pub fn new(health: Health, tls: BTreeMap<String, Arc<TlsListener>>) -> (Process, Reloads) {
+    pub fn new(
+        health: Health,
+        tls: BTreeMap<String, Arc<TlsListener>>,
+        metrics_open: bool,
+    ) -> (Process, Reloads) {
         let (reloads, requests) = mpsc::channel(1);
-        (Process { health, tls, reloads }, requests)
+        (Process { health, tls, reloads, metrics_open }, requests)
     }
 
     /// Also starts the history and registers its metrics.
@@ -77,6 +85,17 @@ impl Admin {
         self.tls_listeners()
             .filter_map(|(name, tls)| Some((name, tls.expires(self.clock.now().wall)?)))
             .collect()
+    }
+
+    /// Whether `/metrics` needs no token although someone is confined to a tenant by a token, an account or single sign-on.
+    pub(super) fn exposes_tenants(&self) -> bool {
+        let (config, state, now) = (self.control.config(), self.state(), self.now());
+        let mut tokens = state.tokens.values().map(|token| &token.value);
+        let mut mappings = config.oidc.roles.iter().filter_map(|entry| parse_mapping(entry));
+        self.process.get().is_some_and(|process| process.metrics_open)
+            && (tokens.any(|token| token.tenant.is_some() && token.expires.is_none_or(|end| end > now))
+                || state.operators.values().any(|account| account.value.tenant().is_some())
+                || config.oidc.issuer.is_some() && mappings.any(|(_, tenant, _)| tenant.is_some()))
     }
 
     pub(super) fn health_problems(&self) -> Vec<String> {

@@ -30,6 +30,7 @@ mod listener_updates;
 mod logins;
 mod memory_budget;
 mod one_binary;
+mod open_metrics;
 mod pipelining;
 mod pki;
 mod protocol;

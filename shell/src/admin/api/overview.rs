@@ -51,7 +51,7 @@ struct Overview {
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct Alarm {
-    /// `certificate`, `crl`, `tls`, `disk`, `health`, `cluster`, `limit` or `connector`.
+    /// `certificate`, `crl`, `tls`, `metrics`, `disk`, `health`, `cluster`, `limit` or `connector`.
     kind: &'static str,
     /// Clients are or may be affected now. Otherwise it is a warning.
     critical: bool,
@@ -134,6 +134,11 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
             let message = format!("listener {listener} still uses its previous TLS files: {error}");
             raise("tls", tls.verifies_clients(), message);
         }
+    }
+    if admin.exposes_tenants() {
+        let message = "/metrics needs no token, so tenants with access to the admin port can read the names and \
+                       counters of all tenants; to close it, set admin.token, restart, and give that token to Prometheus";
+        raise("metrics", false, message.to_owned());
     }
     // In a cluster, its status covers the store and the nodes' health.
     if !admin.is_shared() {
