@@ -496,7 +496,7 @@ impl Engine for AllInOne {
                 );
             }
         });
-        Vec::new()
+        self.context.admin.doors.tls_failures()
     }
 
     async fn drain(&mut self) {

@@ -96,6 +96,11 @@ impl Doors {
             .collect()
     }
 
+    /// A message for each listener that could not load its latest TLS files.
+    pub(crate) fn tls_failures(&self) -> Vec<String> {
+        self.secured().iter().filter_map(|(name, tls)| tls.failure_message(name)).collect()
+    }
+
     fn open(&self) -> MutexGuard<'_, BTreeMap<String, Open>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }

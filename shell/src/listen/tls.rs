@@ -171,8 +171,9 @@ impl TlsListener {
     }
 
     /// Why newer files or settings than those in use could not be loaded.
-    pub(crate) fn failure(&self) -> Option<Arc<String>> {
-        self.loaded.load().failure.load_full()
+    pub(crate) fn failure_message(&self, listener: &str) -> Option<String> {
+        let error = self.loaded.load().failure.load_full()?;
+        Some(format!("listener {listener} still uses its previous TLS files: {error}"))
     }
 
     /// Whether clients are asked for a certificate.

@@ -121,6 +121,8 @@ fn a_crl_set_through_the_api_closes_connections_even_after_the_listener_is_delet
     api.put("/api/v1/listeners/s/certificate", &tls).ok();
     ann.expect_end(0x87);
     bob.ping();
+    write_crls(&broker, "echo broken");
+    assert_contains(&sh(&broker, "mast reload"), &["warning: listener s still uses its previous TLS files"]);
     api.delete("/api/v1/listeners/s").ok();
     write_crls(&broker, "crl ca 02 2021 0B");
     bob.expect_end(0x87);

@@ -130,8 +130,7 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
             );
             raise("crl", true, message);
         }
-        if let Some(error) = tls.failure() {
-            let message = format!("listener {listener} still uses its previous TLS files: {error}");
+        if let Some(message) = tls.failure_message(&listener) {
             raise("tls", tls.verifies_clients(), message);
         }
     }
