@@ -58,8 +58,10 @@ impl Quotas {
         let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
         let moved = conn.quota.moved;
         let mut wants = Wants::default();
-        wants.push(Row::ConnectsPerSecond, first);
-        wants.push(Row::Connections, !has_place && !inherits);
+        // Clients must not be able to keep their tenant's connectors from starting or resuming.
+        let is_client = !conn.is_connector();
+        wants.push(Row::ConnectsPerSecond, is_client && first);
+        wants.push(Row::Connections, is_client && !has_place && !inherits);
         wants.push(Row::PersistentSessions, makes && !persistent && !conn.quota.session_slot);
         if cx.is_spread(tenant) && wants.rows().any(|row| self.limit(tenant, row).is_some()) {
             wants.retain(|row| self.limit(tenant, row).is_some());

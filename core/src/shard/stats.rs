@@ -70,8 +70,8 @@ impl Shard {
         let Some(id) = self.cx.tenancy.registry.id(name) else { return usage };
         let Some(tenant) = self.cx.tenants.get(id.0 as usize) else { return usage };
         let online = |c: &&crate::conn::Conn| c.mount.tenant() == id && c.phase == crate::conn::Phase::Online;
-        usage.connections =
-            self.cx.plane.conns.iter().filter_map(Option::as_deref).filter(online).count() as u64;
+        let clients = self.cx.plane.conns.iter().filter_map(Option::as_deref).filter(|c| !c.is_connector());
+        usage.connections = clients.filter(online).count() as u64;
         for (_, _, session) in self.cx.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == id) {
             usage.persistent_sessions += u64::from(session.persistent);
             usage.subscriptions += session.subscriptions.len() as u64;
