@@ -72,21 +72,48 @@ pub enum Prepared {
     Http(Option<Box<HttpAuthenticator>>),
 }
 
+/// The entries of `headers`. `None` if it is neither a list of strings nor a string.
+fn header_lines(headers: &Value) -> Option<Vec<&str>> {
+    match headers {
+        Value::String(text) => Some(text.split(',').map(str::trim).filter(|line| !line.is_empty()).collect()),
+        Value::Array(items) => items.iter().map(Value::as_str).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => None,
+    }
+}
+
+fn redacted(header: &str) -> String {
+    format!("{}: ...", header.split(':').next().unwrap_or_default().trim())
+}
+
 impl AuthenticatorObject {
     /// The settings without what may be secret in them: headers have their names alone.
     pub fn open_settings(&self) -> Settings {
-        let hidden = |text: &str| format!("{}: ...", text.split(':').next().unwrap_or_default().trim());
         let mut settings = self.settings.clone();
         if let Some(headers) = settings.get_mut("headers") {
-            *headers = match &*headers {
-                Value::String(text) => json!(text.split(',').map(hidden).collect::<Vec<_>>()),
-                Value::Array(items) => {
-                    json!(items.iter().filter_map(Value::as_str).map(hidden).collect::<Vec<_>>())
-                }
-                Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => json!("..."),
-            };
+            *headers =
+                header_lines(headers).map_or(json!("..."), |lines| lines.into_iter().map(redacted).collect());
         }
         settings
+    }
+
+    /// Replaces each header that is in the form of [`Self::open_settings`] with the one in `stored`.
+    pub(super) fn restore_headers(&mut self, stored: &Settings) -> Result<(), Problem> {
+        let Some(headers) = self.settings.get_mut("headers") else { return Ok(()) };
+        let Some(mut lines) = header_lines(headers) else { return Ok(()) };
+        let mut unused = stored.get("headers").and_then(header_lines).unwrap_or_default();
+        for line in lines
+            .iter_mut()
+            .filter(|line| line.split_once(':').is_some_and(|(_, value)| value.trim() == "..."))
+        {
+            let shown = redacted(line);
+            let at = unused.iter().position(|header| redacted(header).eq_ignore_ascii_case(&shown));
+            *line = unused.remove(at.ok_or_else(|| {
+                let what = format!("\"{shown}\" stands for a stored header, but none has this name");
+                Problem::invalid(what, "send the header with its value").at("settings")
+            })?);
+        }
+        *headers = json!(lines);
+        Ok(())
     }
 
     /// Checks everything and reads the files that are named; blocks for that.

@@ -226,7 +226,7 @@ impl Control {
     /// Names the file and the key.
     pub fn limit_owned_by_file(&self, tenant: &str, row: Row) -> Result<(), Problem> {
         let config = self.config.load();
-        if config.own_limits.get(tenant).is_some_and(|own| own.get(row).is_some()) {
+        if config.own_limits.get(tenant).is_some_and(|own| own.rows[row as usize].is_some()) {
             let key = format!("tenant.{tenant}.limits.{}", row.name());
             return Err(Problem::of_file("this limit", &key, config.file.as_deref()));
         }

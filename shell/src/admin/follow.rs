@@ -6,6 +6,7 @@
 
 use super::Admin;
 use super::ending::{self, cluster::end_late};
+use super::problem::Problem;
 use super::reconcile::Cause;
 use super::records::{TenantObject, tenant_of};
 use mast_core::ids::TenantId;
@@ -13,12 +14,14 @@ use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Committed, CommittedRecord};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Pause after something could not be put in force.
 const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What the store told.
 #[derive(Debug, Default)]
@@ -26,6 +29,10 @@ pub struct Told {
     /// Records that are not in the objects yet.
     records: Mutex<Vec<CommittedRecord>>,
     some: Notify,
+    /// The highest sequence that was added to `records`.
+    received: AtomicU64,
+    /// Records up to this sequence are in the objects, and their new tenants are served.
+    taken: watch::Sender<u64>,
     /// Keys of others' changes that are not in force here yet, with the sequence of the last one.
     changed: Mutex<BTreeMap<Key, u64>>,
     to_apply: Notify,
@@ -42,7 +49,9 @@ impl Told {
     pub fn tell(&self, committed: &Committed) {
         let mut new = committed.records.iter().filter(|r| r.key.space() == Some(Space::Admin)).peekable();
         if new.peek().is_some() {
-            lock(&self.records).extend(new.cloned());
+            let mut records = lock(&self.records);
+            records.extend(new.cloned());
+            self.received.fetch_max(records.last().map_or(0, |record| record.seq.0), Ordering::Relaxed);
             self.some.notify_one();
         }
     }
@@ -59,6 +68,21 @@ impl Told {
 }
 
 impl Admin {
+    /// Waits until every change up to `seq` is active on this node.
+    pub(super) async fn applied(&self, seq: u64) -> Result<(), Problem> {
+        self.told.taken.subscribe().wait_for(|taken| *taken >= seq).await.map_err(|_| Problem::slow())?;
+        loop {
+            // `apply_all` holds the lock from taking the keys until they are applied or put back.
+            let changing = self.changing.lock().await;
+            let is_applied = lock(&self.told.changed).is_empty();
+            drop(changing);
+            if is_applied {
+                return self.settle().await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Brings the objects up to what the store told. `own` are the sequences of a change by this node, which puts it in
     /// force itself.
     pub(super) fn take_in(&self, own: Option<RangeInclusive<u64>>) {
@@ -92,6 +116,7 @@ impl Admin {
 pub async fn take_all(admin: Arc<Admin>) {
     loop {
         admin.told.some.notified().await;
+        let received = admin.told.received.load(Ordering::Relaxed);
         admin.take_in(None);
         for id in std::mem::take(&mut *lock(&admin.told.late)) {
             tokio::spawn(end_late(Arc::clone(&admin), id));
@@ -108,6 +133,7 @@ pub async fn take_all(admin: Arc<Admin>) {
             let names: Vec<&str> = new.iter().map(|tenant| tenant.name.as_str()).collect();
             admin.control.open_tenants(&names);
         }
+        admin.told.taken.send_replace(received);
     }
 }
 

@@ -26,6 +26,7 @@ mod identity;
 mod listener_tls;
 mod oidc;
 pub(crate) mod process;
+mod propagation;
 pub(crate) mod reconcile;
 pub(crate) mod recovery;
 pub mod rules;
@@ -92,6 +93,8 @@ pub struct Admin {
     told: Arc<Told>,
     /// Number of the next record in the audit, as known when the present change began.
     next: AtomicU64,
+    /// In a cluster, the last sequence that the current change stored, unless it was only a log record. 0: none.
+    stored: AtomicU64,
     /// Held by the task that makes a change.
     changing: tokio::sync::Mutex<()>,
     /// Set by [`Admin::change`], so that a commit can hand the reconcilers an `Arc`.
@@ -236,6 +239,7 @@ impl Admin {
     ) -> Admin {
         Admin {
             next: AtomicU64::new(0),
+            stored: AtomicU64::new(0),
             told,
             drops: Drops::new(&state, control.node()),
             state: RwLock::new(state),
@@ -290,10 +294,15 @@ impl Admin {
         let task = tokio::spawn(async move {
             let _alone = admin.changing.lock().await;
             admin.next.store(admin.state().next_change(), Ordering::Relaxed);
-            work.await
+            (work.await, admin.stored.swap(0, Ordering::Relaxed))
         });
         match tokio::time::timeout(PATIENCE, task).await {
-            Ok(Ok(done)) => done,
+            Ok(Ok((done, stored))) => {
+                if stored > 0 {
+                    propagation::record(stored);
+                }
+                done
+            }
             Ok(Err(_)) | Err(_) => Err(Problem::slow()),
         }
     }
@@ -320,6 +329,8 @@ impl Admin {
         batch.close(&self.state())?;
         let next = batch.next;
         let count = batch.pieces.len() as u64;
+        let log_kinds = [AuditObject::KIND, drops::DropsObject::KIND].map(Some);
+        let is_log = batch.pieces.iter().all(|piece| log_kinds.contains(&records::kind_of(&piece.key)));
         let (writes, installs): (Vec<Write>, Vec<_>) =
             batch.pieces.into_iter().map(|piece| (piece.write, piece.install)).unzip();
         if writes.is_empty() {
@@ -333,6 +344,9 @@ impl Admin {
                 if self.writer.is_shared() {
                     // The store told of these records, and of others' before them, already.
                     self.take_in(Some(first..=last.0));
+                    if !is_log {
+                        self.stored.store(last.0, Ordering::Relaxed);
+                    }
                     return Ok(first);
                 }
                 let mut state = self.state_mut();

@@ -2,11 +2,13 @@
 
 use super::Routes;
 use super::listeners::{ListenerDetails, ListenerView, all, details};
+use super::change::removed_by_put;
 use super::wire::{Body, Caller, Names, Page, answer, answer_of};
 use crate::admin::Admin;
 use crate::admin::authenticators::{AuthenticatorObject, ChainObject};
 use crate::admin::doors::{DoorObject, chain_of};
 use crate::admin::problem::Problem;
+use crate::config::given::Settings;
 use crate::config::{Authenticator, Listener};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
@@ -35,9 +37,11 @@ pub struct AuthenticatorView {
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAuthenticator {
-    /// `false`: it is not asked, but its settings stay. Absent: as it was, and on at first.
+    /// `false`: it is not asked, but its settings stay. Absent: as it was, and on at first. `on` means the same.
+    #[serde(alias = "on")]
     pub enabled: Option<bool>,
-    /// The keys of `[jwt]` or `[http_auth]`, all that are not to have their default value. Absent: as they were.
+    /// The keys of `[jwt]` or `[http_auth]`. PUT replaces all of them. PATCH keeps the others, and null removes one.
+    /// A header sent as `name: ...` keeps its value. Absent: as they were.
     pub settings: Option<BTreeMap<String, Value>>,
 }
 
@@ -57,6 +61,17 @@ pub struct NewChain {
     /// In the order in which they are asked; none: all that there are, in the usual order.
     pub authenticators: Vec<String>,
 }
+
+/// A listener's authenticator chain as it was set.
+#[derive(Serialize, utoipa::ToSchema)]
+struct ChainView {
+    /// In evaluation order, including those that are disabled. Empty: all, in the default order.
+    authenticators: Vec<String>,
+    revision: u64,
+}
+
+/// The keys of `[jwt]` that each add trusted keys.
+const KEY_SOURCES: [&str; 4] = ["secret_file", "key_file", "jwks_file", "jwks_url"];
 
 fn view(
     admin: &Admin,
@@ -95,7 +110,11 @@ fn view(
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(chain)).routes(routes!(list)).routes(routes!(write, delete))
+    Routes::new().routes(routes!(read_chain, chain)).routes(routes!(list)).routes(routes!(
+        write,
+        patch_authenticator,
+        delete
+    ))
 }
 
 /// Lists the authenticators, whether each is configured, and which listeners use it.
@@ -141,25 +160,67 @@ pub async fn write(
     Names(name): Names<String>,
     Body(new): Body<NewAuthenticator>,
 ) -> Result<Response, Problem> {
+    update(caller, name, new, false).await
+}
+
+/// Changes some settings of `jwt` or `http` and keeps the others. It is otherwise the same as PUT.
+#[utoipa::path(patch, path = "/api/v1/authenticators/{name}", tag = "authenticators", request_body = NewAuthenticator,
+    params(("name" = String, Path, description = "`jwt` or `http`")),
+    responses((status = 200, body = SetAuthenticator), (status = "4XX", body = Problem)))]
+async fn patch_authenticator(
+    caller: Caller,
+    Names(name): Names<String>,
+    Body(new): Body<NewAuthenticator>,
+) -> Result<Response, Problem> {
+    update(caller, name, new, true).await
+}
+
+/// The settings after a change, and warnings about the stored keys that it omits.
+fn changed(stored: &Settings, sent: Option<Settings>, merge: bool) -> (Settings, Vec<String>) {
+    let Some(mut sent) = sent else { return (stored.clone(), Vec::new()) };
+    let omitted = Vec::from_iter(stored.iter().filter(|(key, _)| !sent.contains_key(*key)));
+    if !merge {
+        return (sent, omitted.into_iter().map(|(key, _)| removed_by_put(key)).collect());
+    }
+    sent.retain(|_, value| !value.is_null());
+    let is_source = |key: &str, value: &Value| KEY_SOURCES.contains(&key) && value != "";
+    let adds_source = sent.iter().any(|(key, value)| is_source(key, value) && !stored.contains_key(key));
+    let still_trusted = omitted.iter().filter(|(key, value)| adds_source && is_source(key, value));
+    let warnings =
+        still_trusted.map(|(key, _)| format!("{key} is still set, so its keys remain trusted")).collect();
+    sent.extend(omitted.into_iter().map(|(key, value)| (key.clone(), value.clone())));
+    (sent, warnings)
+}
+
+async fn update(
+    caller: Caller,
+    name: String,
+    new: NewAuthenticator,
+    merge: bool,
+) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
     let admin = Arc::clone(&caller.admin);
-    let (about, object) = admin
+    let (about, object, mut warnings) = admin
         .change(|admin| async move {
             let authenticator = settable(&admin, &name)?;
             let kept = admin.state().get::<AuthenticatorObject>(&[&name]).cloned().map(|kept| kept.value);
             let enabled = new.enabled.or(kept.as_ref().map(|k| k.enabled)).unwrap_or(true);
-            let settings = new.settings.or(kept.map(|k| k.settings)).unwrap_or_default();
-            let object = AuthenticatorObject { name, enabled, settings };
+            let stored = kept.map(|k| k.settings).unwrap_or_default();
+            let (settings, warnings) = changed(&stored, new.settings, merge);
+            let mut object = AuthenticatorObject { name, enabled, settings };
+            object.restore_headers(&stored)?;
             let wanted = object.clone();
             let prepared = tokio::task::spawn_blocking(move || wanted.prepare()).await;
             let prepared = prepared.map_err(|_| Problem::slow())??;
             caller.keep(&admin, object.clone()).await?;
             admin.use_authenticator(prepared);
-            Ok((view(&admin, authenticator, &all(&admin)), object))
+            Ok((view(&admin, authenticator, &all(&admin)), object, warnings))
         })
         .await?;
-    let warnings = if object.enabled { object.unreachable().await.into_iter().collect() } else { Vec::new() };
+    if object.enabled {
+        warnings.extend(object.unreachable().await);
+    }
     Ok(answer_of(200, about.revision, &SetAuthenticator { warnings, about }))
 }
 
@@ -173,6 +234,29 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     let of = name.clone();
     let may = move |admin: &Admin, _: Option<&AuthenticatorObject>| settable(admin, &of).map(|_| ());
     caller.remove("setting of this authenticator", &[&name], may).await
+}
+
+/// Returns a listener's authenticator chain in the form that PUT takes. The listener itself shows only the active ones.
+#[utoipa::path(get, path = "/api/v1/listeners/{name}/authenticators", tag = "authenticators",
+    params(("name" = String, Path, description = "Name of the listener")),
+    responses((status = 200, body = ChainView), (status = "4XX", body = Problem)))]
+async fn read_chain(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
+    caller.is_global()?;
+    let (config, state) = (caller.admin.control.config(), caller.admin.state());
+    let (authenticators, revision) = match config.listeners.iter().find(|listener| listener.name == name) {
+        Some(listener) if !listener.automatic => {
+            (listener.authenticators.iter().map(|one| one.as_str().to_owned()).collect(), 0)
+        }
+        Some(_) => {
+            let stored = state.get::<ChainObject>(&[&name]);
+            stored.map(|stored| (stored.value.authenticators.clone(), stored.revision)).unwrap_or_default()
+        }
+        None => {
+            let stored = state.get::<DoorObject>(&[&name]).ok_or_else(|| Problem::missing("listener"))?;
+            (stored.value.authenticators.clone(), stored.revision)
+        }
+    };
+    Ok(answer_of(200, revision, &ChainView { authenticators, revision }))
 }
 
 /// Sets a listener's authenticator chain, in evaluation order. It applies to new connections.

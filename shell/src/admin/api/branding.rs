@@ -1,7 +1,7 @@
 //! The console's name, logo and colour.
 
 use super::Routes;
-use super::wire::{AdminHandle, Body, Caller, admin_of, answer, answer_of, check_label};
+use super::wire::{AdminHandle, Body, Caller, admin_of, answer, answer_of, check_label, present};
 use crate::model::operators::BrandingObject;
 use crate::model::problem::Problem;
 use axum::extract::State;
@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa_axum::routes;
 
 const MAX_LOGO: usize = 128 << 10;
@@ -25,8 +25,23 @@ struct ConsoleSettings {
     accounts: bool,
 }
 
+/// An omitted field stays, and null restores its default.
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct BrandingChange {
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<String>)]
+    name: Option<Option<String>>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<String>)]
+    logo: Option<Option<String>>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<String>)]
+    color: Option<Option<String>>,
+}
+
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(console_settings)).routes(routes!(set_branding))
+    Routes::new().routes(routes!(console_settings)).routes(routes!(set_branding, patch_branding))
 }
 
 /// Returns what the login page needs. It requires no token.
@@ -62,7 +77,31 @@ fn is_logo(url: &str) -> bool {
 #[utoipa::path(put, path = "/api/v1/branding", tag = "console", request_body = BrandingObject,
     responses((status = 200, body = BrandingObject), (status = "4XX", body = Problem)))]
 async fn set_branding(caller: Caller, Body(branding): Body<BrandingObject>) -> Result<Response, Problem> {
+    let BrandingObject { name, logo, color } = branding;
+    patch_branding(caller, Body(BrandingChange { name: Some(name), logo: Some(logo), color: Some(color) }))
+        .await
+}
+
+/// Changes the console's name, logo or colour, and keeps the others.
+#[utoipa::path(patch, path = "/api/v1/branding", tag = "console", request_body = BrandingChange,
+    responses((status = 200, body = BrandingObject), (status = "4XX", body = Problem)))]
+async fn patch_branding(caller: Caller, Body(change): Body<BrandingChange>) -> Result<Response, Problem> {
     caller.is_global()?;
+    let admin = caller.admin.clone();
+    let store = admin.change(|admin| async move {
+        let old = admin.state().get::<BrandingObject>(&[]).map(|kept| kept.value.clone()).unwrap_or_default();
+        let branding = BrandingObject {
+            name: change.name.unwrap_or(old.name),
+            logo: change.logo.unwrap_or(old.logo),
+            color: change.color.unwrap_or(old.color),
+        };
+        check(&branding)?;
+        Ok(answer_of(200, caller.keep(&admin, branding.clone()).await?, &branding))
+    });
+    store.await
+}
+
+fn check(branding: &BrandingObject) -> Result<(), Problem> {
     branding
         .name
         .as_ref()
@@ -83,5 +122,5 @@ async fn set_branding(caller: Caller, Body(branding): Body<BrandingObject>) -> R
     if !branding.color.as_deref().is_none_or(is_color) {
         return Err(Problem::invalid("invalid colour", "write it as #rrggbb").at("color"));
     }
-    caller.admin.clone().change(|admin| async move { Ok(answer_of(200, caller.keep(&admin, branding.clone()).await?, &branding)) }).await
+    Ok(())
 }

@@ -7,6 +7,11 @@ use crate::admin::state::Kind;
 use axum::response::Response;
 use std::sync::Arc;
 
+/// The warning for a stored setting that a PUT omitted.
+pub(super) fn removed_by_put(key: &str) -> String {
+    format!("{key} was removed because PUT replaces all settings; use PATCH to change only some")
+}
+
 impl Caller {
     /// Writes down in the audit what is done that is no change of an object.
     ///

@@ -1,13 +1,14 @@
 //! A tenant's connectors: MQTT bridges, webhooks, Kafka and NATS.
 
+use super::change::removed_by_put;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
 use super::{Routes, nodes};
-use crate::admin::connectors::{ConnectorObject, client_id, discard_session};
+use crate::admin::connectors::{ActivationError, ConnectorObject, activate, client_id, discard_session};
 use crate::admin::{Admin, drops};
 use crate::config::connector::{ConnectorKeys, ConnectorType, HIDDEN, is_secret, is_valid_name};
 use crate::config::given::Settings;
 use crate::config::kind::Value as Setting;
-use crate::config::{ConfigError, ConfigErrors};
+use crate::config::{Config, ConfigError, ConfigErrors};
 use crate::connector::{Snapshot, State, Target};
 use crate::model::problem::Problem;
 use axum::Extension;
@@ -16,7 +17,7 @@ use mast_core::ask::{Answer, Ask};
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -54,6 +55,9 @@ struct ConnectorView {
     last_error: Option<String>,
     /// In milliseconds since the epoch.
     last_error_at: Option<u64>,
+    /// In the response to PUT: the stored keys that were removed because the request omitted them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -134,6 +138,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         dropped: status.counts.dropped,
         last_error,
         last_error_at,
+        warnings: Vec::new(),
     }
 }
 
@@ -258,17 +263,22 @@ fn invalid_settings(errors: &ConfigErrors, tenant: &str, name: &str) -> Problem 
 }
 
 /// The settings after a change. With `merge`, keys that it omits stay.
-fn changed(former: &Settings, change: Settings, merge: bool) -> Settings {
+fn changed(former: &Settings, change: Settings, merge: bool) -> Result<Settings, Problem> {
     let mut settings = former.clone();
     settings.retain(|key, _| merge || is_secret(key));
     for (key, value) in change {
         match value {
             Value::Null => drop(settings.remove(&key)),
-            value if is_secret(&key) && (value == HIDDEN || value == json!([HIDDEN])) => {}
+            value if is_secret(&key) && (value == HIDDEN || value == json!([HIDDEN])) => {
+                if !former.contains_key(&key) {
+                    let what = format!("{HIDDEN} stands for a stored secret, but {key} has no stored value");
+                    return Err(invalid_key(&key, what, "send the secret itself, or leave the key out"));
+                }
+            }
             value => drop(settings.insert(key, value)),
         }
     }
-    settings
+    Ok(settings)
 }
 
 /// Checks the change and returns the object to store.
@@ -306,7 +316,7 @@ fn prepare(
         .map(|(key, _)| key.clone())
         .collect();
     let settings =
-        changed(former.as_ref().map_or(&Settings::new(), |former| &former.settings), change, merge);
+        changed(former.as_ref().map_or(&Settings::new(), |former| &former.settings), change, merge)?;
     if json!(settings).to_string().len() > MAX_SETTINGS_BYTES {
         return Err(Problem::invalid("the settings exceed 128 KiB", "use fewer routes or certificates"));
     }
@@ -372,18 +382,94 @@ async fn write(
             })?;
         }
     }
+    let sent: BTreeSet<String> = change.keys().cloned().collect();
     let (admin, names) = (Arc::clone(&caller.admin), (tenant.clone(), name.clone()));
     let stored = admin.change(|admin| async move {
         caller.tenant(&names.0)?;
-        caller.keep(&admin, prepare(&caller, names, change, merge)?).await.map(|_| caller)
+        let former =
+            admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|kept| kept.value.clone());
+        let object = prepare(&caller, names, change, merge)?;
+        let revision = caller.keep(&admin, object.clone()).await?;
+        Ok((caller, Replaced { former, object, revision }))
     });
-    let caller = stored.await?;
-    admin.connectors.ready(|(of, own)| *of == tenant && *own == name).await;
-    let view = one(&caller, &tenant, &name, false).await?;
+    let (caller, replaced) = stored.await?;
+    let removed = replaced.former.iter().flat_map(|former| former.settings.keys());
+    let removed = removed.filter(|key| !replaced.object.settings.contains_key(*key) && !sent.contains(*key));
+    let warnings = Vec::from_iter(removed.map(|key| removed_by_put(key)));
+    replaced.activate_or_undo(&caller).await?;
+    let view = ConnectorView { warnings, ..one(&caller, &tenant, &name, false).await? };
     Ok(answer_of(200, view.revision, &view))
 }
 
-/// Creates or replaces a connector. A new one keeps every message that is published after the response.
+/// A stored change of a connector.
+struct Replaced {
+    former: Option<ConnectorObject>,
+    object: ConnectorObject,
+    revision: u64,
+}
+
+impl Replaced {
+    /// Whether the change leaves the connector disabled and needs no further subscription.
+    fn is_pause(&self, config: &Config) -> bool {
+        let connector = |object: &ConnectorObject| Some(object.target(config).ok()?.connector);
+        self.former.as_ref().and_then(connector).zip(connector(&self.object)).is_some_and(|(old, new)| {
+            !new.keys.enabled && old.routes == new.routes && old.events == new.events
+        })
+    }
+
+    async fn activate_or_undo(self, caller: &Caller) -> Result<(), Problem> {
+        let (admin, name) = (&caller.admin, (self.object.tenant.clone(), self.object.name.clone()));
+        match activate(admin, &name, self.revision).await {
+            Ok(()) => Ok(()),
+            // It must be possible to disable a connector that cannot start.
+            Err(_) if self.is_pause(&admin.control.config()) => Ok(()),
+            Err(error @ ActivationError::TimedOut) => Err(Problem::new(
+                503,
+                "slow",
+                format!("the connector is stored, but {error}"),
+                "check its state, and repeat the request before you rely on it",
+            )),
+            Err(ActivationError::Refused { error, new_session }) => {
+                let what = match self.undo(caller, new_session).await {
+                    Ok(()) => format!("change not applied: {error}"),
+                    Err(problem) => format!("{error}; undoing the change failed: {}", problem.what),
+                };
+                let hint = "check the node rules, and the tenant's limits on sessions and subscriptions";
+                Err(Problem::new(409, "not_started", what, hint))
+            }
+        }
+    }
+
+    async fn undo(self, caller: &Caller, new_session: bool) -> Result<(), Problem> {
+        let (Replaced { former, object, revision }, who) = (self, caller.who.clone());
+        let tenant = caller.tenant(&object.tenant)?;
+        let undo = |admin: Arc<Admin>| async move {
+            let names = [&*object.tenant, &*object.name];
+            let current = admin.state().get::<ConnectorObject>(&names).map(|kept| kept.revision);
+            if current != Some(revision) {
+                return Err(Problem::overtaken());
+            }
+            let (mut batch, discard) = (admin.batch(&who), former.is_none() && new_session);
+            match former {
+                Some(former) => batch.put(&admin.state(), former)?,
+                None => batch.delete(&object),
+            }
+            admin.commit(batch).await?;
+            if discard { discard_backlog(&admin, tenant, &object.name).await } else { Ok(()) }
+        };
+        caller.admin.change(undo).await
+    }
+}
+
+async fn discard_backlog(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Problem> {
+    discard_session(admin, tenant, name).await.map_err(|error| {
+        let what = format!("the connector was deleted, but its backlog was not: {error}");
+        Problem::new(503, "backlog_left", what, format!("delete the session {}", client_id(name)))
+    })
+}
+
+/// Creates or replaces a connector. It gets every matching message that is published after the response. If it cannot
+/// subscribe, the request fails and changes nothing.
 #[utoipa::path(put, path = "/api/v1/tenants/{tenant}/connectors/{name}", tag = "connectors", request_body = ConnectorSettings,
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The connector")),
     responses((status = 200, body = ConnectorView), (status = "4XX", body = Problem)))]
@@ -418,12 +504,7 @@ async fn delete_connector(
     let id = caller.tenant(&tenant)?;
     may_change(&caller, &tenant, &name)?;
     let own = name.clone();
-    let discard = move |admin: Arc<Admin>| async move {
-        discard_session(&admin, id, &own).await.map_err(|error| {
-            let what = format!("the connector was deleted, but its backlog was not: {error}");
-            Problem::new(503, "backlog_left", what, format!("delete the session {}", client_id(&own)))
-        })
-    };
+    let discard = move |admin: Arc<Admin>| async move { discard_backlog(&admin, id, &own).await };
     caller.delete::<ConnectorObject, _>("connector", &[&tenant, &name], |_, _| Ok(()), discard).await
 }
 

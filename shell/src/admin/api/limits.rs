@@ -3,7 +3,7 @@
 use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
-use super::wire::{Body, Caller, Names, Page, answer, answer_of};
+use super::wire::{Body, Caller, Names, Page, answer, answer_of, present};
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use crate::admin::records::LimitObject;
@@ -49,7 +49,7 @@ pub struct Hits {
 }
 
 /// Who set a limit.
-#[derive(Clone, Copy, Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
     /// There is no limit.
@@ -69,6 +69,50 @@ pub struct NewLimit {
     pub value: u64,
     #[serde(default)]
     pub observe: bool,
+}
+
+/// A change of a limit, or a limit as it was read.
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = NewLimit)]
+struct LimitChange {
+    /// Omitted, it stays with PATCH. Null together with `source` stands for no limit.
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<u64>)]
+    value: Option<Option<u64>>,
+    /// Count violations without enforcing the limit. Omitted, it is false with PUT and stays with PATCH.
+    observe: Option<bool>,
+    /// As it was read. Unless it is `api`, a value that equals the default for all tenants stays inherited.
+    source: Option<Source>,
+}
+
+impl LimitChange {
+    /// The tenant's own limit after the change. With `merge`, omitted fields stay.
+    fn apply(
+        &self,
+        own: Option<Limit>,
+        default: Option<Limit>,
+        merge: bool,
+    ) -> Result<Option<Limit>, Problem> {
+        let current = own.or(default).filter(|_| merge);
+        let value = match (self.value, self.source, current) {
+            (Some(Some(value)), ..) => value,
+            (Some(None), Some(Source::None), _) => return Ok(None),
+            (Some(None), Some(_), _) => Limit::NONE,
+            (None, ..) if merge && self.observe.is_none() => return Ok(own),
+            (None, _, Some(current)) => current.value,
+            (Some(None), None, _) | (None, _, None) => {
+                let hint = "send a value, or remove the limit with DELETE";
+                return Err(Problem::new(400, "body", "the limit has no value", hint).at("value"));
+            }
+        };
+        let observe = self.observe.or(current.map(|current| current.observe)).unwrap_or(false);
+        let may_inherit = match self.source {
+            Some(source) => !matches!(source, Source::Api),
+            None => self.value.is_none() && own.is_none(),
+        };
+        Ok(Some(Limit { value, observe }).filter(|limit| !may_inherit || Some(*limit) != default))
+    }
 }
 
 /// What a tenant has of its limits, all shards together.
@@ -105,9 +149,9 @@ fn view(
     let kept = admin.state().get::<LimitObject>(&[tenant, row.name()]).cloned();
     let limit = limits.get(row);
     let source = match (limit, &kept) {
-        (None, _) => Source::None,
-        (Some(_), _) if admin.control.limit_owned_by_file(tenant, row).is_err() => Source::File,
-        (Some(_), Some(_)) => Source::Api,
+        _ if admin.control.limit_owned_by_file(tenant, row).is_err() => Source::File,
+        (_, Some(_)) => Source::Api,
+        (None, None) => Source::None,
         (Some(_), None) => Source::AllTenants,
     };
     // The store keeps the account of the log.
@@ -135,7 +179,7 @@ fn row_of(name: &str) -> Result<Row, Problem> {
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
         .routes(routes!(list).layer(from_fn_with_state(handle.clone(), summed)))
-        .routes(routes!(read, write, delete).layer(from_fn_with_state(handle.clone(), summed)))
+        .routes(routes!(read, put, patch, delete).layer(from_fn_with_state(handle.clone(), summed)))
 }
 
 /// Adds another edge's view of a limit. All edges report the same store.
@@ -210,21 +254,51 @@ pub async fn read(
 
 /// Sets a limit. Only the operator can do this; a tenant cannot set its own limits. A limit below the current
 /// usage removes nothing, but further use is refused.
-#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", request_body = NewLimit,
+#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", operation_id = "write", request_body = LimitChange,
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
     responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
+async fn put(
+    caller: Caller,
+    Names(names): Names<(String, String)>,
+    Body(change): Body<LimitChange>,
+) -> Result<Response, Problem> {
+    update(caller, names, change, false).await
+}
+
+/// Changes a limit's value or its mode, and keeps the other.
+#[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", operation_id = "patch_limit", request_body = LimitChange,
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
+    responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
+async fn patch(
+    caller: Caller,
+    Names(names): Names<(String, String)>,
+    Body(change): Body<LimitChange>,
+) -> Result<Response, Problem> {
+    update(caller, names, change, true).await
+}
+
+/// Stores a limit for a tenant.
 pub async fn write(
     caller: Caller,
-    Names((tenant, name)): Names<(String, String)>,
+    Names(names): Names<(String, String)>,
     Body(new): Body<NewLimit>,
+) -> Result<Response, Problem> {
+    let change = LimitChange { value: Some(Some(new.value)), observe: Some(new.observe), source: None };
+    update(caller, names, change, false).await
+}
+
+async fn update(
+    caller: Caller,
+    (tenant, name): (String, String),
+    change: LimitChange,
+    merge: bool,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     caller.is_global()?;
     caller.may_write()?;
     let row = row_of(&name)?;
     caller.admin.control.limit_owned_by_file(&tenant, row)?;
-    let limit = Limit { value: new.value, observe: new.observe };
-    TenantLimits::default().set(&name, Some(limit)).map_err(|bad| {
+    change.value.flatten().map_or(Ok(()), |value| row.check(value)).map_err(|bad| {
         Problem::invalid(bad.0, "send a value in this range, or delete the limit").at("value")
     })?;
     let view = caller
@@ -232,13 +306,18 @@ pub async fn write(
         .clone()
         .change(|admin| async move {
             let id = caller.tenant(&tenant)?;
-            let object = LimitObject {
-                tenant: tenant.clone(),
-                name: name.clone(),
-                value: new.value,
-                observe: new.observe,
-            };
-            caller.keep(&admin, object).await?;
+            let stored = admin.state().get::<LimitObject>(&[&tenant, &name]).cloned();
+            caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
+            let own = stored.as_ref().map(|own| Limit { value: own.value.value, observe: own.value.observe });
+            let mut batch = admin.batch(&caller.who);
+            match change.apply(own, admin.control.config().tenant_limits.get(row), merge)? {
+                Some(Limit { value, observe }) => {
+                    batch
+                        .put(&admin.state(), LimitObject { tenant: tenant.clone(), name, value, observe })?;
+                }
+                None => stored.iter().for_each(|stored| batch.delete(&stored.value)),
+            }
+            admin.commit(batch).await?;
             one(&admin, &tenant, id, row).await
         })
         .await?;

@@ -10,6 +10,7 @@ mod branding;
 pub mod change;
 mod clients;
 pub mod cluster;
+mod confirm;
 mod connectors;
 pub mod drops;
 pub mod explain;
@@ -37,6 +38,7 @@ mod traces;
 mod user_import;
 pub mod users;
 pub mod wire;
+mod write_back;
 
 use super::problem::Problem;
 use axum::Router;
@@ -116,6 +118,7 @@ pub fn router(handle: AdminHandle) -> Router {
         .method_not_allowed_fallback(|| async {
             Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
         })
+        .layer(axum::middleware::from_fn_with_state(handle.clone(), confirm::on_all_edges))
         .layer(axum::middleware::map_response(|response: Response| async {
             ([("cache-control", "no-store"), ("x-content-type-options", "nosniff")], response)
         }))

@@ -4,7 +4,7 @@
 use super::wire::{Caller, Door, answer, caller, escape, page_size};
 use crate::admin::edge::Edge;
 use crate::admin::problem::Problem;
-use crate::admin::{Admin, ending};
+use crate::admin::{Admin, ending, propagation};
 use crate::cluster::members::{ApiRequest, Member, Part, Question, Reply, Whom, token_of};
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -312,6 +312,10 @@ fn uri_of(path: &str, pairs: &[(String, String)], limit: usize, after: Option<&s
 pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Question) -> Reply {
     match question {
         Question::Status => Reply { status: 200, body: json!(edge.view().await) },
+        Question::Api(asked) if asked.uri == propagation::URI => match admin.upgrade() {
+            Some(admin) => propagation::reply(&admin, asked.body).await,
+            None => reply_of(&Problem::slow()),
+        },
         Question::Api(asked) => serve(router, asked).await,
         Question::EndTenant { name, step } => match admin.upgrade() {
             Some(admin) => ending::cluster::reply(&admin, &name, step).await,

@@ -2,6 +2,7 @@
 
 use super::wire::{AdminHandle, Caller, Page, answer};
 use super::{Routes, nodes};
+use crate::admin::reconcile::Cause;
 use crate::model::problem::Problem;
 use axum::Extension;
 use axum::middleware::from_fn_with_state;
@@ -31,6 +32,11 @@ async fn reload(caller: Caller, forwarded: Option<Extension<nodes::PassedOn>>) -
         caller.note("reload", "configuration".to_owned()).await?;
     }
     let outcome = caller.admin.reload().await.ok_or_else(Problem::slow)?;
+    if outcome.is_ok() {
+        // The reload itself applies bans and connectors in the background.
+        caller.admin.reconcile(Cause::Reload).await?;
+        caller.admin.connectors.ready(|_| true).await;
+    }
     Ok(answer(
         200,
         &Page::whole(vec![Reloaded {

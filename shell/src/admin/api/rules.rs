@@ -31,6 +31,29 @@ pub struct NewRules {
     pub rules: Vec<RuleSpec>,
 }
 
+/// A rule list as the API returns it.
+#[derive(Serialize, utoipa::ToSchema)]
+#[schema(as = RulesView)]
+struct RuleList {
+    rules: Vec<RuleSpec>,
+    /// Changes with every change. 0: no list is stored.
+    revision: u64,
+    /// An empty list is stored. Unlike no list, it denies by default.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    empty: bool,
+}
+
+/// The rules that replace the stored list.
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = NewRules)]
+struct Replacement {
+    rules: Vec<RuleSpec>,
+    /// As it was read. 0 with no rules stands for no list, instead of an empty list that denies by default.
+    revision: Option<u64>,
+}
+
 /// What a client was denied.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct DeniedView {
@@ -49,7 +72,29 @@ pub struct DeniedView {
 fn look(caller: &Caller, of: &str) -> Response {
     let kept = caller.admin.state().get::<RulesObject>(&[of]).cloned();
     let (rules, revision) = kept.map(|kept| (kept.value.rules, kept.revision)).unwrap_or_default();
-    answer_of(200, revision, &RulesView { rules, revision })
+    respond(RulesView { rules, revision })
+}
+
+fn respond(RulesView { rules, revision }: RulesView) -> Response {
+    answer_of(200, revision, &RuleList { empty: rules.is_empty() && revision > 0, rules, revision })
+}
+
+async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response, Problem> {
+    if !new.rules.is_empty() || new.revision != Some(0) {
+        return replace(caller, of, new.rules).await;
+    }
+    caller.may_write()?;
+    let admin = caller.admin.clone();
+    let clear = admin.change(|admin| async move {
+        admin.control.rules_owned_by_file(&of, caller.reader())?;
+        let stored = admin.state().get::<RulesObject>(&[&of]).cloned();
+        caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
+        let mut batch = admin.batch(&caller.who);
+        stored.iter().for_each(|stored| batch.delete(&stored.value));
+        admin.commit(batch).await
+    });
+    clear.await?;
+    Ok(respond(RulesView { rules: Vec::new(), revision: 0 }))
 }
 
 async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Response, Problem> {
@@ -67,7 +112,7 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
             Ok(RulesView { rules, revision })
         })
         .await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(respond(view))
 }
 
 async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {
@@ -78,22 +123,28 @@ async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
-        .routes(routes!(read_node, write_node, delete_node))
-        .routes(routes!(read, write, delete))
+        .routes(routes!(read_node, put_node, delete_node))
+        .routes(routes!(read, put, delete))
         .routes(routes!(denied).layer(from_fn_with_state(handle.clone(), nodes::listed)))
 }
 
 /// Returns the node rules.
 #[utoipa::path(get, path = "/api/v1/rules", tag = "rules",
-    responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
 pub async fn read_node(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
     Ok(look(&caller, NODE))
 }
 
 /// Replaces the node rules. They are active once the request returns.
-#[utoipa::path(put, path = "/api/v1/rules", tag = "rules", request_body = NewRules,
-    responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
+#[utoipa::path(put, path = "/api/v1/rules", tag = "rules", operation_id = "write_node", request_body = Replacement,
+    responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
+async fn put_node(caller: Caller, Body(new): Body<Replacement>) -> Result<Response, Problem> {
+    caller.is_global()?;
+    apply(caller, NODE.to_owned(), new).await
+}
+
+/// Stores these node rules, even if there are none.
 pub async fn write_node(caller: Caller, Body(new): Body<NewRules>) -> Result<Response, Problem> {
     caller.is_global()?;
     replace(caller, NODE.to_owned(), new.rules).await
@@ -110,16 +161,26 @@ pub async fn delete_node(caller: Caller) -> Result<Response, Problem> {
 /// Returns a tenant's rules.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/rules", tag = "rules",
     params(("tenant" = String, Path, description = "The tenant")),
-    responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     Ok(look(&caller, &tenant))
 }
 
 /// Replaces a tenant's rules. They are active once the request returns; an empty list denies everything.
-#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/rules", tag = "rules", request_body = NewRules,
+#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/rules", tag = "rules", operation_id = "write", request_body = Replacement,
     params(("tenant" = String, Path, description = "The tenant")),
-    responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
+async fn put(
+    caller: Caller,
+    Names(tenant): Names<String>,
+    Body(new): Body<Replacement>,
+) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
+    apply(caller, tenant, new).await
+}
+
+/// Stores these rules for a tenant, even if there are none.
 pub async fn write(
     caller: Caller,
     Names(tenant): Names<String>,

@@ -201,6 +201,18 @@ pub(super) async fn hash_of(
     }
 }
 
+fn is_scram(hash: &str) -> bool {
+    matches!(StoredHash::parse(hash), Ok(StoredHash::Scram(_)))
+}
+
+async fn scram_verifier(password: Zeroizing<String>) -> Result<String, Problem> {
+    let created = tokio::task::spawn_blocking(move || StoredHash::create_scram(password.as_bytes())).await;
+    created.map_err(|_| Problem::slow())?.map(|verifier| verifier.to_string()).map_err(|error| {
+        let what = format!("cannot create a SCRAM verifier: {error}");
+        Problem::invalid(what, "choose another password, or send a hash").at("password")
+    })
+}
+
 fn check_groups(groups: &[String]) -> Result<(), Problem> {
     if groups.len() > 32 {
         return Err(Problem::invalid("a user can be in at most 32 groups", "remove some").at("groups"));
@@ -333,8 +345,13 @@ pub async fn change(
             let kept = kept.ok_or_else(|| Problem::missing("user"))?;
             caller.check_match(kept.revision)?;
             let mut user = kept.value;
+            let scram_password = change.password.clone().filter(|_| is_scram(&user.hash));
             if let Some(hash) = hash_of(change.password, change.hash).await? {
                 user.hash = hash;
+            }
+            // Any other hash would end the user's SCRAM logins.
+            if let Some(password) = scram_password {
+                user.hash = scram_verifier(Zeroizing::new(password)).await?;
             }
             if let Some(pattern) = change.client_id {
                 user.client_id = Some(pattern).filter(|pattern| !pattern.is_empty());

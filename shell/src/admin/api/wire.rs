@@ -2,6 +2,7 @@
 
 use super::access;
 use super::nodes::PassedOn;
+use super::write_back::WriteBack;
 use crate::admin::identity::{Principal, credential_of};
 use crate::admin::problem::Problem;
 use crate::admin::{Admin, tokens};
@@ -212,6 +213,7 @@ impl<T: DeserializeOwned> FromRequest<Door> for Body<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, door: &Door) -> Result<Body<T>, Problem> {
+        let write_back = WriteBack::of(&request);
         let bytes =
             Bytes::from_request(request, door).await.map_err(|rejection| match rejection.status() {
                 StatusCode::PAYLOAD_TOO_LARGE => Problem::new(
@@ -224,15 +226,25 @@ impl<T: DeserializeOwned> FromRequest<Door> for Body<T> {
             })?;
         let text: &[u8] = if bytes.is_empty() { b"null" } else { &bytes };
         let text = text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text);
-        serde_json::from_slice(text).map(Body).map_err(|error| {
-            Problem::new(
-                400,
-                "body",
-                format!("invalid request body: {error}"),
-                "send JSON as /api/v1/openapi.json describes it",
-            )
-        })
+        let writable = write_back.map(|write_back| write_back.writable(text)).transpose()?.flatten();
+        writable.map_or_else(|| serde_json::from_slice(text), serde_json::from_value).map(Body).map_err(
+            |error| {
+                Problem::new(
+                    400,
+                    "body",
+                    format!("invalid request body: {error}"),
+                    "send JSON as /api/v1/openapi.json describes it",
+                )
+            },
+        )
     }
+}
+
+/// For `deserialize_with`: distinguishes null, `Some(None)`, from an omitted field.
+pub(super) fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(input).map(Some)
 }
 
 /// The query. Unknown parameters are refused by its type.

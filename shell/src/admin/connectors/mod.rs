@@ -1,9 +1,11 @@
 //! The connectors of the configuration file and of the API, and their stored form.
 
+mod activation;
 mod metrics;
 mod owner;
 mod task;
 
+pub(super) use activation::{ActivationError, Start, activate};
 pub(crate) use owner::{Connectors, supervise};
 pub(super) use task::{client_id, discard_session};
 

@@ -3,7 +3,7 @@
 //! In a cluster, the edge that holds a connector's session owns it, and a session takeover settles competing claims. The
 //! owner announces its connectors every second. Another edge claims one after it has not heard of it for a while.
 
-use super::{Name, task};
+use super::{Name, Start, task};
 use crate::admin::Admin;
 use crate::cluster::members::{Question, Whom};
 use crate::connector::{Snapshot, Status, Target};
@@ -33,7 +33,7 @@ struct Entry {
 struct Running {
     /// Returns whether another edge took the connector over.
     task: JoinHandle<bool>,
-    ready: watch::Receiver<bool>,
+    start: watch::Receiver<Start>,
 }
 
 impl Drop for Running {
@@ -111,15 +111,31 @@ impl Connectors {
     /// Waits until the chosen connectors that run here have subscribed or failed.
     pub async fn ready(&self, chosen: impl Fn(&Name) -> bool) {
         let running = |(name, entry): (&Name, &Entry)| {
-            Some(entry.running.as_ref().filter(|_| chosen(name))?.ready.clone())
+            Some(entry.running.as_ref().filter(|_| chosen(name))?.start.clone())
         };
         let waiting: Vec<_> = lock(&self.entries).iter().filter_map(running).collect();
         let all = async {
-            for mut ready in waiting {
-                drop(ready.wait_for(|ready| *ready).await);
+            for mut start in waiting {
+                drop(start.wait_for(|start| *start != Start::Pending).await);
             }
         };
         tokio::time::timeout(READY_TIMEOUT, all).await.unwrap_or_default();
+    }
+
+    /// How far the connector's current attempt to start has come on this node.
+    pub fn start_of(&self, name: &Name) -> Start {
+        let entries = lock(&self.entries);
+        let running = entries.get(name).and_then(|entry| entry.running.as_ref());
+        running.map_or(Start::Standby, |running| running.start.borrow().clone())
+    }
+
+    /// Starts the connector on this node now, even if another edge has its session.
+    pub(super) fn restart(&self, admin: &Arc<Admin>, name: &Name) {
+        if let Some(entry) = lock(&self.entries).get_mut(name) {
+            entry.stop();
+            entry.claim_at = Instant::now();
+        }
+        self.claim(admin);
     }
 
     fn claim(&self, admin: &Arc<Admin>) {
@@ -139,9 +155,9 @@ impl Connectors {
                 entry.stop();
                 entry.defer(&node);
             } else if entry.running.is_none() && entry.claim_at <= Instant::now() {
-                let (report, ready) = watch::channel(false);
+                let (report, start) = watch::channel(Start::Pending);
                 entry.running = task::spawn(admin, &entry.target, &entry.status, report)
-                    .map(|task| Running { task, ready });
+                    .map(|task| Running { task, start });
             }
         }
     }

@@ -1,5 +1,6 @@
 //! The life of one connector on this node: resume its session, update its subscriptions, and deliver.
 
+use super::Start;
 use crate::accept::local::{self, LocalClient};
 use crate::admin::Admin;
 use crate::config::connector::{Connector, ConnectorType};
@@ -37,7 +38,7 @@ pub(super) fn spawn(
     admin: &Arc<Admin>,
     target: &Arc<Target>,
     status: &Arc<Status>,
-    ready: watch::Sender<bool>,
+    start: watch::Sender<Start>,
 ) -> Option<JoinHandle<bool>> {
     let tenant = admin.control.tenant(&target.connector.tenant)?;
     let runtime = connector::runtime()
@@ -45,14 +46,20 @@ pub(super) fn spawn(
         .ok()?;
     let (admin, target, status) = (Arc::clone(admin), Arc::clone(target), Arc::clone(status));
     Some(runtime.spawn(async move {
-        let error = run(&admin, tenant, &target, &status, ready).await;
+        let mut new_session = false;
+        let error = run(&admin, tenant, &target, &status, &start, &mut new_session).await;
         let moved = [Reason::SESSION_TAKEN_OVER, Reason::USE_ANOTHER_SERVER, Reason::SERVER_MOVED, Reason::SERVER_SHUTTING_DOWN];
         let taken_over = matches!(&error, LinkError::Session(SessionError::Closed(reason)) if moved.contains(reason));
         let text = error.to_string();
         if !taken_over && status.snapshot().last_error.is_none_or(|(last, _)| last != text) {
             tracing::warn!(tenant = target.connector.tenant, connector = target.connector.name, %error, "connector interrupted; restarting it");
         }
-        status.stop((!taken_over).then(|| (text, admin.now())));
+        status.stop((!taken_over).then(|| (text.clone(), admin.now())));
+        if taken_over {
+            start.send_replace(Start::Standby);
+        } else if *start.borrow() == Start::Pending {
+            start.send_replace(Start::Failed { error: text, new_session });
+        }
         tokio::time::sleep(RESTART_PAUSE).await;
         taken_over
     }))
@@ -63,7 +70,8 @@ async fn run(
     tenant: TenantId,
     target: &Arc<Target>,
     status: &Arc<Status>,
-    ready: watch::Sender<bool>,
+    start: &watch::Sender<Start>,
+    new_session: &mut bool,
 ) -> LinkError {
     let Connector { name, keys, routes, events, kind, .. } = &target.connector;
     let (client, acceptor) = (client_id(name), admin.control.acceptor());
@@ -83,12 +91,13 @@ async fn run(
         else {
             return LinkError::Io(io::Error::other("its subscriptions cannot be read"));
         };
+        *new_session = subscriptions.is_empty();
         let existing = Vec::from_iter(subscriptions.iter().map(|subscription| &*subscription.filter));
         let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
         link.update(|session| session.subscribe(&wanted, &existing, *kind == ConnectorType::Mqtt));
         let report = async {
             link.wait(|session| session.is_ready().then_some(())).await;
-            ready.send_replace(true);
+            start.send_replace(Start::Subscribed);
         };
         match tokio::join!(report, connector::deliver(&link, target)).1 {}
     };
