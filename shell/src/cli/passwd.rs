@@ -54,7 +54,11 @@ pub fn run(args: PasswdArgs) -> Result<(), Failure> {
         if password.is_empty() {
             return Err(Failure::new("the password is empty"));
         }
-        let create = if args.scram { StoredHash::create_scram } else { StoredHash::create };
+        // Any other hash would end the user's SCRAM logins.
+        let has_verifier = crate::auth::password_file::PasswordFile::parse(&text).is_ok_and(|file| {
+            file.find(&args.user).is_some_and(|hash| matches!(**hash, StoredHash::Scram(_)))
+        });
+        let create = if args.scram || has_verifier { StoredHash::create_scram } else { StoredHash::create };
         let hash = create(&password).map_err(|e| Failure::new(e.to_string()))?;
         edit(&text, &Edit::Set { user: &args.user, hash: &hash }, &args.file)?
     };

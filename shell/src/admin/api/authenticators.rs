@@ -1,8 +1,8 @@
 //! Authenticators: who says who a client is, and in which order listeners ask them.
 
 use super::Routes;
-use super::listeners::{ListenerDetails, ListenerView, all, details};
 use super::change::removed_by_put;
+use super::listeners::{ListenerDetails, ListenerView, all, details};
 use super::wire::{Body, Caller, Names, Page, answer, answer_of};
 use crate::admin::Admin;
 use crate::admin::authenticators::{AuthenticatorObject, ChainObject};

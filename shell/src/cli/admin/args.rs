@@ -121,7 +121,7 @@ pub enum UserCommand {
         #[command(flatten)]
         fields: UserFields,
     },
-    /// Update a user.
+    /// Update a user. Fields and attributes that are not named stay as they are.
     Set {
         /// User name.
         name: String,
@@ -130,6 +130,12 @@ pub enum UserCommand {
         /// Read a new password from the standard input.
         #[arg(long)]
         password: bool,
+        /// Remove an attribute; may be repeated.
+        #[arg(long, value_name = "NAME")]
+        remove_attribute: Vec<String>,
+        /// Remove all attributes that --attribute does not name.
+        #[arg(long, conflicts_with = "remove_attribute")]
+        replace_attributes: bool,
     },
     /// Allow a user to log in again.
     Enable {

@@ -23,9 +23,15 @@ enum AuthenticatorCommand {
     Set {
         /// Authenticator name.
         name: String,
-        /// Settings, as KEY=VALUE with the keys of [jwt] and [http_auth]; all others get their default values.
-        #[arg(required = true, value_name = "KEY=VALUE")]
+        /// Settings, as KEY=VALUE with the keys of [jwt] and [http_auth]. The others stay as they are.
+        #[arg(required_unless_present = "unset", value_name = "KEY=VALUE")]
         settings: Vec<String>,
+        /// Restore a key's default; may be repeated.
+        #[arg(long, value_name = "KEY")]
+        unset: Vec<String>,
+        /// Restore the defaults of all other keys.
+        #[arg(long, conflicts_with = "unset")]
+        replace: bool,
     },
     /// Re-enable an authenticator.
     On {
@@ -65,14 +71,18 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
             let items = all["items"].as_array().map_or(&[][..], Vec::as_slice);
             print(show::table(items, &["name", "on", "owner", "listeners"]).as_bytes())
         }
-        AuthenticatorCommand::Set { name, settings } => {
-            let mut values = Map::new();
+        AuthenticatorCommand::Set { name, settings, unset, replace } => {
+            let mut values = Map::from_iter(unset.into_iter().map(|key| (key, Value::Null)));
             for text in &settings {
                 let (key, value) =
                     text.split_once('=').ok_or_else(|| Failure::usage(format!("{text}: write KEY=VALUE")))?;
                 values.insert(key.to_owned(), json!(value));
             }
-            job.send("PUT", &at(&name), Some(&json!({ "settings": Value::Object(values) })))
+            job.send(
+                if replace { "PUT" } else { "PATCH" },
+                &at(&name),
+                Some(&json!({ "settings": Value::Object(values) })),
+            )
         }
         AuthenticatorCommand::On { name } => turn(&name, true),
         AuthenticatorCommand::Off { name } => turn(&name, false),

@@ -105,7 +105,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         }
         ConnectorCommand::Show(Named { name }) => job.get(&at(&name)),
         ConnectorCommand::Create(WithSettings { name, settings }) => {
-            if job.client.send("GET", &at(&name), None).is_ok() {
+            if job.client.has(&at(&name))? {
                 return Err(Failure::new(format!(
                     "the connector {name} already exists; change it with `mast connector set`"
                 )));

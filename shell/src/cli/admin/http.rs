@@ -5,7 +5,7 @@ use crate::auth::http::client::HttpClient;
 use crate::cli::Failure;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, IF_MATCH};
 use serde_json::Value;
 use std::io;
 use std::time::Duration;
@@ -25,6 +25,8 @@ const OVERTAKEN_PAUSES_MS: [u64; 4] = [20, 50, 100, 200];
 pub struct Client {
     pub address: String,
     pub token: String,
+    /// Sent as `If-Match`.
+    pub revision: Option<u64>,
 }
 
 impl Client {
@@ -140,12 +142,13 @@ impl Client {
         let scheme = if self.address.contains("://") { "" } else { "http://" };
         let url = format!("{scheme}{}{path}", self.address.trim_end_matches('/').trim_end_matches("/api/v1"));
         let ca_file = std::env::var_os("MAST_ADMIN_CA").map(std::path::PathBuf::from);
-        let request = hyper::Request::builder()
+        let mut request = hyper::Request::builder()
             .method(method)
             .uri(&url)
             .header(AUTHORIZATION, format!("Bearer {}", self.token))
             .header(CONTENT_TYPE, "application/json")
-            .body(body.into())?;
+            .body(Full::from(body))?;
+        request.headers_mut().extend(self.revision.map(|revision| (IF_MATCH, HeaderValue::from(revision))));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok((runtime, HttpClient::new(&url, ca_file.as_deref(), PATIENCE, LARGEST)?, request))
     }

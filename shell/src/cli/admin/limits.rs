@@ -26,15 +26,19 @@ enum LimitCommand {
         #[arg(long)]
         all: bool,
     },
-    /// Set a limit.
+    /// Set a limit. An observed limit stays observed if its value changes; repeating its value enforces it.
     Set {
         /// Limit name, as shown by `mast limit list --all`.
         name: String,
         /// Value, such as 100, 64KiB or true; `none` exempts the tenant from the default limit.
-        value: String,
+        #[arg(required_unless_present_any = ["observe", "enforce"])]
+        value: Option<String>,
         /// Count violations without enforcing the limit.
         #[arg(long)]
         observe: bool,
+        /// Enforce a limit that was only observed.
+        #[arg(long, conflicts_with = "observe")]
+        enforce: bool,
     },
     /// Remove a limit, so that the default for all tenants applies again.
     Remove {
@@ -63,9 +67,20 @@ pub fn limit(args: LimitArgs) -> Result<(), Failure> {
                 ["name", "used", "value", "unit", "observe", "source", "hits.enforced", "hits.observed"];
             print(show::table(&shown, &columns).as_bytes())
         }
-        LimitCommand::Set { name, value, observe } => {
-            let value = value_of(&name, &value).map_err(Failure::usage)?;
-            job.send("PUT", &at(&name), Some(&json!({ "value": value, "observe": observe })))
+        LimitCommand::Set { name, value, observe, enforce } => {
+            let mut change = json!({ "observe": observe });
+            if let Some(value) = value {
+                change["value"] = json!(value_of(&name, &value).map_err(Failure::usage)?);
+            }
+            if !observe && !enforce {
+                let current = job.client.send("GET", &at(&name), None)?;
+                // Scripts that predate --enforce end the observation by repeating the value.
+                if current["observe"] == true && current["value"] != change["value"] {
+                    change["observe"] = Value::Null;
+                    eprintln!("mast: {name} is still only observed; add --enforce to enforce it");
+                }
+            }
+            job.send("PATCH", &at(&name), Some(&change))
         }
         LimitCommand::Remove { name } => job.send("DELETE", &at(&name), None),
     }

@@ -11,19 +11,17 @@ mod listeners;
 mod messages;
 mod operators;
 mod recordings;
+mod rules;
 mod show;
 mod status;
 
 use super::{ConfigArgs, Failure, print};
 use crate::admin::recovery::{self, DirectoryKey};
-use crate::admin::rules::RuleSpec;
 use crate::user_file;
 pub use args::{
     Access, AuditArgs, DropsArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs, UserArgs,
 };
-use args::{
-    Of, RetainedCommand, RuleCommand, SessionCommand, TenantCommand, TokenCommand, UserCommand, UserFields,
-};
+use args::{Of, RetainedCommand, SessionCommand, TenantCommand, TokenCommand, UserCommand, UserFields};
 pub use authenticators::{AuthenticatorArgs, run as authenticator};
 pub use bans::{BanArgs, run as ban};
 pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
@@ -34,6 +32,7 @@ pub use listeners::{ListenerArgs, run as listener};
 pub use messages::{PublishArgs, TraceArgs, publish, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
 pub use recordings::{RecordArgs, run as record};
+pub use rules::rule;
 use serde_json::{Map, Value, json};
 pub use status::{StatusArgs, health, reload, status};
 use std::collections::BTreeSet;
@@ -70,7 +69,7 @@ impl Access {
                 }
             }
         };
-        Ok(Job { client: Client { address, token }, json: self.json })
+        Ok(Job { client: Client { address, token, revision: None }, json: self.json })
     }
 
     fn job(&self) -> Result<Job, Failure> {
@@ -260,8 +259,20 @@ fn password_field(scram: bool) -> Result<(String, Value), Failure> {
     Ok(("hash".into(), json!(hash.map_err(|error| Failure::new(error.to_string()))?.to_string())))
 }
 
+/// A user's attributes without `removed` and with `added`. The API replaces them as a whole.
+fn merge_attributes(user: &Value, added: Option<Value>, removed: &[String]) -> Result<Value, Failure> {
+    let mut attributes = user["attributes"].as_object().cloned().unwrap_or_default();
+    for name in removed {
+        attributes.remove(name).ok_or_else(|| Failure::new(format!("the user has no attribute {name}")))?;
+    }
+    if let Some(Value::Object(added)) = added {
+        attributes.extend(added);
+    }
+    Ok(Value::Object(attributes))
+}
+
 pub fn user(args: UserArgs) -> Result<(), Failure> {
-    let job = args.access.job()?;
+    let mut job = args.access.job()?;
     let users = format!("{}/users", args.of.base(&job)?);
     let at = |name: &str| format!("{users}/{}", escape(name));
     match args.command {
@@ -284,10 +295,18 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
             body.insert("name".into(), json!(name));
             job.send("POST", &users, Some(&Value::Object(body)))
         }
-        UserCommand::Set { name, fields, password } => {
+        UserCommand::Set { name, fields, password, remove_attribute, replace_attributes } => {
             let (scram, mut body) = (fields.scram, fields.body()?);
             if password || scram {
                 body.extend([password_field(scram)?]);
+            }
+            if replace_attributes {
+                body.entry("attributes").or_insert_with(|| json!({}));
+            } else if body.contains_key("attributes") || !remove_attribute.is_empty() {
+                let user = job.client.send("GET", &at(&name), None)?;
+                let attributes = merge_attributes(&user, body.remove("attributes"), &remove_attribute)?;
+                body.insert("attributes".into(), attributes);
+                job.client.revision = user["revision"].as_u64();
             }
             job.send("PATCH", &at(&name), Some(&Value::Object(body)))
         }
@@ -416,70 +435,6 @@ pub fn retained(args: RetainedArgs) -> Result<(), Failure> {
         }
         RetainedCommand::Delete { topic } => job.send("DELETE", &at(&topic), None),
     }
-}
-
-pub fn rule(args: RuleArgs) -> Result<(), Failure> {
-    let job = args.access.job()?;
-    let tenant = job.tenant(args.tenant)?;
-    let base = match &tenant {
-        Some(tenant) => format!("/api/v1/tenants/{}", escape(tenant)),
-        None => "/api/v1".to_owned(),
-    };
-    let rules = format!("{base}/rules");
-    match args.command {
-        RuleCommand::List => {
-            let list = job.client.send("GET", &rules, None)?;
-            if job.json {
-                return job.show(&list);
-            }
-            let columns = [
-                "name",
-                "effect",
-                "action",
-                "topics",
-                "tenants",
-                "users",
-                "client_ids",
-                "groups",
-                "sources",
-                "attributes",
-                "qos",
-                "retain",
-            ];
-            print(show::table(list["rules"].as_array().map_or(&[][..], Vec::as_slice), &columns).as_bytes())
-        }
-        RuleCommand::Set { file } => {
-            let read = if file.as_os_str() == "-" {
-                let mut bytes = Vec::new();
-                std::io::stdin().read_to_end(&mut bytes).and_then(|_| Ok(user_file::decode(&bytes)?))
-            } else {
-                user_file::read_text(&file)
-            };
-            let text = read.map_err(|e| Failure::new(format!("{}: {e}", file.display())))?;
-            let parsed: RulesFile = serde_json::from_str(&text)
-                .map_err(|e| Failure::new(format!("{}: {e}; write {{\"rules\": [...]}}", file.display())))?;
-            job.send("PUT", &rules, Some(&json!({ "rules": parsed.rules })))
-        }
-        RuleCommand::Delete => job.send("DELETE", &rules, None),
-        RuleCommand::Denied if tenant.is_none() => {
-            Err(Failure::usage("denied attempts are listed per tenant: specify one with --tenant"))
-        }
-        RuleCommand::Denied => job.list(
-            &format!("{base}/denied"),
-            &["client", "action", "topic", "count", "last", "why"],
-            u64::MAX,
-        ),
-    }
-}
-
-/// The input of `mast rule set`. It is parsed here so that errors name the line in the user's file.
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RulesFile {
-    rules: Vec<RuleSpec>,
-    /// `rule list --json` adds it.
-    #[serde(default, rename = "revision")]
-    _revision: serde::de::IgnoredAny,
 }
 
 pub fn drops(args: DropsArgs) -> Result<(), Failure> {

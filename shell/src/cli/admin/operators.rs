@@ -6,7 +6,7 @@ use crate::model::operators::Role;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
 #[derive(Debug, Args)]
@@ -103,18 +103,14 @@ fn data_url(path: PathBuf) -> Result<String, Failure> {
 
 pub fn branding(args: BrandingArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let current = job.client.send("GET", "/api/v1/console", None)?["branding"].take();
-    let mut new = if args.reset { json!({}) } else { current.clone() };
-    for (field, value) in
-        [("name", args.name), ("logo", args.logo.map(data_url).transpose()?), ("color", args.color)]
-    {
-        if let Some(value) = value {
-            new[field] = json!(value);
-        }
-    }
-    if new != current {
-        job.client.send("PUT", "/api/v1/branding", Some(&new))?;
-    }
+    let fields = [("name", args.name), ("logo", args.logo.map(data_url).transpose()?), ("color", args.color)];
+    let named = fields.into_iter().filter(|(_, value)| args.reset || value.is_some());
+    let change = Map::from_iter(named.map(|(field, value)| (field.to_owned(), json!(value))));
+    let mut new = if change.is_empty() {
+        job.client.send("GET", "/api/v1/console", None)?["branding"].take()
+    } else {
+        job.client.send("PATCH", "/api/v1/branding", Some(&Value::Object(change)))?
+    };
     if !job.json && new["logo"].is_string() {
         new["logo"] = json!("set");
     }
