@@ -1,5 +1,7 @@
 //! Black-box tests of mast's guarantees with many shards, untidy clients and default settings.
 
+mod admin_responses;
+mod admin_updates;
 mod backlog;
 mod backups;
 mod bridges;
@@ -36,6 +38,7 @@ mod pki;
 mod protocol;
 mod resources;
 mod revocation;
+mod round_trips;
 mod scram;
 mod support;
 mod tls;

@@ -51,6 +51,16 @@ fn log_in(broker: &Broker, user: &str, password: &str) -> (Client, Got) {
 }
 
 #[test]
+fn a_new_password_keeps_scram_logins_working() {
+    let broker = start_after(
+        "echo old | mast passwd --scram users filed; echo new | mast passwd users filed",
+        "[auth]\npassword_file = '{dir}/users'",
+    );
+    sh(&broker, "echo old | mast user create stored --scram; echo new | mast user set stored --password");
+    assert_eq!(["filed", "stored"].map(|user| log_in(&broker, user, "new").1.reason()), [0, 0]);
+}
+
+#[test]
 fn scram_admits_only_the_right_password_and_can_be_repeated() {
     let broker = start_after(
         "echo pw | mast passwd --scram users filed; echo pw | mast passwd users hashed",
