@@ -1,5 +1,6 @@
 import type { SyntheticEvent } from "react";
 import { fieldError } from "../api/client";
+import { formatPairs } from "./format";
 
 /** Reads a submitted form by field name. */
 export class FormValues {
@@ -27,8 +28,14 @@ export class FormValues {
     return this.data.has(name);
   }
 
-  /** One value per line. `""` stands for the empty string. */
-  lines(name: string) {
+  private isUnchanged(name: string, initial: string) {
+    const normalize = (text: string) => text.replace(/\r\n?/g, "\n");
+    return normalize(this.text(name)) === normalize(initial);
+  }
+
+  /** One value per line. `""` stands for the empty string. An unedited input gives `initial`, even if it has line breaks. */
+  lines(name: string, initial?: string[]) {
+    if (initial && this.isUnchanged(name, toLines(initial))) return initial;
     return this.text(name)
       .split(/\r?\n/)
       .filter(Boolean)
@@ -42,8 +49,9 @@ export class FormValues {
       .filter(Boolean);
   }
 
-  /** One `name=value` per line. Throws on any other line. */
-  pairs(name: string): Record<string, string> {
+  /** One `name=value` per line. Throws on any other line. An unedited input gives `initial`. */
+  pairs(name: string, initial?: Record<string, string>): Record<string, string> {
+    if (initial && this.isUnchanged(name, formatPairs(initial))) return initial;
     return Object.fromEntries(
       this.lines(name).map((line) => {
         const equals = line.indexOf("=");

@@ -12,22 +12,24 @@ const JWT = {
 };
 const HTTP = {
   section: "[http_auth]",
-  help: 'wire: mast, emqx or status. method: post or get. body: fields such as "user=${username}". body_format: json or form.',
+  help: 'wire: mast, emqx or status. method: post or get. body: fields such as "user=${username}". body_format: json or form. A header shown as "name: ..." keeps its value.',
   template: { url: "", wire: "mast", method: "post", body: [], body_format: "json", headers: [], timeout: "5s" },
 };
 
-function parseSettings(text: string) {
-  let settings: Schemas["NewAuthenticator"]["settings"];
+type Settings = Schemas["AuthenticatorView"]["settings"];
+
+/** The edited settings, with null for each key of `stored` that was deleted. */
+function readChange(text: string, stored: Settings): Settings {
+  let settings: unknown;
   try {
     settings = JSON.parse(text);
   } catch (error) {
     throw fieldError("settings", (error as SyntaxError).message);
   }
-  // The API returns each header as "name: ...". Sending that back would overwrite the secret.
-  if ([settings?.headers].flat().some((header) => String(header).endsWith(": ..."))) {
-    throw fieldError("settings", "The broker does not return header values. Enter them again to change the settings.");
+  if (typeof settings !== "object" || settings === null || Array.isArray(settings)) {
+    throw fieldError("settings", "Expected a JSON object.");
   }
-  return settings;
+  return { ...Object.fromEntries(Object.keys(stored).map((key) => [key, null])), ...settings };
 }
 
 export function AuthenticatorForm({ authenticator }: { authenticator: Schemas["AuthenticatorView"] }) {
@@ -36,13 +38,12 @@ export function AuthenticatorForm({ authenticator }: { authenticator: Schemas["A
   const stored = authenticator.owner === "store";
   const initial = JSON.stringify(stored ? authenticator.settings : template, null, 2);
   async function save(form: FormValues) {
-    const text = form.text("settings");
     const body = {
       enabled: form.checked("enabled"),
-      settings: stored && text === initial ? undefined : parseSettings(text),
+      settings: readChange(form.text("settings"), authenticator.settings),
     };
     const { warnings } = await bodyOf(
-      api.PUT("/authenticators/{name}", { params: { path: { name } }, headers: ifMatch(authenticator), body }),
+      api.PATCH("/authenticators/{name}", { params: { path: { name } }, headers: ifMatch(authenticator), body }),
     );
     return (
       warnings.length > 0 && (

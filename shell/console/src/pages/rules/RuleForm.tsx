@@ -21,18 +21,18 @@ const RETAIN_CHOICES = [
   { value: "false", label: "Not set" },
 ];
 
-function readRule(form: FormValues): Rule {
+function readRule(form: FormValues, initial?: Rule): Rule {
   return {
     name: form.text("name"),
     effect: form.text("effect") as Rule["effect"],
     action: form.text("action") as Rule["action"],
-    topics: form.lines("topics"),
-    users: form.lines("users"),
-    client_ids: form.lines("client_ids"),
-    groups: form.lines("groups"),
-    sources: form.lines("sources"),
-    tenants: form.lines("tenants"),
-    attributes: form.pairs("attributes"),
+    topics: form.lines("topics", initial?.topics),
+    users: form.lines("users", initial?.users),
+    client_ids: form.lines("client_ids", initial?.client_ids),
+    groups: form.lines("groups", initial?.groups),
+    sources: form.lines("sources", initial?.sources),
+    tenants: form.lines("tenants", initial?.tenants),
+    attributes: form.pairs("attributes", initial?.attributes),
     qos: form.words("qos").map(Number),
     retain: form.text("retain") ? form.text("retain") === "true" : undefined,
   };
@@ -49,7 +49,7 @@ export function RuleForm({ list, index = list.rules.length }: { list: RuleList; 
   return (
     <FormDialog
       title={rule ? `Edit ${rule.name}` : "New rule"}
-      submit={(form) => replaceRules(list, others.toSpliced(Number(form.text("position")), 0, readRule(form)))}
+      submit={(form) => replaceRules(list, others.toSpliced(Number(form.text("position")), 0, readRule(form, rule)))}
     >
       {list.revision === 0 && (
         <Warning>

@@ -1,7 +1,7 @@
 import { Group } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { useScope } from "../../app/scope";
-import { ErrorAlert } from "../../ui/alerts";
+import { ErrorAlert, Warning } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
 import { formatPairs } from "../../ui/format";
@@ -24,6 +24,12 @@ function RuleTable({ tenant }: { tenant: string | null }) {
   return (
     <>
       <ErrorAlert error={error} />
+      {list.empty && (
+        <Warning>
+          An empty list is stored. Unlike having no rules, this denies by default in{" "}
+          {tenant === null ? "every tenant" : `tenant ${tenant}`}.
+        </Warning>
+      )}
       <Group justify="space-between">
         <DialogButton label="New rule">
           <RuleForm list={list} />
@@ -61,6 +67,11 @@ function RuleTable({ tenant }: { tenant: string | null }) {
               subject={rule.name}
               submit={() => replaceRules(list, list.rules.toSpliced(index, 1))}
             >
+              {list.rules.length === 1 && (
+                <Warning>
+                  This leaves an empty list, which denies by default. To have no rules, use Delete all rules.
+                </Warning>
+              )}
               The change applies immediately.
             </ConfirmButton>
           </>

@@ -37,7 +37,8 @@ function LimitActions({ limit }: { limit: Limit }) {
           submit={(form) =>
             api.PUT("/tenants/{tenant}/limits/{name}", {
               ...target,
-              body: { value: Number(form.text("value")), observe: form.checked("observe") },
+              // With its source, an unchanged default stays inherited.
+              body: { value: Number(form.text("value")), observe: form.checked("observe"), source: limit.source },
             })
           }
         >

@@ -13,8 +13,8 @@ export function UserForm({ user }: { user?: Schemas["UserView"] }) {
     const fields = {
       password: form.optional("password"),
       client_type: form.optional("client_type") as Schemas["ClientType"] | undefined,
-      groups: form.lines("groups"),
-      attributes: form.pairs("attributes"),
+      groups: form.lines("groups", user?.groups),
+      attributes: form.pairs("attributes", user?.attributes),
       enabled: form.checked("enabled"),
       superuser: form.checked("superuser"),
     };
