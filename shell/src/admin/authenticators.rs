@@ -6,6 +6,7 @@ use super::doors::{DoorObject, chain_of};
 use super::problem::Problem;
 use super::reconcile::{Cause, Resource};
 use super::records::Object;
+use super::state::Kept;
 use crate::auth::http::HttpAuthenticator;
 use crate::auth::jwt::JwtVerifier;
 use crate::config::given::{self, Settings};
@@ -194,27 +195,27 @@ impl Admin {
 
     /// Puts all authenticators in force as they are kept. One whose files cannot be used any more stays as it was.
     pub async fn apply_authenticators(self: &Arc<Admin>) {
-        let all: Vec<AuthenticatorObject> =
-            self.state().authenticators.values().map(|kept| kept.value.clone()).collect();
-        for object in all {
+        let all = Vec::from_iter(self.state().authenticators.values().cloned());
+        for Kept { value: object, revision } in all {
             let name = object.name.clone();
-            match tokio::task::spawn_blocking(move || object.prepare()).await {
-                Ok(Ok(prepared)) => self.use_authenticator(prepared),
-                Ok(Err(problem)) => {
-                    tracing::error!(
-                        authenticator = name,
-                        "failed to update authenticator; keeping the previous settings: {}",
-                        problem.what
-                    )
-                }
-                Err(error) => {
-                    tracing::error!(
-                        authenticator = name,
-                        %error,
-                        "failed to update authenticator; keeping the previous settings"
-                    )
-                }
+            // Disabling must not depend on this node's files.
+            if !object.enabled {
+                turn_off(self, &name);
+                continue;
             }
+            let cause = match tokio::task::spawn_blocking(move || object.prepare()).await {
+                Ok(Ok(prepared)) => {
+                    self.use_authenticator(prepared);
+                    continue;
+                }
+                Ok(Err(problem)) => problem.what,
+                Err(error) => error.to_string(),
+            };
+            tracing::error!(
+                authenticator = name,
+                "failed to update authenticator; keeping the previous settings: {cause}"
+            );
+            self.progress.add_failure(revision, cause);
         }
     }
 

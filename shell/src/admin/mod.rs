@@ -93,8 +93,7 @@ pub struct Admin {
     told: Arc<Told>,
     /// Number of the next record in the audit, as known when the present change began.
     next: AtomicU64,
-    /// In a cluster, the last sequence that the current change stored, unless it was only a log record. 0: none.
-    stored: AtomicU64,
+    progress: propagation::Progress,
     /// Held by the task that makes a change.
     changing: tokio::sync::Mutex<()>,
     /// Set by [`Admin::change`], so that a commit can hand the reconcilers an `Arc`.
@@ -239,7 +238,7 @@ impl Admin {
     ) -> Admin {
         Admin {
             next: AtomicU64::new(0),
-            stored: AtomicU64::new(0),
+            progress: propagation::Progress::default(),
             told,
             drops: Drops::new(&state, control.node()),
             state: RwLock::new(state),
@@ -294,13 +293,11 @@ impl Admin {
         let task = tokio::spawn(async move {
             let _alone = admin.changing.lock().await;
             admin.next.store(admin.state().next_change(), Ordering::Relaxed);
-            (work.await, admin.stored.swap(0, Ordering::Relaxed))
+            (work.await, admin.progress.take_stored())
         });
         match tokio::time::timeout(PATIENCE, task).await {
             Ok(Ok((done, stored))) => {
-                if stored > 0 {
-                    propagation::record(stored);
-                }
+                stored.into_iter().for_each(propagation::record);
                 done
             }
             Ok(Err(_)) | Err(_) => Err(Problem::slow()),
@@ -345,7 +342,7 @@ impl Admin {
                     // The store told of these records, and of others' before them, already.
                     self.take_in(Some(first..=last.0));
                     if !is_log {
-                        self.stored.store(last.0, Ordering::Relaxed);
+                        self.progress.set_stored(first..=last.0);
                     }
                     return Ok(first);
                 }

@@ -116,6 +116,14 @@ fn a_change_is_active_on_the_other_edge_or_the_response_names_that_edge() {
         assert_eq!(other_api.get(&at("/usage")).ok()["connections"], 0);
         other_api.with(api.of_tenant(&tenant).token()).get(&at("")).ok();
     }
+    // This path exists only in the first edge's process.
+    let secret =
+        format!("/proc/self/task/{}/root{}", edges[0].id(), edges[0].write("secret", JWT_SECRET).display());
+    let jwt = "/api/v1/authenticators/jwt";
+    api.put(jwt, &json!({ "settings": { "algorithms": "HS256", "secret_file": secret } }))
+        .is(409, "not_applied");
+    api.put(jwt, &json!({ "enabled": false })).ok();
+
     other.freeze(Signal::STOP);
     let answer = api.post("/api/v1/bans", &json!({ "client_id": "late" }));
     other.freeze(Signal::CONT);

@@ -44,7 +44,7 @@ pub(crate) async fn activate(admin: &Arc<Admin>, name: &Name, revision: u64) -> 
         admin.connectors.ready(|other| other == name).await;
         let mut start = admin.connectors.start_of(name);
         if start == Start::Standby {
-            let others = propagation::confirm(admin, revision, Some(name)).await;
+            let others = propagation::confirm(admin, revision..=revision, Some(name)).await;
             let unknown = if others.lagging.is_empty() { Start::Standby } else { Start::Pending };
             start = others.starts.into_iter().find(|start| *start != Start::Standby).unwrap_or(unknown);
         }
