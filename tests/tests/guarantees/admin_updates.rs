@@ -116,10 +116,11 @@ fn change_own_password(fixture: &Fixture, _: &Value) {
     browser.send("PUT", "/password", r#"{"current": "password", "password": "password"}"#).ok();
 }
 
-fn renew_certificate(fixture: &Fixture, _: &Value) {
-    let pair = fixture.authority.server(fixture.broker.address().ip());
-    let tls = json!({ "cert_pem": pair.cert, "key_pem": pair.key, "client_ca": fixture.broker.dir().join("ca.pem") });
-    fixture.api.put("/api/v1/listeners/a/certificate", &tls).ok();
+fn resend_certificate(fixture: &Fixture, _: &Value) {
+    let listener = std::fs::read(fixture.broker.dir().join("listener.json")).expect("a file");
+    let tls = &serde_json::from_slice::<Value>(&listener).expect("JSON")["tls"];
+    let pair = json!({ "cert_pem": tls["cert_pem"], "key_pem": tls["key_pem"] });
+    fixture.api.put("/api/v1/listeners/a/certificate", &pair).ok();
 }
 
 fn repeat_partitions(fixture: &Fixture, count: &Value) {
@@ -242,10 +243,19 @@ fn table() -> Vec<Row> {
             read: Some(("/listeners", "/items/0")),
             works: requires_a_certificate,
             ..row(
-                "listener",
+                "listener certificate",
                 ("/listeners/{name}/certificate", &["a"]),
                 r#"curl -fsS -H "Authorization: Bearer ${MAST_TOKEN%$'\n'}" http://$MAST_ADMIN/api/v1/listeners -d @listener.json"#,
-                &[Custom("PUT", renew_certificate)],
+                &[Custom("PUT", resend_certificate)],
+            )
+        },
+        Row {
+            works: requires_a_certificate,
+            ..row(
+                "listener",
+                ("/listeners/{name}", &["a"]),
+                "",
+                &[patch(), change(json!({ "tls": { "max_record_size": 4096 } }))],
             )
         },
         Row {
