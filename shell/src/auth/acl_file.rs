@@ -1,5 +1,8 @@
-//! Access control lists in mosquitto's format, read as they are. A line that is not understood refuses the file.
+//! Access control lists in Mosquitto's format. The file is refused if a line is invalid, or if Mosquitto would give it
+//! another meaning than a reader does.
 
+use crate::user_file::invisible::{self, Invisible};
+use crate::user_file::{self, LineError};
 use mast_core::topic;
 use std::path::{Path, PathBuf};
 
@@ -8,7 +11,7 @@ use mast_core::authz::{Acl, Grant, Rule, Subject};
 /// Why a list is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum AclFileError {
-    #[error("{}: {source}", path.display())]
+    #[error("{}", user_file::describe(path, source))]
     Io { path: PathBuf, source: std::io::Error },
     #[error("{}:{line}: {problem}", path.display())]
     Line { path: PathBuf, line: u32, problem: AclProblem },
@@ -27,39 +30,91 @@ pub enum AclProblem {
     BadFilter(String),
 }
 
+/// An invalid or misleading line.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Mistake {
+    #[error(transparent)]
+    Syntax(#[from] AclProblem),
+    #[error(transparent)]
+    Invisible(#[from] Invisible),
+    #[error("`{0}` would be part of the user name or topic; put a comment on its own line, starting with #")]
+    Comment(String),
+    #[error("the quotes in `{0}` would be part of the user name or topic; remove them")]
+    Quoted(String),
+    #[error("`{0}` would be the topic; write one access type, a space and then the topic")]
+    AccessAsTopic(String),
+    #[error("the full-width character in `{0}` is not a wildcard; type # or +")]
+    FalseWildcard(String),
+}
+
+impl Mistake {
+    /// The closest case of the public type.
+    fn into_problem(self) -> AclProblem {
+        match self {
+            Mistake::Syntax(problem) => problem,
+            Mistake::Invisible(Invisible(c)) => AclProblem::UnknownWord(c.escape_unicode().collect()),
+            Mistake::Comment(text) | Mistake::Quoted(text) => AclProblem::UnknownWord(text),
+            Mistake::AccessAsTopic(text) => AclProblem::UnknownAccess(text),
+            Mistake::FalseWildcard(text) => AclProblem::BadFilter(text),
+        }
+    }
+}
+
+/// The meaning of one line.
+pub(crate) enum Statement<'a> {
+    Blank,
+    User(&'a str),
+    Topic(Grant, &'a str),
+    Pattern(Grant, &'a str),
+}
+
 /// Reads a list.
 pub fn read(path: &Path) -> Result<Acl, AclFileError> {
-    let text = crate::user_file::read_text(path)
-        .map_err(|source| AclFileError::Io { path: path.to_owned(), source })?;
-    parse(&text).map_err(|(line, problem)| AclFileError::Line { path: path.to_owned(), line, problem })
+    let unusable = |source| AclFileError::Io { path: path.to_owned(), source };
+    parse_lines(&user_file::read_text(path).map_err(unusable)?).map_err(|(line, mistake)| match mistake {
+        Mistake::Syntax(problem) => AclFileError::Line { path: path.to_owned(), line, problem },
+        other => unusable(LineError { line: line as usize, problem: other.into() }.into()),
+    })
 }
 
 /// Parses a list; the error is the line's number and its problem.
 pub fn parse(text: &str) -> Result<Acl, (u32, AclProblem)> {
+    parse_lines(text).map_err(|(line, mistake)| (line, mistake.into_problem()))
+}
+
+fn parse_lines(text: &str) -> Result<Acl, (u32, Mistake)> {
     let mut rules = Vec::new();
     let mut user = Subject::Anonymous;
     for (line, content) in (1u32..).zip(text.lines()) {
-        let content = content.trim_matches([' ', '\t', '\r']);
-        if content.is_empty() || content.starts_with('#') {
-            continue;
-        }
-        let (word, rest) = split_word(content);
-        let at = |problem| (line, problem);
-        match word {
-            "user" if rest.is_empty() => return Err(at(AclProblem::Missing("user"))),
-            "user" => user = Subject::User(rest.to_owned()),
-            "topic" => {
-                let (grant, filter) = parse_rule(rest, "topic").map_err(at)?;
-                rules.push(Rule { subject: user.clone(), grant, filter: filter.to_owned(), line });
+        let (subject, grant, filter) = match parse_line(content).map_err(|mistake| (line, mistake))? {
+            Statement::Blank => continue,
+            Statement::User(name) => {
+                user = Subject::User(name.to_owned());
+                continue;
             }
-            "pattern" => {
-                let (grant, filter) = parse_rule(rest, "pattern").map_err(at)?;
-                rules.push(Rule { subject: Subject::Pattern, grant, filter: filter.to_owned(), line });
-            }
-            other => return Err(at(AclProblem::UnknownWord(shorten(other)))),
-        }
+            Statement::Topic(grant, filter) => (user.clone(), grant, filter),
+            Statement::Pattern(grant, filter) => (Subject::Pattern, grant, filter),
+        };
+        rules.push(Rule { subject, grant, filter: filter.to_owned(), line });
     }
     Ok(Acl::new(rules))
+}
+
+pub(crate) fn parse_line(line: &str) -> Result<Statement<'_>, Mistake> {
+    let content = invisible::trim_start(line).trim_ascii_end();
+    if content.is_empty() || content.starts_with('#') {
+        invisible::check_comment(content)?;
+        return Ok(Statement::Blank);
+    }
+    let (word, rest) = split_word(content);
+    invisible::check(word)?;
+    match word {
+        "user" if rest.is_empty() => Err(AclProblem::Missing("user").into()),
+        "user" => check_value(rest).map(|()| Statement::User(rest)),
+        "topic" => parse_rule(rest, "topic").map(|(grant, filter)| Statement::Topic(grant, filter)),
+        "pattern" => parse_rule(rest, "pattern").map(|(grant, filter)| Statement::Pattern(grant, filter)),
+        other => Err(AclProblem::UnknownWord(shorten(other)).into()),
+    }
 }
 
 fn split_word(text: &str) -> (&str, &str) {
@@ -69,25 +124,54 @@ fn split_word(text: &str) -> (&str, &str) {
     }
 }
 
-/// `[read|write|readwrite|deny] filter`. A filter may contain spaces, if an access stands before it.
-fn parse_rule<'a>(rest: &'a str, word: &'static str) -> Result<(Grant, &'a str), AclProblem> {
+fn grant_of(word: &str) -> Option<Grant> {
+    match word {
+        "read" => Some(Grant::Read),
+        "write" => Some(Grant::Write),
+        "readwrite" => Some(Grant::ReadWrite),
+        "deny" => Some(Grant::Deny),
+        _ => None,
+    }
+}
+
+/// `[read|write|readwrite|deny] filter`. A filter may contain spaces only after an access type.
+fn parse_rule<'a>(rest: &'a str, word: &'static str) -> Result<(Grant, &'a str), Mistake> {
     let (first, more) = split_word(rest);
     if first.is_empty() {
-        return Err(AclProblem::Missing(word));
+        return Err(AclProblem::Missing(word).into());
     }
-    let (grant, filter) = if more.is_empty() {
-        (Grant::ReadWrite, first)
+    invisible::check(first)?;
+    // `topic deny` and `topic deny:a` would grant a topic of that name, and `topic read deny a` one with a space.
+    let (grant, filter, stray_access) = if more.is_empty() {
+        (Grant::ReadWrite, first, first.split([':', '=', ',']).next())
     } else {
-        let grant = match first {
-            "read" => Grant::Read,
-            "write" => Grant::Write,
-            "readwrite" => Grant::ReadWrite,
-            "deny" => Grant::Deny,
-            other => return Err(AclProblem::UnknownAccess(shorten(other))),
-        };
-        (grant, more)
+        let grant = grant_of(first).ok_or_else(|| AclProblem::UnknownAccess(shorten(first)))?;
+        (grant, more, more.split_once(' ').map(|(word, _)| word))
     };
-    if is_filter(filter) { Ok((grant, filter)) } else { Err(AclProblem::BadFilter(shorten(filter))) }
+    check_value(filter)?;
+    if stray_access.is_some_and(|word| grant_of(&word.to_ascii_lowercase()).is_some()) {
+        return Err(Mistake::AccessAsTopic(shorten(filter)));
+    }
+    if filter.split('/').any(|level| matches!(level, "\u{FF03}" | "\u{FF0B}")) {
+        return Err(Mistake::FalseWildcard(shorten(filter)));
+    }
+    if is_filter(filter) { Ok((grant, filter)) } else { Err(AclProblem::BadFilter(shorten(filter)).into()) }
+}
+
+/// Checks a user name or filter. It extends to the end of the line, because the format has no trailing comments or quoting.
+fn check_value(value: &str) -> Result<(), Mistake> {
+    let mut later_words =
+        value.match_indices(char::is_whitespace).map(|(at, space)| &value[at + space.len()..]);
+    if let Some(comment) = later_words.find(|rest| ["#", "//", ";"].iter().any(|mark| rest.starts_with(mark)))
+    {
+        return Err(Mistake::Comment(shorten(comment)));
+    }
+    invisible::check(value)?;
+    let is_quote = |c| matches!(c, '"' | '\'' | '`' | '\u{2018}'..='\u{201F}');
+    if value.starts_with(is_quote) && value.ends_with(is_quote) {
+        return Err(Mistake::Quoted(shorten(value)));
+    }
+    Ok(())
 }
 
 /// Whether wildcards stand where they may.

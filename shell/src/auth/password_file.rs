@@ -9,6 +9,8 @@ use std::{
 };
 
 use super::hash::{HashProblem, StoredHash};
+use crate::user_file::invisible::{self, Invisible};
+use crate::user_file::{self, LineError};
 
 /// A password file in memory.
 #[derive(Debug, Default)]
@@ -24,7 +26,7 @@ pub struct PasswordFile {
 /// Why a password file is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum PasswordFileError {
-    #[error("{}: {source}", path.display())]
+    #[error("{}", user_file::describe(path, source))]
     Io { path: PathBuf, source: std::io::Error },
     #[error("{}:{line}: {problem}", path.display())]
     Line { path: PathBuf, line: usize, problem: LineProblem },
@@ -43,47 +45,79 @@ pub enum LineProblem {
     Hash(#[from] HashProblem),
 }
 
-/// One meaningful line: user and hash, or nothing.
-fn parse_line(line: &str) -> Result<Option<(&str, StoredHash)>, LineProblem> {
-    let line = line.trim();
+/// An invalid or misleading line. Never holds its text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Mistake {
+    #[error(transparent)]
+    Syntax(#[from] LineProblem),
+    #[error(transparent)]
+    Invisible(#[from] Invisible),
+    #[error("only # starts a comment; this line would be a user who can log in")]
+    FalseComment,
+}
+
+/// The user and hash of a line without surrounding spaces; `None` for a blank line or a comment.
+fn split_line(line: &str) -> Result<Option<(&str, &str)>, LineProblem> {
+    let line = invisible::trim_start(line);
     if line.is_empty() || line.starts_with('#') {
         return Ok(None);
     }
-    let (user, hash) = line.split_once(':').ok_or(LineProblem::NoColon)?;
-    if user.is_empty() {
-        return Err(LineProblem::NoUser);
+    match line.split_once(':').ok_or(LineProblem::NoColon)? {
+        ("", _) => Err(LineProblem::NoUser),
+        (user, hash) => Ok(Some((user.trim_ascii_end(), hash.trim()))),
     }
-    Ok(Some((user, StoredHash::parse(hash)?)))
+}
+
+/// Checks that a user name in a file is what it appears to be.
+pub(crate) fn check_name(user: &str) -> Result<(), Mistake> {
+    invisible::check(user)?;
+    if user.starts_with(';') || user.starts_with("//") { Err(Mistake::FalseComment) } else { Ok(()) }
+}
+
+/// The user and hash of a line; `None` for a blank line or a comment.
+pub(crate) fn parse_line(line: &str) -> Result<Option<(&str, StoredHash)>, Mistake> {
+    let Some((user, hash)) = split_line(line)? else {
+        invisible::check_comment(line)?;
+        return Ok(None);
+    };
+    check_name(user)?;
+    // Otherwise the line would be skipped as plain text, and an earlier password of the user would stay valid.
+    if hash.contains('$') {
+        invisible::check(hash)?;
+    }
+    Ok(Some((user, StoredHash::parse(hash).map_err(LineProblem::Hash)?)))
 }
 
 impl PasswordFile {
     /// Reads `path`; an empty file is one that lets nobody in.
     pub fn read(path: &Path) -> Result<Self, PasswordFileError> {
-        let text = crate::user_file::read_text(path)
-            .map_err(|source| PasswordFileError::Io { path: path.to_owned(), source })?;
+        let unusable = |source| PasswordFileError::Io { path: path.to_owned(), source };
+        let text = user_file::read_text(path).map_err(unusable)?;
         let (mut warnings, mut first) = (Vec::new(), None);
-        let parsed = Self::parse_with(&text, |line, problem| {
-            let consequence = match problem {
-                LineProblem::Twice => "the last line applies",
-                LineProblem::Hash(HashProblem::UnknownScheme) => "the line is ignored",
-                _ => return Err((line, problem)),
+        let parsed = Self::parse_with(&text, |line, mistake| {
+            let consequence = match mistake {
+                Mistake::Syntax(LineProblem::Twice) => "the last line applies",
+                Mistake::Syntax(LineProblem::Hash(HashProblem::UnknownScheme)) => "the line is ignored",
+                _ => return Err((line, mistake)),
             };
-            warnings.push(format!("{}:{line}: {problem}; {consequence}", path.display()));
-            first.get_or_insert((line, problem));
+            warnings.push(format!("{}:{line}: {mistake}; {consequence}", path.display()));
+            first.get_or_insert((line, mistake));
             Ok(())
         });
         // Without a single valid user it is probably not a hashed password file at all.
         let parsed = parsed.and_then(|file| first.filter(|_| file.is_empty()).map_or(Ok(file), Err));
-        parsed.map(|file| Self { warnings, ..file }).map_err(|(line, problem)| PasswordFileError::Line {
-            path: path.to_owned(),
-            line,
-            problem,
+        parsed.map(|file| Self { warnings, ..file }).map_err(|(line, mistake)| match mistake {
+            Mistake::Syntax(problem) => PasswordFileError::Line { path: path.to_owned(), line, problem },
+            other => unusable(LineError { line, problem: other.into() }.into()),
         })
     }
 
     /// Parses a whole file; the error is the line's number and its problem.
     pub fn parse(text: &str) -> Result<Self, (usize, LineProblem)> {
-        Self::parse_with(text, |line, problem| Err((line, problem)))
+        Self::parse_with(text, |line, mistake| match mistake {
+            Mistake::Syntax(problem) => Err((line, problem)),
+            Mistake::Invisible(_) | Mistake::FalseComment => Err((line, LineProblem::NoColon)),
+        })
     }
 
     /// Problems that did not prevent reading, each with file and line.
@@ -91,10 +125,7 @@ impl PasswordFile {
         &self.warnings
     }
 
-    fn parse_with<E>(
-        text: &str,
-        mut report: impl FnMut(usize, LineProblem) -> Result<(), E>,
-    ) -> Result<Self, E> {
+    fn parse_with<E>(text: &str, mut report: impl FnMut(usize, Mistake) -> Result<(), E>) -> Result<Self, E> {
         let mut file = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
             let Some((user, hash)) =
@@ -106,7 +137,7 @@ impl PasswordFile {
             // As dear as the operator chose.
             file.offer_decoy(&hash);
             if file.add(user.to_owned(), hash).is_some() {
-                report(number, LineProblem::Twice)?;
+                report(number, LineProblem::Twice.into())?;
             }
         }
         Ok(file)
@@ -193,9 +224,7 @@ pub enum Edited {
 pub fn edit_text(text: &str, edit: &Edit<'_>) -> Result<(String, Edited), (usize, LineProblem)> {
     // Other problems are left alone, so that a file can be repaired one user at a time.
     for (number, line) in (1..).zip(text.lines()) {
-        if let Err(problem @ (LineProblem::NoColon | LineProblem::NoUser)) = parse_line(line) {
-            return Err((number, problem));
-        }
+        split_line(line).map_err(|problem| (number, problem))?;
     }
     let (user, new_line) = match edit {
         Edit::Set { user, hash } => (*user, Some(format!("{user}:{hash}"))),
@@ -204,8 +233,7 @@ pub fn edit_text(text: &str, edit: &Edit<'_>) -> Result<(String, Edited), (usize
     let mut out = String::with_capacity(text.len() + 160);
     let mut found = false;
     for line in text.lines() {
-        let is_it =
-            line.trim_start().split_once(':').is_some_and(|(u, _)| u == user) && !line.starts_with('#');
+        let is_it = matches!(split_line(line), Ok(Some((name, _))) if name == user);
         let kept = if is_it { new_line.as_deref().filter(|_| !found) } else { Some(line) };
         found |= is_it;
         if let Some(kept) = kept {

@@ -236,6 +236,14 @@ fn remark_list(of: &str, acl: &Acl, remarks: &mut Vec<String>) {
              substituted only in `pattern` lines"
         ));
     }
+    let foreign = |level| matches!(level, "*" | "**" | ">" | "%U" | "%C");
+    for rule in acl.rules().iter().filter(|rule| rule.filter.split('/').any(foreign)) {
+        remarks.push(format!(
+            "line {} of the access control list{of} matches `{}` literally: the wildcards are + and #, and the \
+             placeholders %u and %c",
+            rule.line, rule.filter
+        ));
+    }
     if acl.rules().is_empty() {
         remarks.push(format!("the access control list{of} is empty: every topic is refused"));
     }

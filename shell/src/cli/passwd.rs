@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use super::{Failure, print};
 use crate::auth::{
     hash::StoredHash,
-    password_file::{Edit, Edited, edit_text, replace_file},
+    password_file::{Edit, Edited, check_name, edit_text, replace_file},
 };
 
 #[derive(Debug, Args)]
@@ -42,6 +42,7 @@ pub fn run(args: PasswdArgs) -> Result<(), Failure> {
     let (new_text, edited) = if args.delete {
         edit(&text, &Edit::Delete { user: &args.user }, &args.file)?
     } else {
+        check_name(&args.user).map_err(|mistake| Failure::usage(format!("invalid user name: {mistake}")))?;
         let password = match args.password {
             Some(password) if args.batch => Zeroizing::new(password.into_bytes()),
             Some(_) => {

@@ -1,6 +1,7 @@
 //! The reader for all files that users write. It accepts what editors produce: byte order marks, UTF-16, any line
 //! ending, and comments in a legacy encoding.
 
+pub(crate) mod invisible;
 pub(crate) mod pki;
 
 use std::io;
@@ -18,6 +19,28 @@ pub(crate) struct EncodingError {
 impl From<EncodingError> for io::Error {
     fn from(error: EncodingError) -> io::Error {
         io::Error::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+/// A problem in one line, for public error types that can only carry it as an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {problem}")]
+pub(crate) struct LineError {
+    pub line: usize,
+    pub problem: Box<dyn std::error::Error + Send + Sync>,
+}
+
+impl From<LineError> for io::Error {
+    fn from(error: LineError) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+/// Formats an error as `FILE: problem`, or as `FILE:LINE: problem` if it is a [`LineError`].
+pub(crate) fn describe(path: &Path, error: &io::Error) -> String {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(LineError { line, problem }) => format!("{}:{line}: {problem}", path.display()),
+        None => format!("{}: {error}", path.display()),
     }
 }
 

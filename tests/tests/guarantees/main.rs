@@ -1,5 +1,6 @@
 //! Black-box tests of mast's guarantees with many shards, untidy clients and default settings.
 
+mod access_files;
 mod admin_responses;
 mod admin_updates;
 mod backlog;

@@ -7,7 +7,7 @@ use super::listener::{self, Converted};
 use super::plan::Plan;
 use crate::auth::acl_file;
 use crate::auth::hash::HashProblem;
-use crate::auth::password_file::{LineProblem, PasswordFile};
+use crate::auth::password_file::{self, LineProblem, Mistake};
 use crate::import::report::{Outcome, Place};
 use crate::model::records::UserObject;
 use mast_core::authz::Subject;
@@ -256,9 +256,9 @@ fn passwords(plan: &mut Plan<'_>, option: &Line, users: &mut Users) -> Option<Co
     let (mut kept, mut names) = (String::new(), BTreeSet::new());
     for (number, line) in (1..).zip(text.lines()) {
         let place = Place::file(&path).at(number);
-        match PasswordFile::parse(line) {
-            Ok(file) => {
-                if file.users().any(|user| !names.insert(user.to_owned())) {
+        match password_file::parse_line(line) {
+            Ok(entry) => {
+                if entry.is_some_and(|(user, _)| !names.insert(user.to_owned())) {
                     plan.report.add(
                         Outcome::NotNeeded,
                         &place,
@@ -268,10 +268,12 @@ fn passwords(plan: &mut Plan<'_>, option: &Line, users: &mut Users) -> Option<Co
                 }
                 kept.extend([line, "\n"]);
             }
-            Err((_, problem @ (LineProblem::Hash(HashProblem::UnknownScheme) | LineProblem::NoColon))) => {
+            Err(Mistake::Syntax(
+                problem @ (LineProblem::Hash(HashProblem::UnknownScheme) | LineProblem::NoColon),
+            )) => {
                 plan.report.add(Outcome::Decision, &place, "user left out", problem.to_string());
             }
-            Err((_, problem)) => plan.report.add(Outcome::Error, &place, "password", problem.to_string()),
+            Err(problem) => plan.report.add(Outcome::Error, &place, "password", problem.to_string()),
         }
     }
     let copy = plan.add_file("users", "passwd", kept);
@@ -283,7 +285,7 @@ fn passwords(plan: &mut Plan<'_>, option: &Line, users: &mut Users) -> Option<Co
 fn acl(plan: &mut Plan<'_>, option: &Line) -> Option<Control> {
     let (path, text) = plan.text_of(option)?;
     for (number, line) in (1..).zip(text.lines()) {
-        if let Err((_, problem)) = acl_file::parse(line) {
+        if let Err(problem) = acl_file::parse_line(line) {
             plan.report.add(Outcome::Error, &Place::file(&path).at(number), "rule", problem.to_string());
         }
     }

@@ -145,7 +145,9 @@ fn lines_of(plan: &mut Plan<'_>, path: &Path) -> Vec<Line> {
         );
         return Vec::new();
     }
-    Line::all(&place, &text)
+    let mut lines = Line::all(&place, &text);
+    lines.retain(|line| plan.checked(line, line.check_visible()).is_some());
+    lines
 }
 
 impl Conf {

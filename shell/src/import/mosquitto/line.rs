@@ -3,6 +3,7 @@
 
 use super::plan::Plan;
 use crate::import::report::{Outcome, Place};
+use crate::user_file::invisible::{self, Invisible};
 use std::path::PathBuf;
 
 const BLANK: [char; 2] = [' ', '\t'];
@@ -34,6 +35,12 @@ impl Line {
     pub fn name(&self) -> &str {
         let end = self.option.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.' | '-'));
         &self.option[..end.unwrap_or(self.option.len()).min(64)]
+    }
+
+    /// Checks for invisible characters. A password may contain any.
+    pub fn check_visible(&self) -> Result<(), Invisible> {
+        invisible::check(&self.option)?;
+        if self.option.ends_with("password") { Ok(()) } else { self.words().try_for_each(invisible::check) }
     }
 
     pub fn words(&self) -> impl Iterator<Item = &str> {

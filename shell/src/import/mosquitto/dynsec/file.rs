@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -110,6 +111,24 @@ impl File {
         self.change_index.is_some()
             || self.clients.iter().any(|client| client.encoded_password.is_some())
             || self.roles.iter().any(|role| role.allowwildcardsubs.is_some())
+    }
+
+    /// The roles, clients and groups that are referred to but not defined, each with its kind.
+    pub fn undefined(&self) -> BTreeSet<(&'static str, &str)> {
+        let roles = self.clients.iter().flat_map(|client| &client.roles);
+        let roles = roles.chain(self.groups.iter().flat_map(|group| &group.roles));
+        let members = self.groups.iter().flat_map(|group| &group.clients);
+        let used: BTreeSet<_> = roles
+            .map(|role| ("role", &*role.name))
+            .chain(members.map(|member| ("client", &*member.name)))
+            .chain(self.anonymous_group.as_deref().map(|name| ("group", name)))
+            .collect();
+        let roles = self.roles.iter().map(|role| ("role", &*role.rolename));
+        let defined: BTreeSet<_> = roles
+            .chain(self.clients.iter().map(|client| ("client", &*client.username)))
+            .chain(self.groups.iter().map(|group| ("group", &*group.groupname)))
+            .collect();
+        &used - &defined
     }
 
     /// For each client, its roles in the order of evaluation: its own, then those of its groups.

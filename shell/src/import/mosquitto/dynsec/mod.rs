@@ -1,6 +1,7 @@
 //! Converts dynamic security to stored users and tenant rules. Each role becomes a group and that group's rules.
 
 mod file;
+mod lint;
 mod rules;
 
 use super::TENANT;
@@ -84,6 +85,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, option: &Line) -> Vec<UserObject> {
             return Vec::new();
         }
     };
+    lint::check(plan, &text, &file);
     let (mut groups, mut names) = (Groups::default(), BTreeSet::new());
     let mut users = Vec::new();
     for (client, roles) in file.clients.iter().zip(file.roles_of_clients()) {
