@@ -250,6 +250,11 @@ impl LoginGate {
             return None;
         };
         let why = match tokens.verify_fetching(token, now.wall).await {
+            // Many clients stop reconnecting after "bad user name or password".
+            refused if tokens.lacks_keys_for(&refused) => {
+                trail.say(JWT, "the signing keys cannot be fetched; see the log");
+                return Some(Err(Denial::Unavailable));
+            }
             Token::NotMine => {
                 trail.say(JWT, "the credential is not a token");
                 return None;

@@ -34,8 +34,8 @@ pub struct UrlSet {
     last: Mutex<Option<(Instant, bool)>>,
     refresh: Duration,
     pause: Duration,
-    /// The log has been told that it does not come.
-    told: AtomicBool,
+    /// The last fetch failed. Only the first failure in a row is logged.
+    failing: AtomicBool,
 }
 
 impl UrlSet {
@@ -50,7 +50,7 @@ impl UrlSet {
             last: Mutex::new(None),
             refresh: settings.jwks_refresh,
             pause: settings.jwks_pause,
-            told: AtomicBool::new(false),
+            failing: AtomicBool::new(false),
         }))
     }
 
@@ -64,6 +64,11 @@ impl UrlSet {
     /// The keys as they are now.
     pub(super) fn current(&self) -> Arc<Vec<Key>> {
         self.keys.load_full()
+    }
+
+    /// Whether the last fetch failed.
+    pub(super) fn is_failing(&self) -> bool {
+        self.failing.load(Ordering::Relaxed)
     }
 
     /// Fetches the set if it is time to.
@@ -99,11 +104,11 @@ impl UrlSet {
                     tracing::info!(url = self.url, keys = keys.len(), "token keys were fetched");
                 }
                 self.keys.store(Arc::new(keys));
-                self.told.store(false, Ordering::Relaxed);
+                self.failing.store(false, Ordering::Relaxed);
                 true
             }
             Err(why) => {
-                if !self.told.swap(true, Ordering::Relaxed) {
+                if !self.failing.swap(true, Ordering::Relaxed) {
                     let kept = self.keys.load().len();
                     tracing::warn!(
                         url = self.url,

@@ -26,6 +26,7 @@ const MAX_USER: usize = 256;
 
 /// Why a token was refused that no key is for.
 const NO_KEY: &str = "no key has its algorithm and kid";
+const BAD_SIGNATURE: &str = "its signature or format is invalid";
 
 /// Checks tokens.
 pub struct JwtVerifier {
@@ -100,6 +101,16 @@ impl JwtVerifier {
         }
     }
 
+    /// Whether a token may have been refused only because the JWKS endpoint is unavailable.
+    pub(super) fn lacks_keys_for(&self, token: &Token) -> bool {
+        self.keys.url().filter(|set| set.is_failing()).is_some_and(|set| match token {
+            Token::UnknownKey => true,
+            // Only keys from files were tried.
+            Token::Refused(why) => *why == BAD_SIGNATURE && set.current().is_empty(),
+            Token::NotMine | Token::Accepted(_) => false,
+        })
+    }
+
     /// Fetches the keys of a server if it is time to.
     pub async fn keep_fresh(&self) {
         if let Some(set) = self.keys.url() {
@@ -163,7 +174,7 @@ impl JwtVerifier {
             return Err(NO_KEY);
         }
         let found = keys.iter().find_map(|key| decode::<Claims>(token, key, &validation).ok());
-        found.map(|data| data.claims).ok_or("its signature or format is invalid")
+        found.map(|data| data.claims).ok_or(BAD_SIGNATURE)
     }
 
     fn user(&self, claims: &BTreeMap<String, Value>, now: Wall) -> Result<User, &'static str> {

@@ -103,7 +103,7 @@ fn until_keys_could_be_fetched_tokens_are_refused_and_later_failures_keep_them()
         false => Answer::with(503, "{}"),
     });
     let broker = by_url(&server.url("/"), "jwks_pause = \"100ms\"\njwks_refresh = \"1s\"");
-    assert_eq!(code(&broker, &token(1, "acme", "u", 600)), 0x86);
+    assert_eq!(code(&broker, &token(1, "acme", "u", 600)), 0x88);
     broker.until("a warning", || broker.log().contains("token keys could not be fetched"));
     works.store(true, Ordering::SeqCst);
     broker.until("the keys", || code(&broker, &token(1, "acme", "u", 600)) == 0);

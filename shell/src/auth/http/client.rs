@@ -6,16 +6,20 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::header::{HeaderValue, USER_AGENT};
 use hyper::{Request, Response, StatusCode, body::Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
+    client::legacy::{self, Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
 };
 use rustls::{ClientConfig, RootCertStore};
 
 /// An unused connection is kept for so long.
 const IDLE: Duration = Duration::from_secs(60);
+
+/// The `User-Agent` of requests that do not set their own. Some firewalls reject requests without one.
+const PRODUCT: &str = concat!("mast/", env!("CARGO_PKG_VERSION"));
 
 /// Why no client can be made. Names the file.
 #[derive(Debug, thiserror::Error)]
@@ -33,9 +37,15 @@ pub enum HttpError {
     Body,
 }
 
-/// Asks. Connections are kept and used again.
+type Connections = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+
+/// An HTTP client that reuses connections. A server may close an idle connection just as a request arrives, so a request
+/// whose connection ends before the response is sent once more, on a new connection.
 pub struct HttpClient {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    /// `None` if requests may have side effects.
+    pooled: Option<Connections>,
+    /// Opens a connection for each request.
+    fresh: Connections,
     timeout: Duration,
     max_answer: usize,
 }
@@ -68,19 +78,31 @@ impl HttpClient {
             .https_or_http()
             .enable_http1()
             .wrap_connector(tcp);
-        let client = Client::builder(TokioExecutor::new())
+        let pooled = Client::builder(TokioExecutor::new())
             .pool_idle_timeout(IDLE)
             .pool_timer(TokioTimer::new())
-            .build(connector);
-        Ok(Self { client, timeout, max_answer })
+            .build(connector.clone());
+        let fresh = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector);
+        Ok(Self { pooled: Some(pooled), fresh, timeout, max_answer })
+    }
+
+    /// For requests that must not be applied twice: never reuses a connection, and repeats only GET and HEAD requests.
+    pub(crate) fn for_changes(self) -> Self {
+        Self { pooled: None, ..self }
     }
 
     /// Sends a request. The caller limits the time and the body.
     pub(crate) async fn request(
         &self,
-        request: Request<Full<Bytes>>,
+        mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, HttpError> {
-        self.client.request(request).await.map_err(|e| HttpError::Failed(chain(&e)))
+        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(PRODUCT));
+        let repeatable = self.pooled.is_some() || request.method().is_safe();
+        let response = match self.pooled.as_ref().unwrap_or(&self.fresh).request(request.clone()).await {
+            Err(error) if repeatable && is_connection_lost(&error) => self.fresh.request(request).await,
+            response => response,
+        };
+        response.map_err(|error| HttpError::Failed(chain(&error)))
     }
 
     /// Sends a request and reads the whole answer.
@@ -93,6 +115,11 @@ impl HttpClient {
         };
         tokio::time::timeout(self.timeout, asked).await.unwrap_or(Err(HttpError::Late))
     }
+}
+
+fn is_connection_lost(error: &legacy::Error) -> bool {
+    let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<hyper::Error>());
+    !error.is_connect() && cause.is_some_and(|cause| !cause.is_parse() && !cause.is_user())
 }
 
 /// An error with what is behind it: the first layer alone says little.

@@ -150,7 +150,7 @@ impl Client {
             .body(Full::from(body))?;
         request.headers_mut().extend(self.revision.map(|revision| (IF_MATCH, HeaderValue::from(revision))));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok((runtime, HttpClient::new(&url, ca_file.as_deref(), PATIENCE, LARGEST)?, request))
+        Ok((runtime, HttpClient::new(&url, ca_file.as_deref(), PATIENCE, LARGEST)?.for_changes(), request))
     }
 }
 
