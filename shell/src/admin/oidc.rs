@@ -12,8 +12,8 @@ use oauth2::basic::{
 };
 use oauth2::{
     AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, PkceCodeChallenge,
-    PkceCodeVerifier, RedirectUrl, Scope, StandardRevocableToken, StandardTokenResponse, TokenResponse,
-    TokenUrl,
+    PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, StandardRevocableToken, StandardTokenResponse,
+    TokenResponse, TokenUrl,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -31,6 +31,11 @@ pub(super) enum OidcError {
     Token(String),
     #[error("no entry of oidc.roles matches {0:?} with the groups {1}")]
     NoRole(String, Value),
+    #[error(
+        "group overage: {0:?} is in too many groups, so the provider left them out of the ID token; have it send only \
+         the groups assigned to this application, or use application roles with oidc.groups_claim = \"roles\""
+    )]
+    GroupOverage(String),
 }
 
 fn failed(error: impl std::fmt::Display) -> OidcError {
@@ -155,7 +160,8 @@ impl Provider<'_> {
             let http = Arc::clone(&http);
             async move {
                 let (status, body) = http.send(request.map(Into::into)).await?;
-                let mut response = oauth2::HttpResponse::new(body.to_vec());
+                let mut response =
+                    oauth2::HttpResponse::new(tokens_only(&body).unwrap_or_else(|| body.to_vec()));
                 *response.status_mut() = status;
                 Ok::<_, HttpError>(response)
             }
@@ -169,7 +175,11 @@ impl Provider<'_> {
             .set_pkce_verifier(PkceCodeVerifier::new(derive("verifier", secret)))
             .request_async(&send)
             .await
-            .map_err(failed)?;
+            .map_err(|error| match error {
+                RequestTokenError::Parse(..) => failed("the response of its token endpoint has no ID token"),
+                RequestTokenError::Request(cause) => failed(format!("token endpoint: {cause}")),
+                other => failed(other),
+            })?;
         let mut claims = self.claims(&tokens.extra_fields().id_token, secret).await?;
 
         let claim = &self.settings.groups_claim;
@@ -179,20 +189,23 @@ impl Provider<'_> {
                 .unwrap_or_else(|| claim.split('.').fold(claims, |value, name| &value[name]))
                 .clone()
         };
+        // Entra ID replaces a long list of groups with a reference to its Graph API, or with `hasgroups`.
+        let overage = (claims["_claim_names"].get(claim).is_some()
+            || claim == "groups" && claims.get("hasgroups").is_some())
+        .then(|| OidcError::GroupOverage(name_in(&claims)));
         if groups_in(&claims).is_null()
             && let Ok(url) = self.endpoint("userinfo_endpoint")
         {
-            let info = get(&self.http, &url, Some(tokens.access_token().secret())).await?;
+            let info = match get(&self.http, &url, Some(tokens.access_token().secret())).await {
+                Ok(info) => info,
+                Err(error) => return Err(overage.unwrap_or(error)),
+            };
             if info["sub"] != claims["sub"] {
                 return Err(failed("its user info is about another subject"));
             }
             claims = info;
         }
-        let name = ["preferred_username", "email", "sub"]
-            .iter()
-            .find_map(|name| claims[name].as_str())
-            .unwrap_or_default();
-        let (name, groups) = (super::audit::short_name(name.to_owned()), groups_in(&claims));
+        let (name, groups) = (name_in(&claims), groups_in(&claims));
         let is_member =
             |group: &str| groups == group || groups.as_array().is_some_and(|all| all.contains(&json!(group)));
         match self
@@ -202,9 +215,27 @@ impl Provider<'_> {
             .find(|entry| parse_mapping(entry).is_some_and(|(group, ..)| is_member(group)))
         {
             Some(mapping) => Ok(LoginSource::Oidc { name, mapping: mapping.clone() }),
-            None => Err(OidcError::NoRole(name, groups)),
+            None => Err(overage.filter(|_| groups.is_null()).unwrap_or(OidcError::NoRole(name, groups))),
         }
     }
+}
+
+fn name_in(claims: &Value) -> String {
+    let name = ["preferred_username", "email", "sub"].iter().find_map(|name| claims[name].as_str());
+    super::audit::short_name(name.unwrap_or_default().to_owned())
+}
+
+/// Reduces a token response to the fields that a login needs. Providers deviate from RFC 6749 in the others, for example with
+/// `expires_in` as a string or `scope` as a list. `None` if it has no ID token.
+fn tokens_only(body: &[u8]) -> Option<Vec<u8>> {
+    let response: Value = serde_json::from_slice(body).ok()?;
+    let (id_token, access_token) =
+        (response["id_token"].as_str()?, response["access_token"].as_str().unwrap_or_default());
+    Some(
+        json!({ "id_token": id_token, "access_token": access_token, "token_type": "bearer" })
+            .to_string()
+            .into(),
+    )
 }
 
 async fn get(http: &HttpClient, url: &str, bearer: Option<&str>) -> Result<Value, OidcError> {

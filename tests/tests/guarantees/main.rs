@@ -42,6 +42,7 @@ mod resources;
 mod revocation;
 mod round_trips;
 mod scram;
+mod single_sign_on;
 mod support;
 mod tls;
 mod trimming;

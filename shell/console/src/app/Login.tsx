@@ -16,6 +16,7 @@ const SSO_ERRORS = new Map([
   ["denied", "The identity provider refused the login, or you cancelled it."],
   ["provider", "The identity provider is unreachable or sent an invalid response. The broker's log has the details."],
   ["no_role", "None of your groups has a role in this console. Ask an administrator for access."],
+  ["group_overage", "You are in too many groups, so the identity provider sent none. Ask an administrator for help."],
   ["unavailable", "The broker cannot store logins at the moment. Try again, or use an API token."],
 ]);
 

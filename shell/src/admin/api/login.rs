@@ -152,7 +152,7 @@ async fn oidc_login(State(handle): State<AdminHandle>, headers: HeaderMap) -> Re
 }
 
 /// Completes single sign-on and redirects to the console. After a failure its URL has a `login_error`: `expired`, `denied`,
-/// `provider`, `no_role` or `unavailable`.
+/// `provider`, `no_role`, `group_overage` or `unavailable`.
 #[utoipa::path(get, path = "/api/v1/oidc-callback", tag = "console", security(()),
     params(Callback),
     responses((status = 303), (status = "4XX", body = Problem)))]
@@ -179,6 +179,7 @@ async fn oidc_callback(
                 }
             },
             Err(error @ OidcError::NoRole(..)) => refuse("no_role", error),
+            Err(error @ OidcError::GroupOverage(_)) => refuse("group_overage", error),
             Err(error) => refuse("provider", error),
         };
     Ok((set_cookie(&admin, &headers, OIDC_COOKIE, ""), response).into_response())
