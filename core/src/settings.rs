@@ -179,7 +179,7 @@ impl Default for Settings {
             v3_session_expiry: 7 * 24 * 3600,
             message_expiry_max: 0,
             topic_limits: TopicLimits::default(),
-            max_filters_per_subscribe: 1000,
+            max_filters_per_subscribe: 65_536,
             max_filters_per_session: 100_000,
             max_match_nodes: 10_000,
             max_user_properties: 64,

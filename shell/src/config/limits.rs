@@ -46,7 +46,7 @@ section! {
         /// Connections waiting in the kernel to be accepted.
         backlog: u32 = "4096", Kind::Int { min: 16, max: 65_535 };
         /// Maximum filters in one SUBSCRIBE; additional filters are refused.
-        max_filters_per_subscribe: usize = "1000", Kind::Int { min: 1, max: 65_536 };
+        max_filters_per_subscribe: usize = "65536", Kind::Int { min: 1, max: 65_536 };
         /// Maximum subscriptions per session.
         max_subscriptions_per_session: usize = "100000", Kind::Int { min: 1, max: MANY };
         /// Maximum levels with `+` in one filter.

@@ -23,6 +23,7 @@ mod external_nats;
 mod files;
 mod first_run;
 mod format_levels;
+mod home_automation;
 mod http_clients;
 mod import_cases;
 mod import_data;

@@ -46,7 +46,7 @@ fn h06_topics_have_a_greatest_depth_and_length() {
 #[test]
 fn h07_filters_are_bounded_per_packet_per_session_and_in_wildcards() {
     runs_once("it counts by metrics of the whole broker");
-    let broker = Broker::start();
+    let broker = Broker::with("[limits]\nmax_filters_per_subscribe = 1000\n");
     let mut c = broker.client("c");
     let names: Vec<String> = (0..1001).map(|n| format!("f/{n}")).collect();
     let filters: Vec<_> = names.iter().map(|n| (n.as_str(), options(0))).collect();

@@ -1,0 +1,35 @@
+//! The default limits fit a home automation hub, which subscribes to the topics of all its entities at once.
+
+use crate::support::{node_and_cluster, publish_many, retain};
+use mast_core::codec::{PacketType, SubOptions};
+use mast_tests::Connect;
+use mast_tests::client::qos;
+use std::collections::BTreeSet;
+
+const ENTITIES: usize = 1500;
+
+#[test]
+fn one_packet_subscribes_to_every_entity() {
+    let names: Vec<String> = (0..ENTITIES).map(|n| format!("zigbee2mqtt/device {n}/availability")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let options = SubOptions { qos: qos(1), ..SubOptions::default() };
+    let filters: Vec<_> = names.iter().map(|name| (*name, options)).collect();
+    for broker in node_and_cluster("") {
+        let mut devices = broker.client("devices");
+        publish_many(&mut devices, ENTITIES, |n, id| retain(names[n], id, "online"));
+        for connect in [Connect::v311("clean"), Connect::v5("persistent").lasting()] {
+            let mut hub = connect.open(&broker);
+            hub.send_subscribe(&filters, &[]);
+            let granted = hub.expect(PacketType::SubAck).codes().iter().filter(|code| **code == 1).count();
+            assert_eq!(granted, ENTITIES);
+            let retained: BTreeSet<String> =
+                hub.messages(ENTITIES).into_iter().map(|message| message.topic).collect();
+            assert_eq!(retained.len(), ENTITIES);
+            hub.disconnect();
+        }
+        devices.publish(names[ENTITIES - 1], "offline", 1);
+        let mut hub = Connect::v5("persistent").lasting().open(&broker);
+        while hub.message().text() != "offline" {}
+        assert_eq!(hub.unsubscribe(&names).codes(), [0; ENTITIES]);
+    }
+}
