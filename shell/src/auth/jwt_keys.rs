@@ -1,7 +1,7 @@
 //! Keys of tokens: a secret, a public key, a set of keys that is read again when its file changes, and one that is
 //! fetched from a server.
 
-use crate::user_file::{self, pki::Pem};
+use crate::user_file::{self, Limit, pki::Pem};
 use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -147,7 +147,7 @@ fn stamp(path: &Path) -> Result<Stamp, JwtKeysError> {
 
 /// The file's bytes without one line ending. If an editor seems to have added more, the clean text is a second key.
 fn secret(path: &Path, remarks: &mut Vec<String>) -> Result<Vec<Key>, JwtKeysError> {
-    let text = Zeroizing::new(std::fs::read(path).map_err(|e| problem(path, e))?);
+    let text = Limit::SMALL.read(path).map_err(|e| problem(path, e))?;
     let secret = text.strip_suffix(b"\n").unwrap_or(&text);
     let secret = secret.strip_suffix(b"\r").unwrap_or(secret);
     if secret.len() < MIN_SECRET {
@@ -190,7 +190,7 @@ fn public_key(path: &Path) -> Result<Key, JwtKeysError> {
 }
 
 fn read_set(path: &Path) -> Result<Vec<Key>, JwtKeysError> {
-    let text = Zeroizing::new(std::fs::read(path).map_err(|e| problem(path, e))?);
+    let text = Limit::SMALL.read(path).map_err(|e| problem(path, e))?;
     parse_set(&text).map_err(|e| problem(path, e))
 }
 

@@ -148,8 +148,8 @@ pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
 
 pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     let config = (!args.check).then(|| load(args.config.behind(before))).transpose()?;
-    let checked = File::open(&args.file).and_then(|file| match file.metadata()?.is_file() {
-        true => Ok(file),
+    let checked = args.file.metadata().and_then(|metadata| match metadata.is_file() {
+        true => File::open(&args.file),
         false => Err(io::Error::other("it is not a regular file, and a restore reads it twice")),
     });
     let backup =

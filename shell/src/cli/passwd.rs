@@ -1,7 +1,7 @@
 //! `mast passwd`: users of a password file. Takes mosquitto_passwd's flags and file formats; writes argon2id.
 
 use std::{
-    io::{BufRead, IsTerminal, Write},
+    io::{BufRead, IsTerminal, Read, Write},
     path::{Path, PathBuf},
 };
 
@@ -13,6 +13,7 @@ use crate::auth::{
     hash::StoredHash,
     password_file::{Edit, Edited, check_name, edit_text, replace_file},
 };
+use crate::user_file::Limit;
 
 #[derive(Debug, Args)]
 pub struct PasswdArgs {
@@ -131,7 +132,9 @@ fn prompt(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
 
 fn read_line() -> Result<Zeroizing<Vec<u8>>, Failure> {
     let mut line = Zeroizing::new(Vec::new());
-    std::io::stdin().lock().read_until(b'\n', &mut line).map_err(|e| Failure::new(e.to_string()))?;
+    let read = std::io::stdin().lock().take(Limit::SMALL.bytes() + 1).read_until(b'\n', &mut line);
+    read.and_then(|size| Limit::SMALL.check(size as u64))
+        .map_err(|e| Failure::new(format!("standard input: {e}")))?;
     while line.last().is_some_and(|b| *b == b'\n' || *b == b'\r') {
         line.pop();
     }

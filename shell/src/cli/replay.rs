@@ -3,11 +3,11 @@
 use super::Failure;
 use crate::recording::file::{Blocks, Ends, Head};
 use crate::recording::trace::Trace;
+use crate::user_file;
 use mast_core::recording::{Difference, End, FORMAT, Played, Player, Seen};
 use mast_core::shard::input::Input;
 use mast_core::time::Now;
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -52,7 +52,7 @@ struct Report {
 
 pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let failed = |e: io::Error| Failure::new(format!("{}: {e}", args.file.display()));
-    let file = File::open(&args.file).map_err(failed)?;
+    let file = user_file::Input::open(&args.file).map_err(failed)?;
     let opened = Blocks::open(BufReader::new(file)).map_err(failed)?;
     let Some((head, mut blocks)) = opened else {
         return Err(Failure::new(format!("{}: this is not a mast recording", args.file.display())));
@@ -97,7 +97,7 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
 fn play(
     args: &ReplayArgs,
     (head, is_own): (&Head, bool),
-    blocks: &mut Blocks<BufReader<File>>,
+    blocks: &mut Blocks<BufReader<user_file::Input>>,
     out: &mut impl Write,
 ) -> io::Result<Result<Report, Ends>> {
     let first = match blocks.block()? {

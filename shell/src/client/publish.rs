@@ -15,6 +15,7 @@ use super::{
     link::{Event, Link, explain, parse, qos},
     properties::{self, PacketProps},
 };
+use crate::user_file::Limit;
 
 /// QoS 1 and 2 messages under way at a time, where the broker takes as many.
 const WINDOW: u16 = 20;
@@ -85,19 +86,22 @@ enum Source<R> {
 }
 
 impl<R: AsyncBufRead + Unpin> Source<R> {
-    async fn open(args: &PubArgs, mut input: R, delay: Duration) -> Result<Self, ClientError> {
+    async fn open(args: &PubArgs, input: R, delay: Duration) -> Result<Self, ClientError> {
         if args.stdin_line {
             return Ok(Self::Lines { input, line: Vec::new(), ended: false });
         }
         let message = if let Some(text) = &args.message {
             text.clone().into_bytes()
         } else if let Some(path) = &args.file {
-            std::fs::read(path).map_err(|e| ClientError::new(format!("{}: {e}", path.display())))?
+            let read = Limit::PAYLOAD.read(path).map(|mut bytes| std::mem::take(&mut *bytes));
+            read.map_err(|e| ClientError::new(format!("{}: {e}", path.display())))?
         } else if args.stdin_file {
             let mut all = Vec::new();
             input
+                .take(Limit::PAYLOAD.bytes() + 1)
                 .read_to_end(&mut all)
                 .await
+                .and_then(|size| Limit::PAYLOAD.check(size as u64))
                 .map_err(|e| ClientError::new(format!("standard input: {e}")))?;
             all
         } else if args.null_message {
@@ -113,8 +117,10 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
         match self {
             Self::Lines { ended: true, .. } => Ok(None),
             Self::Lines { input, line, ended } => {
-                let read = input.read_until(b'\n', line).await;
-                read.map_err(|e| ClientError::new(format!("standard input: {e}")))?;
+                let room = (Limit::PAYLOAD.bytes() + 1).saturating_sub(line.len() as u64);
+                let read = input.take(room).read_until(b'\n', line).await;
+                read.and_then(|_| Limit::PAYLOAD.check(line.len() as u64))
+                    .map_err(|e| ClientError::new(format!("standard input: {e}")))?;
                 let mut message = std::mem::take(line);
                 if message.last() == Some(&b'\n') {
                     message.pop();

@@ -2,6 +2,7 @@
 //! itself is never sent nor written down.
 
 use crate::config::Cluster;
+use crate::user_file::{self, Limit};
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
 use std::fmt::Write;
 
@@ -41,10 +42,27 @@ impl Credentials {
     /// The secret is unreadable or too short, or a credential for external NATS is unusable.
     pub fn of(cluster: &Cluster) -> Result<Credentials, String> {
         crate::nats::external::access(cluster).map_err(|error| error.to_string())?;
+        for (key, path) in
+            [("tls_cert", &cluster.tls_cert), ("tls_key", &cluster.tls_key), ("tls_ca", &cluster.tls_ca)]
+        {
+            // nats-server reads these without a limit.
+            if let Some(path) = path
+                && path.metadata().is_ok_and(|file| !file.is_file() || file.len() > Limit::TEXT.bytes())
+            {
+                return Err(format!(
+                    "cluster.{key}: {}: not a regular file of at most {}",
+                    path.display(),
+                    Limit::TEXT
+                ));
+            }
+        }
         let read = |path: &std::path::PathBuf| {
             // UTF-8 is taken as it is: running nodes have derived their passwords from these bytes.
-            let text = std::fs::read_to_string(path)
-                .or_else(|_| crate::user_file::read_text(path))
+            let text = Limit::SMALL
+                .read(path)
+                .and_then(|bytes| {
+                    Ok(String::from_utf8(bytes.to_vec()).or_else(|_| user_file::decode(&bytes))?)
+                })
                 .map_err(|e| format!("cluster.secret_file: {}: {e}", path.display()))?;
             if text.starts_with('\u{FEFF}') {
                 tracing::warn!(file = %path.display(), "line 1: the byte order mark is part of the cluster secret");

@@ -178,7 +178,7 @@ fn foreign_login(config: &Config) -> Result<Option<Login>, String> {
     let (Some(user), Some(path)) = (&config.cluster.nats_user, &config.cluster.nats_password_file) else {
         return Ok(None);
     };
-    let password = crate::user_file::read_text(path);
+    let password = crate::user_file::Limit::SMALL.read_text(path);
     let password = password.map_err(|e| format!("cluster.nats_password_file: {}: {e}", path.display()))?;
     Ok(Some((user.clone(), password.trim_end().to_owned())))
 }

@@ -4,8 +4,8 @@ use super::api::{Api, ApiError, answer_of};
 use super::error::NatsError;
 use super::plan::MAX_MESSAGES;
 use crate::config::Cluster;
+use crate::user_file::Limit;
 use crate::user_file::pki::Pem;
-use crate::user_file::read_text;
 use async_nats::{ConnectOptions, HeaderMap};
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -39,7 +39,7 @@ fn load<T>(
 
 /// The file's text with Unix line endings and without surrounding white space.
 fn secret(path: &Path) -> Result<String, Cause> {
-    let text = read_text(path)?;
+    let text = Limit::SMALL.read_text(path)?;
     let lines: Vec<&str> = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty()).collect();
     if lines.is_empty() { Err("the file is empty".into()) } else { Ok(lines.join("\n")) }
 }

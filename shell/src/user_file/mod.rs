@@ -1,9 +1,11 @@
 //! The reader for all files that users write. It accepts what editors produce: byte order marks, UTF-16, any line
 //! ending, and comments in a legacy encoding.
 
+mod bounded;
 pub(crate) mod invisible;
 pub(crate) mod pki;
 
+pub(crate) use bounded::{Input, Limit};
 use std::io;
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -44,14 +46,22 @@ pub(crate) fn describe(path: &Path, error: &io::Error) -> String {
     }
 }
 
-/// Reads a text file. See [`decode`].
+/// Reads a text file of up to [`Limit::TEXT`]. See [`decode`].
 pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(decode(&Zeroizing::new(std::fs::read(path)?))?)
+    Limit::TEXT.read_text(path)
+}
+
+/// Like [`read_text`], but `-` is standard input.
+pub(crate) fn read_text_or_stdin(path: &Path) -> io::Result<String> {
+    if path.as_os_str() == "-" { Ok(decode(&Limit::TEXT.read_from(io::stdin())?)?) } else { read_text(path) }
 }
 
 /// Decodes text. The result has LF line endings and no byte order marks.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     let text = normalize(bytes)?;
+    if let Ok(text) = std::str::from_utf8(&text) {
+        return Ok(text.to_owned());
+    }
     for (line, content) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         if std::str::from_utf8(content).is_err_and(|error| !opens_comment(&content[..error.valid_up_to()])) {
             return Err(EncodingError { line, encoding: "UTF-8" });
@@ -73,10 +83,14 @@ pub(crate) fn normalize(bytes: &[u8]) -> Result<Zeroizing<Vec<u8>>, EncodingErro
     });
     let lines = text.split(|byte| *byte == b'\n');
     let lines = lines.flat_map(|line| line.strip_suffix(b"\r").unwrap_or(line).split(|byte| *byte == b'\r'));
-    // Concatenated files have a mark at the start of each part.
-    let lines: Vec<&[u8]> =
-        lines.map(|line| line.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(line)).collect();
-    Ok(Zeroizing::new(lines.join(&b'\n')))
+    let mut clean = Zeroizing::new(Vec::with_capacity(text.len() + 1));
+    for line in lines {
+        // Concatenated files have a mark at the start of each part.
+        clean.extend_from_slice(line.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(line));
+        clean.push(b'\n');
+    }
+    clean.pop();
+    Ok(clean)
 }
 
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, EncodingError> {

@@ -1,6 +1,6 @@
 //! Certificates, revocation lists and private keys, in PEM or DER.
 
-use super::{EncodingError, normalize};
+use super::{EncodingError, Limit, normalize};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::{self, PemObject};
@@ -32,7 +32,7 @@ pub(crate) struct Pem(Zeroizing<String>);
 
 impl Pem {
     pub fn read(path: impl AsRef<Path>) -> Result<Pem, PkiError> {
-        Pem::decode(&Zeroizing::new(std::fs::read(path)?))
+        Pem::decode(&Limit::TEXT.read(path)?)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Pem, PkiError> {

@@ -20,6 +20,7 @@ mod console_roles;
 mod console_views;
 mod credentials;
 mod external_nats;
+mod file_limits;
 mod files;
 mod first_run;
 mod format_levels;

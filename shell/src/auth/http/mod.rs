@@ -99,7 +99,7 @@ impl HttpAuthenticator {
         let mut headers: Vec<_> = settings.headers.iter().filter_map(|h| header(h)).collect();
         if let Some(path) = &settings.headers_file {
             let bad = |problem: String| HttpAuthError::Headers { path: path.display().to_string(), problem };
-            let text = crate::user_file::read_text(path).map_err(|e| bad(e.to_string()))?;
+            let text = crate::user_file::Limit::SMALL.read_text(path).map_err(|e| bad(e.to_string()))?;
             for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
                 let read = header(line);
                 headers.push(read.ok_or_else(|| bad(format!("line {} is not a valid header", at + 1)))?);

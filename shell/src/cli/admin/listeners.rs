@@ -8,7 +8,6 @@ use crate::listen::tls::{MAX_RECORD_SIZE, MIN_RECORD_SIZE};
 use crate::user_file::{self, pki::Pem};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 const LISTENERS: &str = "/api/v1/listeners";
@@ -158,12 +157,7 @@ impl TlsFields {
 }
 
 fn read_json(file: &Path) -> Result<Value, Failure> {
-    let text = if file.as_os_str() == "-" {
-        let mut bytes = Vec::new();
-        std::io::stdin().read_to_end(&mut bytes).and_then(|_| Ok(user_file::decode(&bytes)?))
-    } else {
-        user_file::read_text(file)
-    };
+    let text = user_file::read_text_or_stdin(file);
     let parsed = text.and_then(|text| Ok(serde_json::from_str(&text)?));
     parsed.map_err(|e| Failure::new(format!("{}: {e}", file.display())))
 }

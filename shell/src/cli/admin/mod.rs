@@ -17,7 +17,7 @@ mod status;
 
 use super::{ConfigArgs, Failure, print};
 use crate::admin::recovery::{self, DirectoryKey};
-use crate::user_file;
+use crate::user_file::{self, Limit};
 pub use args::{
     Access, AuditArgs, DropsArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs, UserArgs,
 };
@@ -75,7 +75,7 @@ impl Access {
     fn job(&self) -> Result<Job, Failure> {
         let token = match &self.token_file {
             Some(path) => {
-                user_file::read_text(path).map_err(|e| Failure::new(format!("{}: {e}", path.display())))?
+                Limit::SMALL.read_text(path).map_err(|e| Failure::new(format!("{}: {e}", path.display())))?
             }
             None => std::env::var("MAST_TOKEN").map_err(|_| {
                 Failure::usage("no token: set MAST_TOKEN, pass --token-file, or run `mast token reset`")
@@ -180,13 +180,14 @@ fn read_password() -> Result<String, Failure> {
         eprint!("password (input is visible): ");
     }
     let mut text = String::new();
-    let mut line = std::io::stdin().take(4096);
+    let mut line = std::io::stdin().take(Limit::SMALL.bytes() + 1);
     let read = if std::io::stdin().is_terminal() {
         std::io::stdin().read_line(&mut text).map(|_| ())
     } else {
         line.read_to_string(&mut text).map(|_| ())
     };
-    read.map_err(|e| Failure::new(format!("standard input: {e}")))?;
+    read.and_then(|()| Limit::SMALL.check(text.len() as u64))
+        .map_err(|e| Failure::new(format!("standard input: {e}")))?;
     Ok(text.trim_start_matches('\u{FEFF}').trim_end_matches(['\r', '\n']).to_owned())
 }
 

@@ -90,7 +90,9 @@ pub struct BrandingArgs {
 }
 
 fn data_url(path: PathBuf) -> Result<String, Failure> {
-    let image = std::fs::read(&path).map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
+    let image = crate::user_file::Limit::SMALL
+        .read(&path)
+        .map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
     let format = path
         .extension()
         .unwrap_or_default()
@@ -98,7 +100,7 @@ fn data_url(path: PathBuf) -> Result<String, Failure> {
         .to_lowercase()
         .replace("jpg", "jpeg")
         .replace("svg", "svg+xml");
-    Ok(format!("data:image/{format};base64,{}", STANDARD.encode(image)))
+    Ok(format!("data:image/{format};base64,{}", STANDARD.encode(&*image)))
 }
 
 pub fn branding(args: BrandingArgs) -> Result<(), Failure> {

@@ -7,7 +7,6 @@ use crate::admin::rules::RuleSpec;
 use crate::cli::Failure;
 use crate::user_file;
 use serde_json::{Value, json};
-use std::io::Read;
 
 pub fn rule(args: RuleArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
@@ -43,12 +42,7 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             print(show::table(list["rules"].as_array().map_or(&[][..], Vec::as_slice), &columns).as_bytes())
         }
         RuleCommand::Set { file } => {
-            let read = if file.as_os_str() == "-" {
-                let mut bytes = Vec::new();
-                std::io::stdin().read_to_end(&mut bytes).and_then(|_| Ok(user_file::decode(&bytes)?))
-            } else {
-                user_file::read_text(&file)
-            };
+            let read = user_file::read_text_or_stdin(&file);
             let text = read.map_err(|e| Failure::new(format!("{}: {e}", file.display())))?;
             let parsed: RulesFile = serde_json::from_str(&text)
                 .map_err(|e| Failure::new(format!("{}: {e}; write {{\"rules\": [...]}}", file.display())))?;

@@ -66,7 +66,7 @@ impl<'a> Plan<'a> {
     /// The path of the PEM file that an option names. It stays where it is, so that renewals keep working.
     pub fn pem_file(&mut self, line: &Line, holds: Holds) -> Option<PathBuf> {
         let path = self.checked(line, line.path())?;
-        let parsed = self.source.read(&path).map_err(|error| error.to_string()).and_then(|bytes| {
+        let parsed = self.source.read_small(&path).map_err(|error| error.to_string()).and_then(|bytes| {
             let parsed = Pem::decode(&bytes).and_then(|pem| match holds {
                 Holds::Certificates => pem.certificates().map(drop),
                 Holds::Key => pem.private_key().map(drop),
