@@ -91,6 +91,9 @@ test("imports a UTF-16 file only once all rows are valid", async ({ page, ui, br
   const upload = (buffer: Buffer) =>
     page.getByLabel("CSV file").setInputFiles({ name: "users.csv", mimeType: "text/csv", buffer });
   await upload(Buffer.from(valid, "latin1"));
+  await expect(ui.dialog).toContainText("read as Windows-1252");
+  await expect(page.getByLabel("Rows")).toHaveValue(/zoë/);
+  await upload(Buffer.concat([Buffer.from(valid), Buffer.from(valid, "latin1")]));
   await expect(ui.dialog).toContainText("not UTF-8 or UTF-16");
   await upload(Buffer.from(`\uFEFF${valid}bob\tsecret\t\tperhaps\nzoë\tagain\n`, "utf16le"));
   await expect(page.getByLabel("Rows")).toHaveValue(/zoë/);

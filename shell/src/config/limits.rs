@@ -86,7 +86,7 @@ section! {
         max_cert_chain: u32 = "16KiB", Kind::Size { min: KIB, max: 64 * KIB };
         /// Maximum bytes of a WebSocket upgrade request.
         max_http_header: u32 = "8KiB", Kind::Size { min: KIB, max: 64 * KIB };
-        /// Maximum body size of an admin request.
+        /// Maximum body size of an admin request, except for a user import.
         max_admin_body: u32 = "1MiB", Kind::Size { min: KIB, max: 64 * MIB };
         /// Maximum tenants with their own metric series. The rest are aggregated as the tenant `_other`; each
         /// tenant's own metrics are available at /metrics with that tenant's token.

@@ -23,6 +23,7 @@ pub(crate) struct Limit {
 impl Limit {
     /// Secrets, tokens, key sets and images. Also anything read from a device.
     pub const SMALL: Limit = Limit::mebibytes(1);
+    pub const USER_CSV: Limit = Limit::mebibytes(32);
     /// Configuration, password, ACL, rule and PEM files.
     pub const TEXT: Limit = Limit::mebibytes(128);
     /// The largest MQTT packet.

@@ -4,6 +4,7 @@
 mod bounded;
 pub(crate) mod invisible;
 pub(crate) mod pki;
+pub(crate) mod spreadsheet;
 
 pub(crate) use bounded::{Input, Limit};
 use std::io;

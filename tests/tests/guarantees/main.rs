@@ -48,3 +48,4 @@ mod single_sign_on;
 mod support;
 mod tls;
 mod trimming;
+mod user_csv;

@@ -24,8 +24,21 @@ function encodingOf([first, second]: Uint8Array) {
   return first === 0xfe || first === 0 ? "utf-16be" : "utf-8";
 }
 
-/** Throws unless the file is UTF-8 or UTF-16: guessing a code page could silently alter passwords. */
+/** Windows-1252 text has no UTF-8 sequences, unassigned bytes or long runs of non-ASCII bytes. */
+function isWindows1252(bytes: Uint8Array, text: string) {
+  const hasUtf8 = /[^\p{ASCII}\uFFFD]/u.test(new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes));
+  return !hasUtf8 && !/[\x80-\x9F]|\P{ASCII}{4}/u.test(text);
+}
+
+/** Reads UTF-8, UTF-16 or Excel's Windows-1252, and throws otherwise: a wrong code page would alter passwords. */
 export async function readCsv(file: File) {
   const bytes = new Uint8Array(await file.arrayBuffer());
-  return new TextDecoder(encodingOf(bytes), { fatal: true }).decode(bytes);
+  const encoding = encodingOf(bytes);
+  try {
+    return { text: new TextDecoder(encoding, { fatal: true }).decode(bytes), guessed: false };
+  } catch (error) {
+    const text = new TextDecoder("windows-1252").decode(bytes);
+    if (encoding !== "utf-8" || !isWindows1252(bytes, text)) throw error;
+    return { text, guessed: true };
+  }
 }

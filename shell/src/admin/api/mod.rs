@@ -35,6 +35,7 @@ pub mod tenants;
 pub mod tokens;
 mod topics;
 mod traces;
+mod user_csv;
 mod user_import;
 pub mod users;
 pub mod wire;

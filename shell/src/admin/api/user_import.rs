@@ -1,170 +1,228 @@
-//! Creates users from CSV: all of them, or none.
+//! Creates users from CSV. All rows are checked first, then stored in batches, and activated together.
 
 use super::Routes;
-use super::users::{NewUser, check_new, creation_time, hash_of, new_user, owned_by_file};
-use super::wire::{Body, Caller, Names, answer};
+use super::user_csv::{self, rejected};
+use super::users::{NewUser, PASSWORD_MAX, creation_time, hash_of, new_user, owned_by_file};
+use super::wire::{Caller, Names, answer};
 use crate::admin::Admin;
 use crate::model::problem::Problem;
 use crate::model::records::UserObject;
+use crate::nats::shared::lock;
+use crate::user_file::Limit;
+use axum::body::Body;
 use axum::response::Response;
+use http_body_util::BodyExt;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::runtime::Handle;
 use utoipa_axum::routes;
 
-/// An import is one commit, and a cluster's holds 1,000 writes.
-const MAX_ROWS: usize = 900;
+/// The largest CSV file, with room for its escapes in JSON.
+const MAX_BODY: Limit = Limit::mebibytes(48);
+/// Imports above `limits.max_admin_body` that may run at once, each for another tenant.
+const MAX_LARGE_IMPORTS: usize = 2;
+/// A batch is one commit, and a cluster's holds 1,000 writes.
+const BATCH_ROWS: usize = 900;
+const BATCH_BYTES: usize = 1 << 20;
+/// Attempts to store a batch while other nodes make changes.
+const BATCH_ATTEMPTS: u32 = 10;
+const CONFLICT_PAUSE: Duration = Duration::from_millis(20);
+/// Less than the admin endpoint's timeout, so that the caller learns that the import continues.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
 /// Hashing has to end before the request times out.
 const MAX_PASSWORDS: usize = 200;
-const MAX_COLUMNS: usize = 256;
 const MAX_REPORTED: usize = 50;
-const COLUMNS: [&str; 8] =
-    ["name", "password", "hash", "client_type", "groups", "client_id", "superuser", "enabled"];
+const RESUME: &str = "to import the rest, repeat it with --skip-existing (API: skip_existing)";
 
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct UserImport {
-    /// A header row and up to 900 users, of which up to 200 have a `password` instead of a `hash`. Other columns: `name`,
-    /// `client_type`, `groups` (separated by `;` or `,`), `client_id`, `superuser`, `enabled` and `attribute.NAME`.
+    /// Up to 32 MiB: a header row and up to 250,000 users, of which up to 200 have a `password` instead of a `hash`. Other
+    /// columns: `name`, `client_type`, `groups` (separated by `;` or `,`), `client_id`, `superuser`, `enabled` and `attribute.NAME`.
     csv: String,
+    /// Skip the rows of existing users instead of rejecting the file. Those users are not changed.
+    skip_existing: Option<bool>,
 }
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct Imported {
     imported: usize,
+    /// Present with `skip_existing`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<usize>,
 }
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(import_users))
 }
 
-fn rejected(message: impl Into<String>) -> Problem {
-    Problem::invalid(message, "nothing was imported; correct the file and send it again").at("csv")
+/// The tenants with a large import in progress.
+static LARGE_IMPORTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// A tenant's entry in [`LARGE_IMPORTS`].
+struct Permit(String);
+
+impl Permit {
+    fn acquire(tenant: &str) -> Result<Permit, Problem> {
+        let mut running = lock(&LARGE_IMPORTS);
+        if running.len() < MAX_LARGE_IMPORTS && running.insert(tenant.to_owned()) {
+            return Ok(Permit(tenant.to_owned()));
+        }
+        Err(Problem::new(
+            429,
+            "throttled",
+            "another large import is in progress",
+            "try again in a few seconds",
+        ))
+    }
 }
 
-fn user_of(header: &[String], row: &csv::StringRecord) -> Result<NewUser, Problem> {
-    let mut user = json!({ "name": "" });
-    for (at, cell) in row.iter().enumerate().filter(|(_, cell)| !cell.trim().is_empty()) {
-        let (column, text) = (header.get(at).map_or("", String::as_str), cell.trim());
-        match (column, &*text.to_ascii_lowercase()) {
-            ("", _) => return Err(rejected(format!("column {} has no header", at + 1))),
-            ("password", _) if text != cell || cell.contains(char::is_control) => {
-                return Err(rejected(
-                    "the password has surrounding spaces, a control character or an unclosed quote",
-                ));
-            }
-            ("name", _) if text.contains("E+") && text.replace(',', ".").parse::<f64>().is_ok() => {
-                return Err(rejected("a spreadsheet has rounded this name; format the column as text"));
-            }
-            ("superuser" | "enabled", "true" | "yes" | "1") => user[column] = json!(true),
-            ("superuser" | "enabled", "false" | "no" | "0") => user[column] = json!(false),
-            ("superuser" | "enabled", _) => return Err(rejected(format!("{column} must be true or false"))),
-            ("client_type", name @ ("device" | "application")) => user[column] = json!(name),
-            ("client_type", _) => return Err(rejected("client_type must be device or application")),
-            ("groups", _) => {
-                user[column] =
-                    text.split([';', ',']).map(str::trim).filter(|group| !group.is_empty()).collect()
-            }
-            _ => match column.strip_prefix("attribute.") {
-                Some(name) => user["attributes"][name] = json!(text),
-                None => user[column] = json!(text),
-            },
-        }
+impl Drop for Permit {
+    fn drop(&mut self) {
+        lock(&LARGE_IMPORTS).remove(&self.0);
     }
-    let user = NewUser::deserialize(user).map_err(|error| rejected(error.to_string()))?;
-    check_new(&user).map(|()| user)
 }
 
-type Row = (usize, Result<NewUser, Problem>);
-
-/// Each row with its line number.
-fn parse(text: &str) -> Result<Vec<Row>, Problem> {
-    let text = text.trim_start_matches('\u{FEFF}').replace("\r\n", "\n").replace('\r', "\n");
-    // Excel may name its delimiter in a first line.
-    let text = text.strip_prefix("sep=").and_then(|rest| rest.get(1..)).unwrap_or(&text);
-    let delimiter = text.trim_start().bytes().find(|byte| b",;\t".contains(byte)).unwrap_or(b',');
-    let reader = csv::ReaderBuilder::new()
-        .has_headers(false)
-        .flexible(true)
-        .delimiter(delimiter)
-        .from_reader(text.as_bytes());
-    let mut rows = Vec::new();
-    for row in reader.into_records() {
-        let row = row.map_err(|error| rejected(error.to_string()))?;
-        // Every later row would take the memory of the widest one.
-        if row.len() > MAX_COLUMNS {
-            return Err(rejected(format!("a row has more than {MAX_COLUMNS} columns")));
-        }
-        if !row.as_slice().trim().is_empty() && rows.len() <= MAX_ROWS + 1 {
-            rows.push(row);
-        }
-    }
-    if !(2..=MAX_ROWS + 1).contains(&rows.len()) {
-        return Err(rejected(format!("expected a header row and 1 to {MAX_ROWS} users")));
-    }
-    let mut header = Vec::new();
-    for name in rows[0].iter().map(str::trim) {
-        let column = match name.split_once('.') {
-            Some((kind, attribute)) => format!("{}.{attribute}", kind.to_lowercase()),
-            None => name.to_lowercase().replace(' ', "_"),
-        };
-        let number = header.len() + 1;
-        if !name.is_empty() && header.contains(&column) {
-            return Err(rejected(format!("header: column {number} repeats {column}")));
-        }
-        if !name.is_empty() && !COLUMNS.contains(&&*column) && !column.starts_with("attribute.") {
-            return Err(rejected(format!(
-                "column {number} of the first row must be one of the headers {} or attribute.NAME",
-                COLUMNS.join(", ")
-            )));
-        }
-        header.push(column);
-    }
-    if !header.iter().any(|column| column == "name") {
-        return Err(rejected("header: the column name is missing"));
-    }
-    // A row's position is that of the blank lines before it.
-    let line = |at: &csv::Position| {
-        at.line() as usize + text.bytes().skip(at.byte() as usize).take_while(|byte| *byte == b'\n').count()
-    };
-    Ok(rows[1..].iter().map(|row| (row.position().map_or(0, line), user_of(&header, row))).collect())
+fn too_large() -> Problem {
+    let message = format!("the CSV is larger than the limit of {}", Limit::USER_CSV);
+    Problem::new(413, "body_too_large", message, "split the file").at("csv")
 }
 
-/// Checks all rows, and reports their mistakes together.
-async fn check(admin: &Admin, tenant: &str, rows: Vec<Row>) -> Result<Vec<NewUser>, Problem> {
-    let (mut users, mut lines, mut mistakes) = (Vec::new(), HashMap::new(), Vec::new());
-    for (line, user) in rows {
-        let checked = async {
-            let user = user?;
+async fn receive(
+    caller: &Caller,
+    tenant: &str,
+    body: &mut Body,
+) -> Result<(Vec<u8>, Option<Permit>), Problem> {
+    caller.tenant(tenant)?;
+    owned_by_file(&caller.admin, tenant, caller.reader())?;
+    let ordinary = caller.admin.control.config().limits.max_admin_body as usize;
+    let (mut bytes, mut permit) = (Vec::new(), None);
+    while let Some(frame) = body.frame().await {
+        let frame =
+            frame.map_err(|_| Problem::new(400, "body", "the body could not be read", "send it again"))?;
+        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+        MAX_BODY.check(bytes.len() as u64).map_err(|_| too_large())?;
+        if bytes.len() > ordinary && permit.is_none() {
+            permit = Some(Permit::acquire(tenant)?);
+        }
+    }
+    Ok((bytes, permit))
+}
+
+/// Checks all rows, and reports their mistakes together. Returns the new users and the number of skipped rows. Blocks.
+fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Option<usize>), Problem> {
+    let json = body.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(&body);
+    let import: UserImport = serde_json::from_slice(json).map_err(|error| {
+        let hint = "send JSON as /api/v1/openapi.json describes it";
+        Problem::new(400, "body", format!("invalid request body: {error}"), hint)
+    })?;
+    drop(body);
+    Limit::USER_CSV.check(import.csv.len() as u64).map_err(|_| too_large())?;
+    let (mut users, mut lines, mut mistakes, mut unreported) = (Vec::new(), HashMap::new(), Vec::new(), 0);
+    let (mut skipped, runtime) = ((import.skip_existing == Some(true)).then_some(0), Handle::current());
+    user_csv::parse(&import.csv, |line, user| {
+        let checked = user.and_then(|user| {
             if let Some(other) = lines.insert(user.name.clone(), line) {
                 return Err(rejected(format!("the name is also in row {other}")));
             }
             if admin.state().get::<UserObject>(&[tenant, &user.name]).is_some() {
-                return Err(rejected("this user already exists"));
+                *skipped.as_mut().ok_or_else(|| rejected("this user already exists"))? += 1;
+                return Ok(None);
             }
             // Only a valid password is slow to check.
-            hash_of(
-                user.password
-                    .clone()
-                    .filter(|password| user.hash.is_some() || password.len() > super::users::PASSWORD_MAX),
-                user.hash.clone(),
-            )
-            .await
-            .map(|_| user)
-        };
-        match checked.await {
-            Ok(user) => users.push(user),
-            Err(problem) => mistakes.push(format!("row {line}: {}", problem.what)),
+            let invalid =
+                user.password.clone().filter(|password| user.hash.is_some() || password.len() > PASSWORD_MAX);
+            runtime.block_on(hash_of(invalid, user.hash.clone())).map(|_| Some(user))
+        });
+        match checked {
+            Ok(user) => users.extend(user),
+            Err(problem) if mistakes.len() < MAX_REPORTED => {
+                mistakes.push(format!("row {line}: {}", problem.what))
+            }
+            Err(_) => unreported += 1,
         }
-    }
-    if let more @ 1.. = mistakes.drain(mistakes.len().min(MAX_REPORTED)..).count() {
-        mistakes.push(format!("and {more} more rows"));
+    })?;
+    if unreported > 0 {
+        mistakes.push(format!("and {unreported} more rows"));
     }
     if users.iter().filter(|user| user.password.is_some()).count() > MAX_PASSWORDS {
         mistakes
             .push(format!("more than {MAX_PASSWORDS} rows have a password: split the file, or use hashes"));
     }
-    if mistakes.is_empty() { Ok(users) } else { Err(rejected(mistakes.join("\n"))) }
+    if mistakes.is_empty() { Ok((users, skipped)) } else { Err(rejected(mistakes.join("\n"))) }
+}
+
+/// Checked users on their way to the store.
+struct Import {
+    caller: Caller,
+    tenant: String,
+    users: Vec<UserObject>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    stored: usize,
+    /// The users' creation time. Finding it takes a pass over all users, so it is reused until another change intervenes.
+    created: u64,
+    next_change: Option<u64>,
+}
+
+impl Import {
+    /// Stores the next batch without activating it. Only within [`Admin::change`].
+    async fn store_batch(self: Arc<Self>, progress: Progress) -> Result<Progress, Problem> {
+        let Import { caller, tenant, users } = &*self;
+        let (admin, remaining) = (&caller.admin, &users[progress.stored..]);
+        caller.tenant(tenant)?;
+        let undisturbed = progress.next_change == Some(admin.state().next_change());
+        let created = match undisturbed {
+            true => progress.created,
+            false => creation_time(admin, &remaining.iter().map(|user| &*user.name).collect()),
+        };
+        let (mut batch, mut count, mut bytes) = (admin.batch(&caller.who), 0, 0);
+        for user in remaining.iter().take(BATCH_ROWS) {
+            if admin.state().get::<UserObject>(&[tenant, &user.name]).is_some() {
+                return Err(rejected(format!("the user {:?} was created meanwhile", user.name)));
+            }
+            batch.put_unseen(UserObject { created, ..user.clone() })?;
+            count += 1;
+            bytes += user.groups.iter().chain(user.attributes.values()).map(String::len).sum::<usize>();
+            if bytes > BATCH_BYTES {
+                break;
+            }
+        }
+        // In a cluster, the audit record is also what detects a concurrent change.
+        batch.note("import", format!("user/{tenant}/({count} users)"), Some(tenant))?;
+        let next_change = Some(batch.next);
+        admin.store(batch).await?;
+        Ok(Progress { stored: progress.stored + count, created, next_change })
+    }
+
+    /// Each batch is a change of its own, so that other callers get their turn.
+    async fn run(self: Arc<Self>) -> Result<(), Problem> {
+        let (admin, total) = (&self.caller.admin, self.users.len());
+        let (mut progress, mut attempts, mut result) = (Progress::default(), 1, Ok(()));
+        while progress.stored < total && result.is_ok() {
+            match admin.change(|_| Arc::clone(&self).store_batch(progress)).await {
+                Ok(next) => (progress, attempts) = (next, 1),
+                Err(problem) if problem.is_overtaken() && attempts < BATCH_ATTEMPTS => {
+                    tokio::time::sleep(CONFLICT_PAUSE * attempts).await;
+                    attempts += 1;
+                }
+                Err(problem) => result = Err(problem),
+            }
+        }
+        let applied = admin.change(|admin| async move { admin.apply_users().await }).await;
+        result.and(applied).map_err(|problem| match progress.stored {
+            0 => problem,
+            stored => {
+                let message = format!("the import stopped after {stored} of {total} users: {}", problem.what);
+                tracing::warn!(tenant = self.tenant, "{message}");
+                Problem::new(503, "import_incomplete", message, RESUME)
+            }
+        })
+    }
 }
 
 /// Creates users from CSV. If any row is invalid, the error has one line per row and nothing is imported.
@@ -174,29 +232,34 @@ async fn check(admin: &Admin, tenant: &str, rows: Vec<Row>) -> Result<Vec<NewUse
 async fn import_users(
     caller: Caller,
     Names(tenant): Names<String>,
-    Body(import): Body<UserImport>,
+    mut body: Body,
 ) -> Result<Response, Problem> {
-    caller.tenant(&tenant)?;
-    owned_by_file(&caller.admin, &tenant, caller.reader())?;
-    let mut users = Vec::new();
-    for mut user in check(&caller.admin, &tenant, parse(&import.csv)?).await? {
-        users.push((hash_of(user.password.take(), user.hash.take()).await?.unwrap_or_default(), user));
+    let received = receive(&caller, &tenant, &mut body).await;
+    // A client that is still sending would see a reset connection in place of the error. The request's timeout bounds this.
+    while received.is_err() && matches!(body.frame().await, Some(Ok(_))) {}
+    let (bytes, permit) = received?;
+    // A task of its own, so that stored users are activated even if the caller leaves.
+    let task = tokio::spawn(async move {
+        let _permit = permit;
+        let (admin, name) = (Arc::clone(&caller.admin), tenant.clone());
+        let checked = tokio::task::spawn_blocking(move || check(&admin, &name, bytes)).await;
+        let (rows, skipped) = checked.map_err(|_| Problem::slow())??;
+        let mut users = Vec::with_capacity(rows.len());
+        for mut user in rows {
+            let hash = match user.hash.take() {
+                Some(hash) => hash,
+                None => hash_of(user.password.take(), None).await?.unwrap_or_default(),
+            };
+            users.push(new_user(tenant.clone(), user, hash, 0));
+        }
+        let imported = Imported { imported: users.len(), skipped };
+        Arc::new(Import { caller, tenant, users }).run().await.map(|()| answer(201, &imported))
+    });
+    match tokio::time::timeout(RESPONSE_TIMEOUT, task).await {
+        Ok(result) => result.map_err(|_| Problem::slow())?,
+        Err(_) => {
+            let hint = format!("check the list of users later; {RESUME}");
+            Err(Problem::new(503, "import_incomplete", "the import is still running", hint))
+        }
     }
-    caller
-        .admin
-        .clone()
-        .change(|admin| async move {
-            caller.tenant(&tenant)?;
-            let (mut batch, imported) = (admin.batch(&caller.who), users.len());
-            let created = creation_time(&admin, &users.iter().map(|(_, user)| &*user.name).collect());
-            for (hash, user) in users {
-                if admin.state().get::<UserObject>(&[&tenant, &user.name]).is_some() {
-                    return Err(rejected(format!("the user {:?} was created meanwhile", user.name)));
-                }
-                batch.put_unseen(new_user(tenant.clone(), user, hash, created))?;
-            }
-            batch.note("import", format!("user/{tenant}/({imported} users)"), Some(&tenant))?;
-            admin.commit(batch).await.map(|_| answer(201, &Imported { imported }))
-        })
-        .await
 }

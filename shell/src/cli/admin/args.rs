@@ -152,10 +152,13 @@ pub enum UserCommand {
         /// User name.
         name: String,
     },
-    /// Create users from a CSV file: all of them, or none.
+    /// Create users from a CSV file. If any row is invalid, none is created.
     Import {
         /// A header row with name, password or hash, and optionally client_type, groups, client_id, superuser, enabled and attribute.NAME.
         file: PathBuf,
+        /// Skip the rows of existing users instead of rejecting the file.
+        #[arg(long)]
+        skip_existing: bool,
     },
 }
 

@@ -1,7 +1,7 @@
 //! A small HTTP client for the broker's own API: one request a connection.
 
 pub use crate::admin::api::wire::escape;
-use crate::auth::http::client::HttpClient;
+use crate::auth::http::client::{HttpClient, HttpError};
 use crate::cli::Failure;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -17,6 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The largest answer that is read, bytes.
 const LARGEST: usize = 256 << 20;
+/// A smaller request fits into the socket buffers, bytes.
+const LARGE_BODY: usize = 64 << 10;
 
 /// Pauses before a change that was overtaken by another is sent again.
 const OVERTAKEN_PAUSES_MS: [u64; 4] = [20, 50, 100, 200];
@@ -69,6 +71,22 @@ impl Client {
         ))
     }
 
+    /// A broker that rejects a request before its body has arrived resets the connection, so its response is lost.
+    fn failure(&self, error: &(dyn std::error::Error + 'static), body_size: usize) -> Failure {
+        if body_size < LARGE_BODY || !matches!(error.downcast_ref(), Some(HttpError::Failed(_))) {
+            return self.unreachable(&error);
+        }
+        match self.ask("GET", "/api/v1/scope", None) {
+            Err(failure) => failure,
+            Ok((401, problem)) => self.refusal(401, &problem),
+            Ok(_) => Failure::new(format!(
+                "{} closed the connection during a request of {body_size} bytes; check that it fits \
+                 limits.max_admin_body (1 MiB by default) and that the token may make this change",
+                self.address
+            )),
+        }
+    }
+
     /// Sends a POST request whose response may be larger than memory.
     pub(super) fn download(&self, path: &str, body: &Value) -> Result<Download, Failure> {
         let start = || -> Result<_, Box<dyn std::error::Error>> {
@@ -109,7 +127,9 @@ impl Client {
     /// Sends a request once; the status and body of the answer.
     fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value), Failure> {
         let body = body.map(Value::to_string).unwrap_or_default();
-        let (status, body) = self.exchange(method, path, body).map_err(|error| self.unreachable(&error))?;
+        let size = body.len();
+        let (status, body) =
+            self.exchange(method, path, body).map_err(|error| self.failure(&*error, size))?;
         let value = if body.is_empty() { Ok(Value::Null) } else { serde_json::from_slice(&body) };
         // Errors may come from something between here and there, and are told by their status.
         value.map(|value| (status, value)).or_else(|_| {

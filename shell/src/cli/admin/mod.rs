@@ -272,6 +272,15 @@ fn merge_attributes(user: &Value, added: Option<Value>, removed: &[String]) -> R
     Ok(Value::Object(attributes))
 }
 
+fn read_csv(file: &std::path::Path) -> Result<String, Failure> {
+    let read = Limit::USER_CSV.read(file).and_then(|bytes| Ok(user_file::spreadsheet::decode(&bytes)?));
+    let csv = read.map_err(|error| Failure::new(format!("{}: {error}", file.display())))?;
+    if csv.is_windows_1252 {
+        eprintln!("mast: {} is not UTF-8; reading it as Windows-1252", file.display());
+    }
+    Ok(csv.text)
+}
+
 pub fn user(args: UserArgs) -> Result<(), Failure> {
     let mut job = args.access.job()?;
     let users = format!("{}/users", args.of.base(&job)?);
@@ -282,10 +291,12 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
             &["name", "enabled", "superuser", "client_id", "attributes", "client_type", "groups"],
             u64::MAX,
         ),
-        UserCommand::Import { file } => {
-            let csv = user_file::read_text(&file)
-                .map_err(|error| Failure::new(format!("{}: {error}", file.display())))?;
-            job.send("POST", &format!("{}/user-import", args.of.base(&job)?), Some(&json!({ "csv": csv })))
+        UserCommand::Import { file, skip_existing } => {
+            let mut body = json!({ "csv": read_csv(&file)? });
+            if skip_existing {
+                body["skip_existing"] = json!(true);
+            }
+            job.send("POST", &format!("{}/user-import", args.of.base(&job)?), Some(&body))
         }
         UserCommand::Show { name } => job.get(&at(&name)),
         UserCommand::Create { name, fields } => {

@@ -6,19 +6,31 @@ import { Dialog, FormDialog } from "../../ui/dialog";
 import { Textarea, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
 
-const MAX_FILE_BYTES = 1024 * 1024;
+const MAX_FILE_BYTES = 32 * 1024 * 1024;
+/** A longer text would make the text area unresponsive. */
+const MAX_EDITABLE_LENGTH = 1024 * 1024;
+const PREVIEW_LENGTH = 10_000;
 
 export function ImportForm() {
   const { tenant } = useScope();
   const [csv, setCsv] = useState("");
   const [fileError, setFileError] = useState<string>();
+  const [guessed, setGuessed] = useState(false);
+  const editable = csv.length <= MAX_EDITABLE_LENGTH;
 
   async function load(file?: File) {
     if (!file) return;
     setCsv("");
-    if (file.size > MAX_FILE_BYTES) return setFileError("The file is larger than 1 MiB. Split it.");
+    setGuessed(false);
+    if (file.size > MAX_FILE_BYTES) return setFileError("The file is larger than 32 MiB. Split it.");
     setFileError(undefined);
-    await readCsv(file).then(setCsv, () => setFileError("This is not UTF-8 or UTF-16 text. Save it as CSV UTF-8."));
+    try {
+      const read = await readCsv(file);
+      setCsv(read.text);
+      setGuessed(read.guessed);
+    } catch {
+      setFileError("This is not UTF-8 or UTF-16 text. Save it as CSV UTF-8.");
+    }
   }
 
   async function send() {
@@ -47,6 +59,8 @@ export function ImportForm() {
         onChange={(event) => load(event.target.files?.[0])}
         data-autofocus
       />
+      {guessed && <Note>The file was read as Windows-1252. Check its accented letters.</Note>}
+      {!editable && <Note>Only the start of this large file is shown. All of it is imported.</Note>}
       <Textarea
         name="csv"
         label="Rows"
@@ -54,7 +68,8 @@ export function ImportForm() {
         spellCheck={false}
         classNames={{ input: "literal" }}
         placeholder={"name,password,groups\npump-1,secret,pumps;north"}
-        value={csv}
+        readOnly={!editable}
+        value={editable ? csv : csv.slice(0, PREVIEW_LENGTH)}
         onChange={(event) => setCsv(event.target.value)}
       />
     </FormDialog>
