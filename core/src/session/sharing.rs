@@ -13,6 +13,7 @@ use crate::store::position::{Partition, Seq};
 use crate::topic;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Bound;
 use smallvec::SmallVec;
 
 /// Handles a delivery that a leader assigned to a local session.
@@ -167,6 +168,15 @@ pub(crate) fn joined_again(cx: &mut Context, id: SessionId, group: GroupRef) {
 
 /// Reports a session's delivery window to its groups.
 pub(crate) fn report_presence(cx: &mut Context, id: SessionId) {
+    report_window(cx, id, (Bound::Unbounded, Bound::Unbounded));
+}
+
+/// Reports it to the group of one filter, so that joining many groups takes linear time.
+pub(crate) fn report_presence_for(cx: &mut Context, id: SessionId, filter: &str) {
+    report_window(cx, id, (Bound::Included(filter), Bound::Included(filter)));
+}
+
+fn report_window(cx: &mut Context, id: SessionId, filters: (Bound<&str>, Bound<&str>)) {
     let me = cx.me;
     // A connection that is waiting for its CONNACK accepts no deliveries yet.
     let attached = cx.plane.is_attached(id);
@@ -180,7 +190,7 @@ pub(crate) fn report_presence(cx: &mut Context, id: SessionId) {
     };
     let groups: Vec<_> = session
         .subscriptions
-        .iter()
+        .range::<str, _>(filters)
         .filter_map(|(filter, s)| Some((s.group?, if reads(filter, s.options.qos) { window } else { 0 })))
         .collect();
     for (group, window) in groups {

@@ -53,7 +53,7 @@ pub(crate) struct Gate {
     pub scans: Vec<ScanRequest>,
     /// What is being stored: taken back if that fails.
     pub stored: Vec<Stored>,
-    /// Filter and index in `codes` of shared subscriptions whose leader answers, by token.
+    /// Filter and index in `codes` of shared subscriptions whose leader answers, sorted by token.
     pub joins: Vec<(u64, Box<str>, usize)>,
 }
 
@@ -195,9 +195,9 @@ impl Shard {
         let mut filter = None;
         if let Some((idx, generation)) = gate_id
             && let Some(gate) = self.gates.get_mut(idx, generation)
-            && let Some(at) = gate.joins.iter().position(|(t, _, _)| *t == token)
+            && let Ok(at) = gate.joins.binary_search_by_key(&token, |join| join.0)
         {
-            let (_, name, index) = gate.joins.swap_remove(at);
+            let (_, name, index) = gate.joins[at].clone();
             gate.pending -= 1;
             if !ok {
                 gate.codes[index] = Reason::QUOTA_EXCEEDED.0;
@@ -218,7 +218,7 @@ impl Shard {
                 Some(subscription) if ok => {
                     subscription.group = Some(group);
                     // It may have come online since it asked.
-                    sharing::report_presence(&mut self.cx, member);
+                    sharing::report_presence_for(&mut self.cx, member, &filter);
                 }
                 Some(_) => {
                     // It was stored before its group could refuse it.

@@ -2,8 +2,8 @@
 
 use crate::support::{node_and_cluster, publish_many, retain};
 use mast_core::codec::{PacketType, SubOptions};
-use mast_tests::Connect;
 use mast_tests::client::qos;
+use mast_tests::{Broker, Connect};
 use std::collections::BTreeSet;
 
 const ENTITIES: usize = 1500;
@@ -32,4 +32,16 @@ fn one_packet_subscribes_to_every_entity() {
         while hub.message().text() != "offline" {}
         assert_eq!(hub.unsubscribe(&names).codes(), [0; ENTITIES]);
     }
+}
+
+#[test]
+fn one_packet_joins_thousands_of_groups_in_little_memory() {
+    let broker = Broker::start();
+    let names: Vec<String> = (0..3000).map(|n| format!("$share/hubs/device/{n}")).collect();
+    let filters: Vec<_> = names.iter().map(|name| (name.as_str(), SubOptions::new(qos(1)))).collect();
+    let (mut hub, before) = (broker.client("hub"), broker.rss());
+    assert!(hub.subscribe_all(&filters, &[]).codes().iter().all(|code| *code == 1));
+    broker.client("device").publish("device/2999", "on", 1);
+    assert_eq!(hub.message().text(), "on");
+    assert!(broker.rss() < 3 * before, "{before} grew to {}", broker.rss());
 }
