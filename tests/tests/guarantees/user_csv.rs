@@ -75,7 +75,10 @@ fn a_fleet_is_imported_in_one_command_and_can_be_resumed() {
 
 #[test]
 fn a_large_request_is_refused_with_its_cause() {
-    let broker = Broker::start();
+    let broker = Broker::with("[limits]\nmemory_budget = '128MiB'");
+    let rows: String = (0..20_000).map(|n| format!("device-{n},{HASH}\n")).collect();
+    broker.write("users.csv", &format!("name,hash\n{rows}"));
+    assert_contains(&sh(&broker, "! mast user import users.csv"), &["limits.memory_budget"]);
     broker.write("users.csv", &format!("name,hash\n{}", "x".repeat(8 << 20)));
     assert_contains(&sh(&broker, "! mast user import -t nobody users.csv"), &["no such tenant"]);
     assert_contains(

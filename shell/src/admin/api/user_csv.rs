@@ -113,7 +113,8 @@ fn header_of(row: &csv::StringRecord) -> Result<Vec<String>, Problem> {
         }
         if !column.is_empty() && !COLUMNS.contains(&&*column) && !column.starts_with(ATTRIBUTE) {
             return Err(rejected(format!(
-                "column {number} of the first row must be one of the headers {} or attribute.NAME",
+                "column {number} of the first row must be one of the headers {} or attribute.NAME; remove other columns \
+                 and any rows above the header",
                 COLUMNS.join(", ")
             )));
         }
@@ -183,6 +184,9 @@ fn user_of(header: &[String], row: &csv::StringRecord) -> Result<NewUser, Proble
                     .insert(attribute.strip_prefix(ATTRIBUTE).unwrap_or(attribute).into(), text.into());
             }
         }
+    }
+    if user.name.is_empty() {
+        return Err(rejected("the name is empty"));
     }
     check_new(&user).map(|()| user)
 }

@@ -8,6 +8,7 @@ use crate::admin::Admin;
 use crate::model::problem::Problem;
 use crate::model::records::UserObject;
 use crate::nats::shared::lock;
+use crate::obs::{budget, process};
 use crate::user_file::Limit;
 use axum::body::Body;
 use axum::response::Response;
@@ -23,6 +24,9 @@ use utoipa_axum::routes;
 const MAX_BODY: Limit = Limit::mebibytes(48);
 /// Imports above `limits.max_admin_body` that may run at once, each for another tenant.
 const MAX_LARGE_IMPORTS: usize = 2;
+/// The measured peak memory of an import, per user and per byte of its request.
+const MEMORY_PER_USER: u64 = 6 << 10;
+const MEMORY_PER_BYTE: u64 = 6;
 /// A batch is one commit, and a cluster's holds 1,000 writes.
 const BATCH_ROWS: usize = 900;
 const BATCH_BYTES: usize = 1 << 20;
@@ -90,6 +94,19 @@ fn too_large() -> Problem {
     Problem::new(413, "body_too_large", message, "split the file").at("csv")
 }
 
+/// The bytes that the node can allocate before it starts to refuse the connections of all tenants.
+fn free_memory(admin: &Admin) -> u64 {
+    let limits = &admin.control.config().limits;
+    let threshold = budget::bytes(limits).unwrap_or(u64::MAX) / 100 * u64::from(limits.memory_refuse_percent);
+    threshold.saturating_sub(process::private_bytes().unwrap_or(0))
+}
+
+fn out_of_memory(free: u64) -> Problem {
+    let users = (free / MEMORY_PER_USER).max(BATCH_ROWS as u64);
+    let message = format!("the node's memory budget leaves room to import about {users} users at once");
+    Problem::new(413, "too_large", message, "split the file, or raise limits.memory_budget").at("csv")
+}
+
 async fn receive(
     caller: &Caller,
     tenant: &str,
@@ -98,12 +115,15 @@ async fn receive(
     caller.tenant(tenant)?;
     owned_by_file(&caller.admin, tenant, caller.reader())?;
     let ordinary = caller.admin.control.config().limits.max_admin_body as usize;
-    let (mut bytes, mut permit) = (Vec::new(), None);
+    let (mut bytes, mut permit, free) = (Vec::new(), None, free_memory(&caller.admin));
     while let Some(frame) = body.frame().await {
         let frame =
             frame.map_err(|_| Problem::new(400, "body", "the body could not be read", "send it again"))?;
         bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
         MAX_BODY.check(bytes.len() as u64).map_err(|_| too_large())?;
+        if bytes.len() > ordinary && bytes.len() as u64 * MEMORY_PER_BYTE > free {
+            return Err(out_of_memory(free));
+        }
         if bytes.len() > ordinary && permit.is_none() {
             permit = Some(Permit::acquire(tenant)?);
         }
@@ -120,9 +140,15 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
     })?;
     drop(body);
     Limit::USER_CSV.check(import.csv.len() as u64).map_err(|_| too_large())?;
-    let (mut users, mut lines, mut mistakes, mut unreported) = (Vec::new(), HashMap::new(), Vec::new(), 0);
+    let mut users: Vec<NewUser> = Vec::new();
+    let (mut lines, mut mistakes, mut unreported) = (HashMap::new(), Vec::new(), 0);
     let (mut skipped, runtime) = ((import.skip_existing == Some(true)).then_some(0), Handle::current());
+    let free = free_memory(admin);
+    let fits = |count: usize| count <= BATCH_ROWS || count as u64 * MEMORY_PER_USER <= free;
     user_csv::parse(&import.csv, |line, user| {
+        if !fits(users.len()) {
+            return;
+        }
         let checked = user.and_then(|user| {
             if let Some(other) = lines.insert(user.name.clone(), line) {
                 return Err(rejected(format!("the name is also in row {other}")));
@@ -144,6 +170,9 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
             Err(_) => unreported += 1,
         }
     })?;
+    if !fits(users.len()) {
+        return Err(out_of_memory(free));
+    }
     if unreported > 0 {
         mistakes.push(format!("and {unreported} more rows"));
     }
@@ -201,7 +230,7 @@ impl Import {
 
     /// Each batch is a change of its own, so that other callers get their turn.
     async fn run(self: Arc<Self>) -> Result<(), Problem> {
-        let (admin, total) = (&self.caller.admin, self.users.len());
+        let (admin, tenant, total) = (Arc::clone(&self.caller.admin), self.tenant.clone(), self.users.len());
         let (mut progress, mut attempts, mut result) = (Progress::default(), 1, Ok(()));
         while progress.stored < total && result.is_ok() {
             match admin.change(|_| Arc::clone(&self).store_batch(progress)).await {
@@ -213,12 +242,14 @@ impl Import {
                 Err(problem) => result = Err(problem),
             }
         }
+        // Activation copies all users, so this copy goes first.
+        drop(self);
         let applied = admin.change(|admin| async move { admin.apply_users().await }).await;
         result.and(applied).map_err(|problem| match progress.stored {
             0 => problem,
             stored => {
                 let message = format!("the import stopped after {stored} of {total} users: {}", problem.what);
-                tracing::warn!(tenant = self.tenant, "{message}");
+                tracing::warn!(tenant, "{message}");
                 Problem::new(503, "import_incomplete", message, RESUME)
             }
         })
