@@ -27,8 +27,11 @@ const MAX_LARGE_IMPORTS: usize = 2;
 /// The measured peak memory of an import, per user and per byte of its request.
 const MEMORY_PER_USER: u64 = 6 << 10;
 const MEMORY_PER_BYTE: u64 = 6;
-/// A batch is one commit, and a cluster's holds 1,000 writes.
+/// Users per commit.
 const BATCH_ROWS: usize = 900;
+/// A cluster splits a commit above 500 writes. It would then not be atomic, and this node would activate parts of it as if
+/// another node had written them.
+const CLUSTER_BATCH_ROWS: usize = 490;
 const BATCH_BYTES: usize = 1 << 20;
 /// Attempts to store a batch while other nodes make changes.
 const BATCH_ATTEMPTS: u32 = 10;
@@ -210,7 +213,7 @@ impl Import {
             false => creation_time(admin, &remaining.iter().map(|user| &*user.name).collect()),
         };
         let (mut batch, mut count, mut bytes) = (admin.batch(&caller.who), 0, 0);
-        for user in remaining.iter().take(BATCH_ROWS) {
+        for user in remaining.iter().take(if admin.is_shared() { CLUSTER_BATCH_ROWS } else { BATCH_ROWS }) {
             if admin.state().get::<UserObject>(&[tenant, &user.name]).is_some() {
                 return Err(rejected(format!("the user {:?} was created meanwhile", user.name)));
             }
