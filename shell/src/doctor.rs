@@ -19,7 +19,7 @@ use crate::{
     listen::bind,
     obs::process,
     serve,
-    store::{StoreError, check::check, files::Files, files::os::OsFiles},
+    store::{StoreError, check::check_with_tail, files::Files, files::os::OsFiles},
 };
 use holder::holder_of;
 
@@ -317,10 +317,10 @@ fn store(config: &Config, found: &mut Findings) {
             // A bad name is a finding of its own, at the configuration.
             let registry =
                 Registry::new(&names).map_err(|_| StoreError::Options("a tenant's name is invalid"))?;
-            check(&(Arc::new(files) as Arc<dyn Files>), &registry)
+            check_with_tail(&(Arc::new(files) as Arc<dyn Files>), &registry)
         });
-    let report = match checked {
-        Ok(report) => report,
+    let (report, discarded) = match checked {
+        Ok(checked) => checked,
         Err(StoreError::Locked { .. }) => {
             let text = format!("{place} is in use, so it was not read; check /readyz on the running broker");
             return found.add(Grade::Remark, "store", text);
@@ -328,12 +328,17 @@ fn store(config: &Config, found: &mut Findings) {
         Err(error) => return found.add(Grade::Bad, "store", error),
     };
     let (segments, mib) = (report.segments, report.bytes >> 20);
-    let tail = if report.torn { "; its tail was truncated by a crash, which is normal" } else { "" };
-    found.add(
-        Grade::Good,
-        "store",
-        format!("{place}: {segments} journal files, {mib} MiB, all intact{tail}"),
-    );
+    let size = format!("{place}: {segments} journal files, {mib} MiB");
+    match discarded {
+        Some(tail) if tail.may_be_loss() => {
+            found.add(Grade::Bad, "store", format!("a start would report: {tail}"))
+        }
+        Some(_) => {
+            let text = format!("{size}, all intact; its tail was truncated by a crash, which is normal");
+            found.add(Grade::Good, "store", text);
+        }
+        None => found.add(Grade::Good, "store", format!("{size}, all intact")),
+    }
     let reserve = config.store.reserve_bytes;
     let free = report.free_bytes;
     let way_out = "make room on the disk, or lower store.reserve_bytes";

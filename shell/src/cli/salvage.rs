@@ -2,9 +2,13 @@
 
 use super::{Failure, print};
 use crate::store::files::{Files, os::OsFiles};
-use crate::store::salvage::salvage;
+use crate::store::salvage::salvage_with_findings;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// Exit codes if the copy lacks data, and if access to it is also closed.
+const EXIT_LOST: u8 = 3;
+const EXIT_CLOSED: u8 = 4;
 
 #[derive(Debug, clap::Args)]
 pub struct SalvageArgs {
@@ -28,18 +32,14 @@ pub fn run(args: SalvageArgs) -> Result<(), Failure> {
     }
     let entropy = crate::entropy::entropy().map_err(|e| Failure::new(e.to_string()))?;
     let (from, to) = (store_in(&args.data_dir)?, store_in(&args.to)?);
-    let report = salvage(&from, &to, entropy).map_err(|e| Failure::new(e.to_string()))?;
-    let mut out = format!("copied: {} commits to {}\n", report.commits, args.to.display());
-    for place in &report.damaged {
-        out.push_str(&format!("damaged: {place}\n"));
-    }
-    for (first, last) in &report.missing {
-        out.push_str(&format!("missing: sequences {first} to {last}\n"));
-    }
-    if report.state_lost {
-        out.push_str(
-            "lost: the checkpoint; keys and retained messages are those that the journal still holds\n",
-        );
-    }
-    print(out.as_bytes())
+    let findings = salvage_with_findings(&from, &to, entropy).map_err(|e| Failure::new(e.to_string()))?;
+    print(format!("copied: {} commits to {}\n{findings}", findings.commits(), args.to.display()).as_bytes())?;
+    let (code, message) = match (findings.has_closed_access(), findings.has_losses()) {
+        (true, _) => {
+            (EXIT_CLOSED, "the copy is usable, but data was lost and access is closed as listed above")
+        }
+        (false, true) => (EXIT_LOST, "the copy is usable, but the data listed above was lost"),
+        (false, false) => return Ok(()),
+    };
+    Err(Failure { code, message: message.to_owned() })
 }

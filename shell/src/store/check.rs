@@ -6,6 +6,7 @@ use super::files::overlay::OverlayFiles;
 use super::files::{self, Files};
 use super::options::StoreOptions;
 use super::stats::Counters;
+use super::tail::Discarded;
 use super::{open, segment, state};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
@@ -30,6 +31,14 @@ pub struct CheckReport {
 /// # Errors
 /// The store is in use ([`StoreError::Locked`]), or would not open.
 pub fn check(files: &Arc<dyn Files>, registry: &Registry) -> Result<CheckReport, StoreError> {
+    check_with_tail(files, registry).map(|(report, _)| report)
+}
+
+/// Like [`check`], with what a start would discard.
+pub(crate) fn check_with_tail(
+    files: &Arc<dyn Files>,
+    registry: &Registry,
+) -> Result<(CheckReport, Option<Discarded>), StoreError> {
     let at = |name: &str, what, source| StoreError::Io { place: files.describe(name), what, source };
     let _lock = files.lock().map_err(|e| match e.kind() {
         io::ErrorKind::WouldBlock => StoreError::Locked { place: files.describe("lock") },
@@ -41,7 +50,7 @@ pub fn check(files: &Arc<dyn Files>, registry: &Registry) -> Result<CheckReport,
         ..CheckReport::default()
     };
     if !names.iter().any(|n| n == state::FILE || n.ends_with(".idx") || segment::id_of(n).is_some()) {
-        return Ok(report);
+        return Ok((report, None));
     }
     let mut options = StoreOptions::new(Arc::new(|| Wall(0)), 1);
     options.verify_at_open = true;
@@ -51,7 +60,7 @@ pub fn check(files: &Arc<dyn Files>, registry: &Registry) -> Result<CheckReport,
     report.segments = opened.index.segments.len();
     report.bytes = opened.index.segments.values().map(|s| s.end).sum();
     report.torn = opened.torn;
-    Ok(report)
+    Ok((report, Discarded::find(&**files, &opened)?))
 }
 
 #[cfg(test)]

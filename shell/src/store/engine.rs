@@ -8,9 +8,10 @@ use super::record::{APPEND_FIXED, GROUP_HEADER, RECORD_HEADER, align, append_len
 use super::shared::{CommitRequest, Event, MovedRecord, Request, Shared};
 use super::state::{Changes, SeededMap};
 use super::stats::{add, set};
+use crate::model::records::kind_of;
 use bytes::Bytes;
 use mast_core::ids::{OpId, ShardIx};
-use mast_core::store::key::Key;
+use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{
     Append, CommitResult, Committed, CommittedEntry, Durability, Expect, Refusal, Write,
 };
@@ -45,6 +46,8 @@ struct Chunk {
     /// `next` before them.
     first: u64,
     sync: bool,
+    /// The last sequence of their last change of access control.
+    access_change: Option<u64>,
     results: Vec<(ShardIx, OpId, CommitResult)>,
     appends: Vec<Staged>,
     keys: Vec<(Bytes, Option<(Bytes, u64)>)>,
@@ -265,6 +268,9 @@ impl Engine {
             return;
         }
         self.journal.next = next;
+        if self.chunk.keys[mark_keys..].iter().any(|(key, _)| controls_access(key)) {
+            self.chunk.access_change = Some(next - 1);
+        }
         self.chunk.sync |= class == Durability::Synced && next > first;
         self.chunk.results.push((shard, op, CommitResult::Done { last: Seq(next - 1) }));
     }
@@ -277,6 +283,9 @@ impl Engine {
         } else {
             if chunk.sync {
                 self.journal.mark_synced();
+                if let Some(seq) = chunk.access_change {
+                    self.journal.mark_access_change(seq);
+                }
             }
             self.publish(&chunk);
         }
@@ -498,6 +507,13 @@ impl Engine {
     pub fn sync(&mut self) -> io::Result<()> {
         self.journal.write(true)
     }
+}
+
+/// Whether a key is that of an admin object, other than those that only record events.
+fn controls_access(key: &Bytes) -> bool {
+    key.first() == Some(&(Space::Admin as u8))
+        && Key::from_bytes(key.clone())
+            .is_some_and(|key| !matches!(kind_of(&key), Some("audit" | "drops" | "login")))
 }
 
 /// A copy of a key that pins no larger buffer.

@@ -16,6 +16,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How many intervals a checkpoint may take.
 const CHECKPOINT_POLLS: u32 = 6000;
+/// A request fails after this many failed checkpoints, or maintenance rounds that left the journal unwritable.
+const CHECKPOINT_ATTEMPTS: u64 = 3;
 
 /// What a store finds in a tenant's log.
 #[derive(Clone, Debug)]
@@ -62,12 +64,27 @@ impl StoreClient {
 impl Export for StoreClient {
     fn begin(&self) -> io::Result<()> {
         let request = self.shared.checkpoints_requested.fetch_add(1, Ordering::AcqRel) + 1;
-        self.wake_keeper();
+        let counters = &self.shared.counters;
+        let counts =
+            || [&counters.checkpoint_failures, &counters.keeper_rounds].map(|n| n.load(Ordering::Relaxed));
+        let [failure_limit, round_limit] = counts().map(|count| count + CHECKPOINT_ATTEMPTS);
+        let failed = |reason: &str| {
+            Err(io::Error::other(format!(
+                "the store cannot write a checkpoint: {reason}; make room on the data disk, or stop the broker and \
+                 run `mast backup --data-dir DIR`, which needs none"
+            )))
+        };
         for _ in 0..CHECKPOINT_POLLS {
+            self.wake_keeper();
+            std::thread::sleep(POLL_INTERVAL);
+            let [failures, rounds] = counts();
             if self.shared.checkpoints_served.load(Ordering::Acquire) >= request {
                 return Ok(());
+            } else if failures >= failure_limit {
+                return failed(&self.shared.checkpoint_failure.load());
+            } else if rounds >= round_limit && self.shared.broken.load(Ordering::Relaxed) {
+                return failed(self.health().reason.as_deref().unwrap_or("the journal cannot be written"));
             }
-            std::thread::sleep(POLL_INTERVAL);
         }
         let reason = self.health().reason.unwrap_or_else(|| "timed out".to_owned());
         Err(io::Error::other(format!("the store cannot write a checkpoint: {reason}")))

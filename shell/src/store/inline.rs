@@ -11,6 +11,7 @@ use super::options::StoreOptions;
 use super::segment::name;
 use super::shared::{Bell, Queue, ReadQueue, Shared, Sink, SinkState, StoreHealth};
 use super::stats::{Counters, add};
+use super::tail::Discarded;
 use super::{EngineDesk, StoreClient, open, reader};
 use arc_swap::ArcSwap;
 use mast_core::store::port::Restored;
@@ -48,7 +49,10 @@ pub(super) fn open_parts(
         registry = tenants(records)?;
         Ok(registry.clone())
     };
-    let opened = open::open(&files, &options, &mut tell, shards, &counters)?;
+    let mut opened = open::open(&files, &options, &mut tell, shards, &counters)?;
+    if let Some(discarded) = Discarded::find(&*files, &opened)? {
+        discarded.log();
+    }
     let head = opened.link.base - 1;
     let sinks = sinks.into_iter().map(|sink| Mutex::new(SinkState { sink, announced: head })).collect();
     let health = StoreHealth {
@@ -77,6 +81,7 @@ pub(super) fn open_parts(
         recent_retained: super::retained::Recent::of(&opened.changes),
         checkpoints_requested: AtomicU64::new(0),
         checkpoints_served: AtomicU64::new(0),
+        checkpoint_failure: ArcSwap::default(),
         options,
         files: files.clone(),
         registry: ArcSwap::from_pointee(registry),
@@ -86,6 +91,10 @@ pub(super) fn open_parts(
     let start = Journal::start(shared.clone(), &opened.link);
     let journal = start.map_err(|source| StoreError::Io { place, what: "start the segment", source })?;
     shorten(&*files, opened.link.prev_id, opened.link.prev_end)?;
+    if opened.link.prev_id == 0 {
+        // No other segment refers to the first, so its loss would look like a new store.
+        opened.state.list_segments(&[opened.link.id])?;
+    }
     add(&shared.counters.keys, opened.keys.len() as u64);
     let engine = Engine::new(shared.clone(), journal, opened.keys, opened.changes);
     let keeper = Keeper::new(shared.clone(), opened.state);

@@ -8,7 +8,7 @@
 use super::files::{File, Files};
 use super::index::{Index, Segment};
 use super::record::{GroupWriter, read_group};
-use super::segment::{HEADER, SegmentHeader, name, read_segment_header, read_whole, write_next};
+use super::segment::{HEADER, Marks, SegmentHeader, name, read_segment_header, read_whole, write_next};
 use super::shared::{Shared, Spare};
 use super::stats::{Stopwatch, add};
 use mast_core::time::Wall;
@@ -110,6 +110,7 @@ pub fn begin_segment(
         gap: link.gap,
     };
     let mut raw = header.encode();
+    Marks { size: spare.bytes, access_change: 0 }.add_to(&mut raw);
     raw.extend_from_slice(first);
     let written = spare.file.write_at(&raw, 0).and_then(|()| spare.file.sync_data());
     let begun = written.and_then(|()| files.rename(&spare.name, &name(link.id)));
@@ -225,6 +226,16 @@ impl Journal {
     pub fn mark_synced(&mut self) {
         if self.active.synced_end == self.active.end {
             self.synced = self.next - 1;
+        }
+    }
+
+    /// Records that a synced commit changed access control. It needs no sync of its own: it only matters if that commit is
+    /// damaged later.
+    pub(super) fn mark_access_change(&self, seq: u64) {
+        if let Err(error) = (Marks { size: self.active.bytes, access_change: seq }).write(&*self.active.file)
+        {
+            let file = self.files.describe(&name(self.active.id));
+            tracing::warn!(file, %error, "journal: failed to mark an admin change");
         }
     }
 

@@ -190,9 +190,10 @@ impl Keeper {
                 true
             }
             Err(error) => {
-                add(&self.shared.counters.checkpoint_failures, 1);
                 self.failure = format!("checkpoint: {error}");
                 self.shared.health().reason = Some(self.failure.clone());
+                self.shared.checkpoint_failure.store(Arc::new(error.to_string()));
+                add(&self.shared.counters.checkpoint_failures, 1);
                 self.held = Some(changes);
                 false
             }

@@ -26,6 +26,7 @@ pub mod keeper;
 pub(crate) mod loader;
 pub mod open;
 pub mod options;
+mod pages;
 pub mod reader;
 pub mod record;
 mod retained;
@@ -35,6 +36,7 @@ pub mod shared;
 pub mod sidecar;
 pub mod state;
 pub mod stats;
+pub(crate) mod tail;
 
 pub use client::{LogUse, StoreClient};
 pub use error::StoreError;

@@ -7,7 +7,8 @@ use super::journal::Link;
 use super::options::StoreOptions;
 use super::record::{Group, Record, decode};
 use super::segment::{
-    self, HeaderError, SegmentHeader, Tail, index_name, name, read_segment_header, read_whole, walk_file,
+    self, HeaderError, Marks, SegmentHeader, Tail, index_name, name, read_segment_header, read_whole,
+    walk_file,
 };
 use super::sidecar::{Collector, SegmentIndex};
 use super::state::{self, Changes, Loaded, SeededMap, State, StoredRetained};
@@ -95,6 +96,10 @@ pub fn open(
     counters: &Arc<Counters>,
 ) -> Result<Opened, StoreError> {
     let names = io_at(&**files, "", "list", files.list())?;
+    if names.iter().any(|name| name == super::salvage::UNFINISHED) {
+        let source = io::Error::other("the salvage that wrote it was interrupted; repeat `mast salvage`");
+        return Err(StoreError::Io { place: files.describe(""), what: "open the store", source });
+    }
     let ids = tidy(&**files, &names)?;
     let has_state = names.iter().any(|n| n == state::FILE);
     if !has_state && !ids.is_empty() {
@@ -217,6 +222,11 @@ impl Opening<'_> {
                 self.next - 1,
                 self.covers
             );
+            return Err(self.corrupt(last, end, reason));
+        }
+        let marks = io_at(&**self.files, &name(last), "read", Marks::read(&*file))?;
+        if marks.is_some_and(|marks| marks.access_change >= self.next) {
+            let reason = "the journal's end is lost, with an admin change that may have restricted access";
             return Err(self.corrupt(last, end, reason));
         }
         Ok(Link { id: last + 1, base: self.next, prev_id: last, prev_end: end, gap: false })

@@ -13,6 +13,9 @@ pub const HEADER: u64 = 4096;
 /// Where in the header's page the number of the next segment stands, once there is one.
 const NEXT_AT: u64 = 512;
 
+/// Where the [`Marks`] are, in a sector of their own.
+const MARKS_AT: usize = 1024;
+
 const MAGIC: &[u8; 8] = b"mastjrnl";
 const HEADER_USED: usize = 80;
 
@@ -145,6 +148,40 @@ pub fn read_next(file: &dyn File) -> io::Result<Option<u64>> {
     file.read_at(&mut raw, NEXT_AT)?;
     let next = raw[4..].try_into().map_or(0, u64::from_le_bytes);
     Ok((next > 0 && raw[..4] == crc32fast::hash(&raw[4..]).to_le_bytes()).then_some(next))
+}
+
+/// What a segment's header page says about the rest of the file, so that its loss can be detected. Earlier releases neither
+/// write nor read it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Marks {
+    /// The file's preallocated size.
+    pub size: u64,
+    /// The sequence of the last synced change of access control in this segment, or 0.
+    pub access_change: u64,
+}
+
+impl Marks {
+    fn encode(self) -> Vec<u8> {
+        let numbers = [self.size.to_le_bytes(), self.access_change.to_le_bytes()].concat();
+        [&crc32fast::hash(&numbers).to_le_bytes()[..], &numbers].concat()
+    }
+
+    /// Adds the marks to an encoded header.
+    pub fn add_to(self, header: &mut [u8]) {
+        let raw = self.encode();
+        header[MARKS_AT..MARKS_AT + raw.len()].copy_from_slice(&raw);
+    }
+
+    pub fn write(self, file: &dyn File) -> io::Result<()> {
+        file.write_at(&self.encode(), MARKS_AT as u64)
+    }
+
+    pub fn read(file: &dyn File) -> io::Result<Option<Marks>> {
+        let mut raw = [0; 20];
+        file.read_at(&mut raw, MARKS_AT as u64)?;
+        let number = |at: usize| raw[at..at + 8].try_into().map_or(0, u64::from_le_bytes);
+        Ok(Some(Marks { size: number(4), access_change: number(12) }).filter(|marks| marks.encode() == raw))
+    }
 }
 
 /// How the valid part of a segment ends.

@@ -390,6 +390,8 @@ pub struct Shared {
     /// How often a checkpoint was requested, and the last request that one has served.
     pub(super) checkpoints_requested: AtomicU64,
     pub(super) checkpoints_served: AtomicU64,
+    /// Why the last failed checkpoint failed.
+    pub(super) checkpoint_failure: ArcSwap<String>,
 }
 
 impl Shared {

@@ -168,7 +168,21 @@ impl State {
         let file = file.map_err(|e| io_error(files, name, "open", e))?;
         let backend = Backend { file, counters: self.counters.clone() };
         let opened = State::builder(self.cache).create_with_backend(backend);
-        opened.map_err(|e| self.state_error(name, e))
+        opened.map_err(|e| self.redb_error(name, "open", e.into()))
+    }
+
+    /// Tells a refusal by the file system, such as a full disk, from damage.
+    fn redb_error(&self, name: &str, what: &'static str, error: redb::Error) -> StoreError {
+        let is_damage = |kind| matches!(kind, io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData);
+        match error {
+            redb::Error::Io(source) if !is_damage(source.kind()) => {
+                io_error(&*self.files, name, what, source)
+            }
+            redb::Error::PreviousIo => {
+                io_error(&*self.files, name, what, io::Error::other("an earlier write failed"))
+            }
+            other => self.state_error(name, other),
+        }
     }
 
     fn state_error(&self, name: &str, error: impl fmt::Display) -> StoreError {
@@ -189,9 +203,12 @@ impl State {
         if fresh {
             let db = state.open_file(NEW_FILE, true)?;
             let empty = Changes::new(0);
-            write(&db, &empty).map_err(|e| state.state_error(NEW_FILE, e))?;
+            write(&db, &empty).map_err(|e| state.redb_error(NEW_FILE, "write", e))?;
             drop(db);
             state.adopt_new()?;
+        } else {
+            let file = state.files.open(FILE).map_err(|e| io_error(&*state.files, FILE, "open", e))?;
+            super::pages::verify(&*file).map_err(|e| state.state_error(FILE, e))?;
         }
         let db = unharmed(|| state.open_file(FILE, false)).map_err(|e| state.state_error(FILE, e))??;
         let found = unharmed(|| read_format(&db)).map_err(|e| state.state_error(FILE, e))?;
@@ -247,7 +264,7 @@ impl State {
         if self.suspect {
             self.replace()?;
         }
-        let written = self.db.with(|db| write(db, changes));
+        let written = self.db.with(|db| Ok(write(db, changes)));
         self.judge(written)
     }
 
@@ -259,22 +276,26 @@ impl State {
         if self.suspect {
             self.replace()?;
         }
-        let write = |db: &Database| {
+        let write = |db: &Database| -> Result<(), redb::Error> {
             let tx = begin(db)?;
             let covers = tx.open_table(META)?.get("covers")?.map_or(0, |v| v.value());
             write_segments(&tx, segments, covers)?;
             Ok(tx.commit()?)
         };
-        let written = self.db.with(write);
+        let written = self.db.with(|db| Ok(write(db)));
         self.judge(written)
     }
 
     /// After a write that failed the file is used no more.
-    fn judge(&mut self, written: Result<(), String>) -> Result<(), StoreError> {
-        let Err(failed) = written else { return Ok(()) };
+    fn judge(&mut self, written: Result<Result<(), redb::Error>, String>) -> Result<(), StoreError> {
+        let error = match written {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => self.redb_error(FILE, "write", error),
+            Err(damage) => self.state_error(FILE, damage),
+        };
         self.suspect = true;
         self.db.set(None);
-        Err(self.state_error(FILE, failed))
+        Err(error)
     }
 
     /// Copies the file's content to a new one, syncs that and takes it instead. The page cache may show pages that
@@ -284,9 +305,11 @@ impl State {
         // Retained messages stay readable while there is no room for the copy.
         self.db.set(Some(self.open_file(FILE, false)?));
         let loaded = self.load()?;
-        let new = self.open_file(NEW_FILE, true)?;
-        write_loaded(&new, &loaded).map_err(|e| self.state_error(NEW_FILE, e))?;
-        drop(new);
+        let copied = self
+            .open_file(NEW_FILE, true)
+            .and_then(|new| write_loaded(&new, &loaded).map_err(|e| self.redb_error(NEW_FILE, "write", e)));
+        // A partial copy would keep the disk full. If it cannot be removed, the next attempt overwrites it.
+        copied.inspect_err(|_| self.files.remove(NEW_FILE).unwrap_or_default())?;
         self.db.set(None);
         self.adopt_new()?;
         self.db.set(Some(self.open_file(FILE, false)?));
@@ -472,7 +495,7 @@ fn seal(key: &[u8], mut raw: Vec<u8>) -> Vec<u8> {
     raw
 }
 
-fn unseal<'a>(key: &[u8], raw: &'a [u8]) -> Option<(u64, &'a [u8])> {
+pub(super) fn unseal<'a>(key: &[u8], raw: &'a [u8]) -> Option<(u64, &'a [u8])> {
     let sum = u32::from_le_bytes(raw.get(..4)?.try_into().ok()?);
     if sum != checksum(key, &raw[4..]) {
         return None;

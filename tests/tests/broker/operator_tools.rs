@@ -74,7 +74,8 @@ fn a_broker_starts_from_what_a_salvage_copied_of_a_damaged_store() {
     std::fs::rename(broker.data_dir(), dir.join("damaged")).expect("moved");
     let salvage = mast(&dir, &["salvage", "--data-dir", "damaged", "--to", "data"]);
     let report = said(&salvage);
-    assert!(salvage.status.success(), "{report}");
+    assert_eq!(salvage.status.code(), Some(3), "{report}");
+    assert!(report.contains("lost: queued message: tenant default \"t/7\""), "{report}");
     assert!(report.contains("copied: ") && report.contains(&name), "{report}");
     broker.launch();
     let mut away = Connect::v5("away").lasting().open(&broker);

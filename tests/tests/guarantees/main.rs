@@ -40,6 +40,7 @@ mod open_metrics;
 mod pipelining;
 mod pki;
 mod protocol;
+mod recovery;
 mod resources;
 mod revocation;
 mod round_trips;

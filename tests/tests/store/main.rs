@@ -7,3 +7,4 @@ mod store_contract_model;
 mod store_crash;
 mod store_faults;
 mod store_kill;
+mod store_salvage;

@@ -1,0 +1,124 @@
+//! Explains what follows the last valid commit of the journal, which startup discards.
+
+use super::error::StoreError;
+use super::files::{File, Files};
+use super::open::Opened;
+use super::record::{GROUP_HEADER, read_header};
+use super::segment::{self, HEADER, Marks};
+use crate::timestamp::rfc3339;
+use std::fmt;
+use std::io;
+
+const SCAN_BYTES: usize = 256 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// One commit whose end was never written.
+    Interrupted,
+    /// This many commits, of which at least the first is invalid.
+    Invalid(u64),
+    /// The file has lost its end. Segments are preallocated, so no crash does that.
+    Truncated,
+}
+
+/// Why a segment's valid part ends at `end`. `None`: nothing was written there.
+pub(super) fn cause(file: &dyn File, salt: u64, end: u64) -> io::Result<Option<Cause>> {
+    let (len, mark) = (file.len()?, salt.to_le_bytes());
+    let mut head = vec![0; len.saturating_sub(end).min(GROUP_HEADER as u64) as usize];
+    file.read_at(&mut head, end)?;
+    let begun = head.iter().zip(mark).all(|(found, expected)| *found == expected);
+    if head.len() < GROUP_HEADER {
+        let short = Marks::read(file)?.map_or(!len.is_multiple_of(HEADER), |marks| len < marks.size);
+        return Ok((short && begun).then_some(Cause::Truncated));
+    }
+    // The damage may be in the salt itself.
+    head[..mark.len()].copy_from_slice(&mark);
+    let header = read_header(&head, salt, end);
+    let group_end = end + GROUP_HEADER as u64 + header.map_or(0, |header| u64::from(header.len));
+    if group_end > len {
+        return Ok(Some(Cause::Truncated));
+    }
+    let mut last = [0; 8];
+    file.read_at(&mut last, group_end - 8)?;
+    Ok(match (begun || header.is_some(), count_groups(file, mark, end + 8, len)?) {
+        (false, 0) => None,
+        (true, 0) if last == [0; 8] => Some(Cause::Interrupted),
+        (_, later) => Some(Cause::Invalid(1 + later)),
+    })
+}
+
+fn count_groups(file: &dyn File, mark: [u8; 8], from: u64, to: u64) -> io::Result<u64> {
+    let (mut buffer, mut count) = (vec![0; SCAN_BYTES], 0);
+    for at in (from..to).step_by(SCAN_BYTES) {
+        let bytes = &mut buffer[..SCAN_BYTES.min((to - at) as usize)];
+        file.read_at(bytes, at)?;
+        count += bytes.as_chunks().0.iter().filter(|word| **word == mark).count() as u64;
+    }
+    Ok(count)
+}
+
+/// The discarded end of the journal.
+#[derive(Clone, Debug)]
+pub(crate) struct Discarded {
+    place: String,
+    offset: u64,
+    cause: Cause,
+    /// Of the last valid commit.
+    sequence: u64,
+    wall_ms: u64,
+}
+
+impl Discarded {
+    pub(super) fn find(files: &dyn Files, opened: &Opened) -> Result<Option<Discarded>, StoreError> {
+        let Some((&id, last)) = opened.index.segments.last_key_value() else { return Ok(None) };
+        let place = files.describe(&segment::name(id));
+        let examine = || match last.file.len()? >= last.end + GROUP_HEADER as u64 && !opened.torn {
+            true => Ok(None),
+            false => cause(&*last.file, last.salt, last.end),
+        };
+        let cause =
+            examine().map_err(|source| StoreError::Io { place: place.clone(), what: "read", source })?;
+        let (offset, sequence, wall_ms) = (last.end, last.next - 1, last.wall.0);
+        Ok(cause.map(|cause| Discarded { place, offset, cause, sequence, wall_ms }))
+    }
+
+    /// Whether this is more than the write that was in progress at a crash.
+    pub(crate) fn may_be_loss(&self) -> bool {
+        self.cause != Cause::Interrupted
+    }
+
+    pub(super) fn log(&self) {
+        if self.may_be_loss() {
+            tracing::warn!("{self}");
+        } else {
+            tracing::info!("{self}");
+        }
+    }
+}
+
+impl fmt::Display for Discarded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Discarded { place, offset, sequence, .. } = self;
+        let after = format!("after sequence {sequence} ({}) at byte {offset}", rfc3339(self.wall_ms));
+        match self.cause {
+            Cause::Interrupted => {
+                write!(f, "{place}: discarded one unfinished write {after}, which is normal after a crash")
+            }
+            Cause::Invalid(1) => write!(
+                f,
+                "{place}: discarded one incomplete or damaged commit {after}; it was not acknowledged if a crash \
+                 interrupted its write, and is lost otherwise"
+            ),
+            Cause::Invalid(count) => write!(
+                f,
+                "{place}: discarded {count} commits {after}, because the first is incomplete or damaged; none is \
+                 known to have been synced, but acknowledged messages among them are lost"
+            ),
+            Cause::Truncated => write!(
+                f,
+                "{place}: the file is truncated; discarded everything {after}; messages and session changes that \
+                 were acknowledged since then are lost"
+            ),
+        }
+    }
+}
