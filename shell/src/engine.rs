@@ -50,8 +50,10 @@ use tokio::task::JoinHandle;
 pub(crate) mod core_role;
 pub mod edge_role;
 mod logins;
+mod merge;
 pub(crate) mod offline;
 mod opening;
+mod read_only;
 pub(crate) mod restore;
 
 pub use crate::config::core_settings::{limits_of, settings_of};

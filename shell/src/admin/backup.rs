@@ -2,7 +2,7 @@
 
 use super::doors::DoorObject;
 use super::drops::DropsObject;
-use super::records::Object;
+use super::records::{AuditObject, Object, TenantObject, encode, key};
 use super::state::{State, StoredObject};
 use crate::backup::Contents;
 use crate::model::operators::LoginObject;
@@ -29,8 +29,17 @@ pub(crate) fn contents(
     objects.retain(|object| {
         includes(object, only.as_deref()) && !object.tenant.as_deref().is_some_and(deleting)
     });
+    let mut objects = Vec::from_iter(objects.into_iter().map(|object| (object.key, object.value)));
+    if let Some(tenant) = only.as_deref() {
+        // Older records are those of an earlier tenant with the same name.
+        let since = state.get::<TenantObject>(&[tenant]).map_or(0, |kept| kept.value.created);
+        let is_own = |record: &&AuditObject| record.tenant.as_deref() == Some(tenant) && record.at >= since;
+        for record in state.audit.values().map(|kept| &kept.value).filter(is_own) {
+            objects.push((key(record), encode(record)?));
+        }
+    }
     Ok(Contents {
-        objects: objects.into_iter().map(|object| (object.key, object.value)).collect(),
+        objects,
         tenants: tenants
             .filter(|(_, name)| !deleting(name) && only.as_ref().is_none_or(|only| only == name))
             .collect(),

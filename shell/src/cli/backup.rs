@@ -1,6 +1,7 @@
 //! `mast backup` and `mast restore`.
 
 use super::admin::{Access, download};
+use super::partial::Partial;
 use super::{ConfigArgs, Failure, print};
 use crate::backup::file::{FileError, Reader, Totals};
 use crate::config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
@@ -100,6 +101,8 @@ fn take(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
     };
     let config =
         load(ConfigArgs { data_dir: Some(data_dir), ..ConfigArgs::of_file(args.access.config.clone()) })?;
+    // Warnings tell what the store has lost.
+    let _log = crate::obs::log::start(LogLevel::Warn, LogFormat::Text);
     let (input, pipe) = io::pipe().map_err(|error| failed(&error))?;
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| offline::back_up(&config, args.tenant.clone(), BufWriter::new(pipe)));
@@ -131,13 +134,9 @@ pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
     }
     let directory =
         args.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Only its owner can read it, and it gets its name once it is complete.
-    let partial = tempfile::Builder::new().prefix(".mast-backup-").tempfile_in(directory).map_err(failed)?;
-    let totals = take(args, partial.as_file())?;
-    partial.as_file().sync_all().map_err(failed)?;
-    let named = if args.force { partial.persist(&args.file) } else { partial.persist_noclobber(&args.file) };
-    named.map_err(|error| failed(error.error))?;
-    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
+    let partial = Partial::create(directory).map_err(failed)?;
+    let totals = take(args, partial.file())?;
+    partial.persist(directory, &args.file, args.force).map_err(failed)?;
     let text = if args.access.json {
         serde_json::json!(totals).to_string()
     } else {

@@ -48,6 +48,9 @@ pub fn run(command: ImportCommand) -> Result<(), Failure> {
     let import = Import::read(&crate::import::Disk, &conf, &out, &mut progress);
     let report = import.report();
     if report.errors() == 0 && !dry_run {
+        let partial = out.clone();
+        super::interrupt::on_interrupt(move || crate::import::staging::abandon(&partial))
+            .map_err(|error| Failure::new(format!("cannot handle signals: {error}")))?;
         import
             .write(&out, &mut progress)
             .map_err(|error| Failure::new(format!("{}: {error}; nothing was written", out.display())))?;

@@ -2,6 +2,7 @@
 
 use super::edge_role::stream_options;
 use super::opening::{OpenStore, open_directory};
+use super::read_only::{ReadOnly, is_short_of_space};
 use crate::admin::control::registry_of;
 use crate::admin::handover::node_id;
 use crate::admin::records::kind_of;
@@ -13,7 +14,7 @@ use crate::driver::clock::Clock;
 use crate::entropy::entropy;
 use crate::nats::{LogSettings, NatsStore, cluster_record};
 use crate::obs::{Health, Metrics};
-use crate::platform::Machine;
+use crate::platform::{Machine, Platform};
 use crate::store::{AdminRecord, StoreHandle};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
@@ -79,7 +80,7 @@ fn isolate_server(config: &mut Config) -> io::Result<Option<TempDir>> {
 
 impl Offline {
     /// Opens the data directory, or joins the cluster if the role is not all-in-one. `more` are tenants to register.
-    pub fn open(config: &Config, more: &[String]) -> io::Result<Offline> {
+    pub fn open(config: &Config, platform: &dyn Platform, more: &[String]) -> io::Result<Offline> {
         let (mut state, mut registry, mut unfinished) = (State::default(), Registry::default(), None);
         let mut tenants = |records: &[AdminRecord]| {
             let (marks, records): (Vec<_>, Vec<_>) =
@@ -93,7 +94,7 @@ impl Offline {
         };
         let ((sinks, results), mut link, mut node) = (load::sinks(), None, None);
         let (open, mut restored) = if config.cluster.role == Role::AllInOne {
-            open_directory(config, &Machine, Clock::new(), &mut tenants, sinks)
+            open_directory(config, platform, Clock::new(), &mut tenants, sinks)
                 .map_err(|error| if_in_use(error, config, "stop it"))?
         } else {
             // A name of its own, in case the configured edge is running.
@@ -153,7 +154,8 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
         return Err(io::Error::other(format!("{} is not the store of a single node", store.display())));
     }
     let advice = "stop it, or omit --data-dir to back it up while it runs";
-    let offline = Offline::open(config, &[]).map_err(|error| if_in_use(error, config, advice))?;
+    let platform: &dyn Platform = if is_short_of_space(config, &store)? { &ReadOnly } else { &Machine };
+    let offline = Offline::open(config, platform, &[]).map_err(|error| if_in_use(error, config, advice))?;
     if offline.unfinished.is_some() {
         return Err(io::Error::other("the store holds an interrupted restore"));
     }

@@ -119,6 +119,7 @@ pub(super) fn open_directory(
     let (store, restored) = opened.map_err(|error| {
         let kind = match error {
             StoreError::Locked { .. } => io::ErrorKind::ResourceBusy,
+            StoreError::Corrupt { .. } | StoreError::State { .. } => io::ErrorKind::InvalidData,
             _ => io::ErrorKind::Other,
         };
         io::Error::new(kind, format!("store {}: {error}", dir.display()))

@@ -1,14 +1,16 @@
 //! Restores a backup. The file is checked whole before the store is opened, and a marker keeps brokers from starting on the
 //! store until the last write.
 
+use super::merge;
 use super::offline::Offline;
 use crate::admin::drops::DropsObject;
-use crate::admin::records::{AuditObject, MarkObject, Object, TenantObject, encode, key, key_of};
-use crate::admin::state::{State, StoredObject, UNFINISHED_RESTORE};
+use crate::admin::records::{AuditObject, MarkObject, Object, TenantObject, key, key_of};
+use crate::admin::state::{Kept, State, StoredObject, UNFINISHED_RESTORE};
 use crate::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use crate::backup::load::{delete, put};
 use crate::backup::read_sessions;
-use crate::config::Config;
+use crate::config::{Config, Role};
+use crate::platform::Machine;
 use crate::store::AdminRecord;
 use bytes::Bytes;
 use mast_core::ids::TenantId;
@@ -24,6 +26,10 @@ pub(crate) enum RestoreError {
     #[error("{0}; nothing was written")]
     Refused(io::Error),
     #[error(
+        "the target is damaged, so restore into an empty data directory instead ({0}); nothing was written"
+    )]
+    DamagedTarget(io::Error),
+    #[error(
         "{0}; the restore is incomplete, and no broker starts on this store until it is repeated with --force"
     )]
     Incomplete(FileError),
@@ -37,7 +43,14 @@ pub(crate) struct Backup {
     pub manifest: Manifest,
     pub totals: Totals,
     tenants: Vec<String>,
+    objects: Vec<AdminRecord>,
+}
+
+/// The admin objects to write to a target.
+struct Plan {
     objects: Vec<StoredObject>,
+    /// The target's audit records that make room for the restored ones.
+    evicted: Vec<Key>,
 }
 
 /// Collects the records that follow a tenant's frame.
@@ -79,13 +92,16 @@ impl Backup {
         }
         unreadable.map_or(Ok(()), |error| Err(FileError::Corrupt(error.to_string())))?;
         // Keys are derived from the objects, so a key in the file cannot name another object.
-        let objects = State::read(&objects).map_err(FileError::Corrupt)?.stored().map_err(io::Error::from)?;
+        let mut state = State::read(&objects).map_err(FileError::Corrupt)?;
         let only = manifest.tenant.as_deref();
+        // No tenant owns an audit record, so those that concern it are not checked for their owner.
+        state.audit.retain(|_, record| record.value.tenant.as_deref() != only);
+        let stored = state.stored().map_err(io::Error::from)?;
         if only.is_some_and(|only| tenants != [only]) || tenants.iter().any(|name| check_name(name).is_err())
         {
             return Err(FileError::Corrupt("it contains an invalid or foreign tenant".to_owned()));
         }
-        if let Some(foreign) = objects.iter().find(|object| !crate::admin::backup::includes(object, only)) {
+        if let Some(foreign) = stored.iter().find(|object| !crate::admin::backup::includes(object, only)) {
             return Err(FileError::Corrupt(format!(
                 "it contains a {} that does not belong in it",
                 foreign.kind
@@ -93,6 +109,24 @@ impl Backup {
         }
         let totals = reader.totals().clone();
         Ok(Backup { file, manifest, totals, tenants, objects })
+    }
+
+    fn plan(&self, config: &Config, target: &State) -> io::Result<Plan> {
+        let mut state = State::read(&self.objects).map_err(io::Error::other)?;
+        // A tenant from the source's configuration file has no object. It sees audit records from its creation onward.
+        let created =
+            state.audit.values().map(|record| record.value.at).fold(self.manifest.created_ms, u64::min);
+        for name in self.tenants.iter().filter(|name| !config.tenants.contains(name)) {
+            let value =
+                TenantObject { name: name.clone(), description: String::new(), created, ending: false };
+            state.tenants.entry(value.name()).or_insert(Kept { value, revision: 0 });
+        }
+        let mut evicted = Vec::new();
+        if let Some(tenant) = &self.manifest.tenant {
+            merge::keep_name_holders(&mut state, target, tenant);
+            evicted = merge::append_audit(&mut state, target)?;
+        }
+        Ok(Plan { objects: state.stored()?, evicted })
     }
 
     /// Whether the restore replaces what a tenant, or the broker itself, owns.
@@ -130,7 +164,13 @@ impl Backup {
         Ok(None)
     }
 
-    fn check_target(&self, target: &Offline, objects: &[StoredObject], force: bool) -> io::Result<()> {
+    fn check_target(
+        &self,
+        target: &Offline,
+        objects: &[StoredObject],
+        plan: &Plan,
+        force: bool,
+    ) -> io::Result<()> {
         let refuse = |text: String| Err(io::Error::other(text));
         target.check_cluster()?;
         target.store.export().begin()?;
@@ -151,7 +191,7 @@ impl Backup {
         }
         let others = objects.iter().filter(|object| !self.replaces(object.tenant.as_deref()));
         let others = BTreeMap::from_iter(others.map(|object| (&object.key, object.kind)));
-        if let Some(kind) = self.objects.iter().find_map(|object| others.get(&object.key)) {
+        if let Some(kind) = plan.objects.iter().find_map(|object| others.get(&object.key)) {
             return refuse(format!("a {kind} in the backup has the ID of one outside its tenant"));
         }
         match if force { None } else { self.existing_data(target, objects)? } {
@@ -171,16 +211,23 @@ impl Backup {
 
     /// Restores into the store of `config`. Without `force`, the store must have nothing that this would replace.
     pub fn restore(&self, config: &Config, force: bool, progress: Progress<'_>) -> Result<(), RestoreError> {
-        let mut target = Offline::open(config, &self.tenants).map_err(RestoreError::Refused)?;
+        let mut target =
+            Offline::open(config, &Machine, &self.tenants).map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData if config.cluster.role == Role::AllInOne => {
+                    RestoreError::DamagedTarget(error)
+                }
+                _ => RestoreError::Refused(error),
+            })?;
+        let plan = self.plan(config, &target.state).map_err(RestoreError::Refused)?;
         let existing = target.state.stored().map_err(|error| RestoreError::Refused(error.into()))?;
-        self.check_target(&target, &existing, force).map_err(RestoreError::Refused)?;
+        self.check_target(&target, &existing, &plan, force).map_err(RestoreError::Refused)?;
         let marker = key_of(UNFINISHED_RESTORE, &[]);
         let scope = Bytes::from(self.manifest.tenant.clone().unwrap_or_default());
         target.loader.write_durably(put((marker.clone(), scope))).map_err(RestoreError::Refused)?;
         let mut write = || {
             // An edge that started just before the marker has registered by now.
             target.check_cluster()?;
-            self.write_objects(config, &mut target, &existing)?;
+            self.write_objects(&plan, &mut target, &existing)?;
             self.write_tenants(&mut target, progress)?;
             Ok(target.loader.write_durably(delete(marker.clone()))?)
         };
@@ -192,23 +239,12 @@ impl Backup {
         Ok(())
     }
 
-    fn write_objects(
-        &self,
-        config: &Config,
-        target: &mut Offline,
-        existing: &[StoredObject],
-    ) -> io::Result<()> {
+    fn write_objects(&self, plan: &Plan, target: &mut Offline, existing: &[StoredObject]) -> io::Result<()> {
         for tenant in Vec::from_iter(self.replaced_tenants(target).into_iter().map(|(id, _)| id)) {
             target.loader.clear(tenant)?;
         }
-        let mut objects = BTreeMap::from_iter(self.objects.iter().map(|o| (o.key.clone(), o.value.clone())));
-        // A tenant from the source's configuration file has no object.
-        for name in self.tenants.iter().filter(|name| !config.tenants.contains(name)) {
-            let created = self.manifest.created_ms;
-            let tenant =
-                TenantObject { name: name.clone(), description: String::new(), created, ending: false };
-            objects.entry(key(&tenant)).or_insert(encode(&tenant)?);
-        }
+        let objects = BTreeMap::from_iter(plan.objects.iter().map(|o| (o.key.clone(), o.value.clone())));
+        plan.evicted.iter().try_for_each(|key| target.loader.write(delete(key.clone())))?;
         for object in
             existing.iter().filter(|o| self.replaces(o.tenant.as_deref()) && !objects.contains_key(&o.key))
         {

@@ -4,6 +4,7 @@ mod document;
 pub mod mosquitto;
 mod report;
 mod source;
+pub(crate) mod staging;
 
 pub use report::Report;
 pub use source::{Disk, Source};

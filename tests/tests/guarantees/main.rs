@@ -31,6 +31,7 @@ mod import_data;
 mod import_differential;
 mod integrations;
 mod interest;
+mod interrupted_tools;
 mod layers;
 mod listener_updates;
 mod logins;

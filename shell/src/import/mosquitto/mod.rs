@@ -14,10 +14,11 @@ mod store;
 
 use super::report::{Outcome, Place, Report};
 use super::source::Source;
+use super::staging::Staging;
 use plan::Plan;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// Mosquitto has one topic space, so everything goes to one tenant.
@@ -64,16 +65,7 @@ impl Import {
 
     /// Creates the directory `out`, completely or not at all.
     pub fn write(&self, out: &Path, progress: &mut dyn FnMut(Progress)) -> io::Result<()> {
-        if out.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-            return Err(io::Error::other("the directory is not empty"));
-        }
-        // An existing directory may be a mount point, which cannot be replaced.
-        let in_place = out.is_dir();
-        let parent = if in_place { out } else { out.parent().unwrap_or(out) };
-        fs::create_dir_all(parent)?;
-        let private = fs::Permissions::from_mode(0o700);
-        let staging =
-            tempfile::Builder::new().prefix(".mast-import-").permissions(private).tempdir_in(parent)?;
+        let staging = Staging::create(out)?;
         for (name, bytes) in &self.files {
             let mut file = fs::File::options()
                 .write(true)
@@ -84,15 +76,8 @@ impl Import {
             file.sync_all()?;
         }
         self.contents.write(&staging.path().join(DATA_DIR), progress)?;
-        fs::File::open(staging.path())?.sync_all()?;
-        if in_place {
-            // The configuration file is the last of the files, so the broker cannot start before all are there.
-            for name in [DATA_DIR].into_iter().chain(self.files.iter().map(|(name, _)| &**name)) {
-                fs::rename(staging.path().join(name), out.join(name))?;
-            }
-        } else {
-            fs::rename(staging.path(), out)?;
-        }
-        fs::File::open(parent)?.sync_all()
+        // The configuration file is the last of the files, so the broker cannot start before all are there.
+        staging
+            .finish(&Vec::from_iter([DATA_DIR].into_iter().chain(self.files.iter().map(|(name, _)| &**name))))
     }
 }

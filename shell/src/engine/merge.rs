@@ -1,0 +1,53 @@
+//! Fits the admin objects of a tenant's backup in among those of the target's other tenants.
+
+use crate::admin::audit::surplus;
+use crate::admin::records::{AuditObject, Object, UserObject, key_of};
+use crate::admin::state::{Kept, State};
+use mast_core::store::key::Key;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The oldest user holds a shared name, so a restored user keeps its rank in the target, or else comes last.
+pub(super) fn keep_name_holders(restored: &mut State, target: &State, tenant: &str) {
+    let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
+    for user in target.users.values().map(|kept| &kept.value).filter(|user| user.tenant != tenant) {
+        let created = newest.entry(&user.name).or_default();
+        *created = user.created.max(*created);
+    }
+    let mut displaced = Vec::new();
+    for Kept { value: user, .. } in restored.users.values_mut() {
+        let Some(newest) = newest.get(user.name.as_str()) else { continue };
+        if let Some(existing) = target.get::<UserObject>(&[tenant, &user.name]) {
+            user.created = existing.value.created;
+        } else {
+            user.created = user.created.max(newest.saturating_add(1));
+            displaced.push(user.name.as_str());
+        }
+    }
+    if let Some(first) = displaced.first() {
+        tracing::warn!(
+            count = displaced.len(),
+            "other tenants hold the names of some restored users; on a shared listener these must log in with their \
+             tenant, such as {:?}",
+            format!("{tenant}:{first}")
+        );
+    }
+}
+
+/// Numbers the restored audit records after the target's, without those that it already has. Returns the keys of the
+/// target's records that no longer fit.
+pub(super) fn append_audit(restored: &mut State, target: &State) -> serde_json::Result<Vec<Key>> {
+    let content = |record: &AuditObject| serde_json::to_string(&AuditObject { number: 0, ..record.clone() });
+    let present: BTreeSet<String> =
+        target.audit.values().map(|kept| content(&kept.value)).collect::<Result<_, _>>()?;
+    let (mut all, mut number) = (target.audit.clone(), target.next_change());
+    for Kept { value, revision } in std::mem::take(&mut restored.audit).into_values() {
+        if !present.contains(&content(&value)?) {
+            let value = AuditObject { number, ..value };
+            restored.audit.insert(value.name(), Kept { value, revision });
+            number += 1;
+        }
+    }
+    all.extend(restored.audit.clone());
+    let evicted = surplus(&all, 0).into_iter().filter(|name| restored.audit.remove(name).is_none());
+    Ok(evicted.map(|name| key_of(AuditObject::KIND, &name)).collect())
+}
