@@ -331,7 +331,8 @@ fn store(config: &Config, found: &mut Findings) {
     let size = format!("{place}: {segments} journal files, {mib} MiB");
     match discarded {
         Some(tail) if tail.may_be_loss() => {
-            found.add(Grade::Bad, "store", format!("a start would report: {tail}"))
+            let grade = if tail.is_truncated() { Grade::Bad } else { Grade::Remark };
+            found.add(grade, "store", format!("a start would report: {tail}"));
         }
         Some(_) => {
             let text = format!("{size}, all intact; its tail was truncated by a crash, which is normal");

@@ -46,7 +46,12 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
     let (store, now) = (store.export(), Clock::wall());
     let version = env!("CARGO_PKG_VERSION").to_owned();
     out.write(&Frame::Manifest(Manifest { created_ms: now.0, version, tenant: contents.only }))?;
-    store.begin()?;
+    store.begin().map_err(|error| match error.kind() {
+        io::ErrorKind::WriteZero => io::Error::other(format!(
+            "{error}; make room on the data disk, or stop the broker and run `mast backup --data-dir DIR`"
+        )),
+        _ => error,
+    })?;
     contents.objects.into_iter().try_for_each(|(key, value)| out.write(&Frame::Object(key, value)))?;
     for (tenant, name) in contents.tenants {
         let (records, head) = store.sessions(tenant)?;

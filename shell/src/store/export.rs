@@ -32,7 +32,8 @@ pub(crate) type Each<'a, T> = &'a mut dyn FnMut(T) -> io::Result<()>;
 
 /// A store that can be backed up.
 pub(crate) trait Export {
-    /// Makes everything that has been acknowledged visible to the other methods.
+    /// Makes everything that has been acknowledged visible to the other methods. The error is `WriteZero` if the local disk
+    /// refuses that.
     fn begin(&self) -> io::Result<()>;
 
     /// The records of a tenant's sessions and groups, and a position that covers all that they refer to.
@@ -69,10 +70,8 @@ impl Export for StoreClient {
             || [&counters.checkpoint_failures, &counters.keeper_rounds].map(|n| n.load(Ordering::Relaxed));
         let [failure_limit, round_limit] = counts().map(|count| count + CHECKPOINT_ATTEMPTS);
         let failed = |reason: &str| {
-            Err(io::Error::other(format!(
-                "the store cannot write a checkpoint: {reason}; make room on the data disk, or stop the broker and \
-                 run `mast backup --data-dir DIR`, which needs none"
-            )))
+            let text = format!("the store cannot write a checkpoint: {reason}");
+            Err(io::Error::new(io::ErrorKind::WriteZero, text))
         };
         for _ in 0..CHECKPOINT_POLLS {
             self.wake_keeper();

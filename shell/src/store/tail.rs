@@ -87,6 +87,11 @@ impl Discarded {
         self.cause != Cause::Interrupted
     }
 
+    /// Whether the cause is one that no crash explains.
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.cause == Cause::Truncated
+    }
+
     pub(super) fn log(&self) {
         if self.may_be_loss() {
             tracing::warn!("{self}");

@@ -99,7 +99,10 @@ fn in_namespace_a_full_data_disk_is_named_at_once_and_a_stopped_node_is_backed_u
          mast restore --check stopped",
     );
     let output = sh(&broker, &format!("PORT={} unshare -rm bash -e script", broker.address().port()));
-    assert_contains(&output, &["No space left on device", "valid backup", "retained messages: 3"]);
+    assert_contains(
+        &output,
+        &["No space left on device", "--data-dir", "valid backup", "retained messages: 3"],
+    );
     assert!(!output.contains("salvage"), "{output}");
 }
 

@@ -283,6 +283,21 @@ fn a_ban_that_is_lost_with_the_end_of_the_journal_keeps_the_broker_closed() {
 }
 
 #[test]
+fn a_damaged_or_half_salvaged_target_says_what_to_do() {
+    let mut broker = killed_with_a_queue(|broker| drop(sh(broker, "mast backup backup")));
+    sh(&broker, "truncate -s 4096 data/store/state.redb");
+    let output = try_sh(&broker, "mast restore backup --data-dir data --force").1;
+    assert_contains(&output, &["target is damaged", "empty data directory", "nothing was written"]);
+
+    reset(&mut broker);
+    sh(&broker, "touch data/store/salvage-unfinished");
+    assert_contains(&refused_start(&mut broker), &["repeat `mast salvage`"]);
+    assert_contains(&sh(&broker, "mast salvage --data-dir intact --to data"), &["nothing was lost"]);
+    broker.launch();
+    Connect::v5("device").lasting().open(&broker).messages(200);
+}
+
+#[test]
 fn every_lost_part_of_the_journal_is_reported() {
     let mut broker = killed_with_a_queue(|_| {});
     let first = segments(&broker).remove(0);

@@ -4,7 +4,7 @@ use mast::store::files::Files;
 use mast::store::files::fault::FaultFiles;
 use mast::store::salvage::{SalvageReport, salvage};
 use mast_core::store::port::Expect;
-use mast_tests::contract::{ACME, Bench, logged, message, put, retained};
+use mast_tests::contract::{ACME, Bench, StoreUnderTest, logged, message, put, retained};
 use mast_tests::store::history::{Image, crash_options, read_image};
 use mast_tests::store::{Inline, TestClock};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ fn salvaged(from: &FaultFiles) -> (Image, SalvageReport) {
     (image(&to).expect("the copy opens"), report)
 }
 
-/// A store whose checkpoint has two versions of each record. With `logged` messages, its journal stays complete.
+/// A store whose checkpoint has two versions of each record. A queued message keeps the journal complete.
 fn stored(keep_journal: bool) -> FaultFiles {
     let clock = TestClock::at(1000);
     let mut b = Bench::new(Inline::on(FaultFiles::new(64 << 20), crash_options(&clock), clock, false));
