@@ -3,7 +3,7 @@
 use super::error::StoreError;
 use super::files::{File, Files};
 use super::open::Opened;
-use super::record::{GROUP_HEADER, read_header};
+use super::record::{GROUP_HEADER, RECORD_HEADER, body_of, claimed_len, read_header};
 use super::segment::{self, HEADER, Marks};
 use crate::timestamp::rfc3339;
 use std::fmt;
@@ -40,11 +40,25 @@ pub(super) fn cause(file: &dyn File, salt: u64, end: u64) -> io::Result<Option<C
     }
     let mut last = [0; 8];
     file.read_at(&mut last, group_end - 8)?;
-    Ok(match (begun || header.is_some(), count_groups(file, mark, end + 8, len)?) {
+    let written = begun || header.is_some() || has_record(file, salt, end + GROUP_HEADER as u64, len)?;
+    Ok(match (written, count_groups(file, mark, end + 8, len)?) {
         (false, 0) => None,
         (true, 0) if last == [0; 8] => Some(Cause::Interrupted),
         (_, later) => Some(Cause::Invalid(1 + later)),
     })
+}
+
+/// A record's checksum depends on the salt, so an intact record proves a commit even if its header is destroyed.
+fn has_record(file: &dyn File, salt: u64, at: u64, len: u64) -> io::Result<bool> {
+    let mut raw = vec![0; (len - at).min(RECORD_HEADER as u64) as usize];
+    file.read_at(&mut raw, at)?;
+    let Some(size) = claimed_len(&raw).filter(|size| *size > RECORD_HEADER && *size as u64 <= len - at)
+    else {
+        return Ok(false);
+    };
+    raw.resize(size, 0);
+    file.read_at(&mut raw, at)?;
+    Ok(body_of(&raw, salt, at).is_some())
 }
 
 fn count_groups(file: &dyn File, mark: [u8; 8], from: u64, to: u64) -> io::Result<u64> {

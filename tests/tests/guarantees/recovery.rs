@@ -245,6 +245,13 @@ fn startup_says_what_it_discards_at_the_end_of_the_journal() {
     edit(&segment, |bytes| bytes.truncate(middle));
     assert_contains(&salvage(&mut broker, 3), &["lost: queued message", "any from sequence"]);
 
+    // Only its record shows that the last commit existed.
+    reset(&mut broker);
+    let header =
+        (4096..last).rev().find(|at| bytes[*at..].starts_with(&bytes[4096..4104])).expect("a commit");
+    edit(&segment, |bytes| bytes[header..header + 40].fill(0xAA));
+    assert_contains(&store_lines(&mut broker), &["WARN", "damaged commit"]);
+
     // What a kill in the middle of a write leaves.
     reset(&mut broker);
     edit(&segment, |bytes| bytes[last..].fill(0));
