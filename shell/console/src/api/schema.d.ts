@@ -61,7 +61,7 @@ export interface paths {
         delete: operations["authenticators_delete"];
         options?: never;
         head?: never;
-        patch?: never;
+        patch: operations["patch_authenticator"];
         trace?: never;
     };
     "/api/v1/backup": {
@@ -125,7 +125,7 @@ export interface paths {
         delete?: never;
         options?: never;
         head?: never;
-        patch?: never;
+        patch: operations["patch_branding"];
         trace?: never;
     };
     "/api/v1/cluster": {
@@ -263,13 +263,13 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        get: operations["listeners_show"];
         put?: never;
         post?: never;
         delete: operations["listeners_delete"];
         options?: never;
         head?: never;
-        patch?: never;
+        patch: operations["listeners_update"];
         trace?: never;
     };
     "/api/v1/listeners/{name}/authenticators": {
@@ -279,7 +279,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        get: operations["read_chain"];
         put: operations["chain"];
         post?: never;
         delete?: never;
@@ -685,7 +685,7 @@ export interface paths {
         delete: operations["limits_delete"];
         options?: never;
         head?: never;
-        patch?: never;
+        patch: operations["patch_limit"];
         trace?: never;
     };
     "/api/v1/tenants/{tenant}/logins/refused": {
@@ -1088,10 +1088,19 @@ export interface components {
             until?: number | null;
             user?: string | null;
         };
+        BrandingChange: {
+            color?: string | null;
+            logo?: string | null;
+            name?: string | null;
+        };
         BrandingObject: {
             color?: string | null;
             logo?: string | null;
             name?: string | null;
+        };
+        ChainView: {
+            authenticators: string[];
+            revision: number;
         };
         ClientType: "device" | "application";
         ClientView: components["schemas"]["SessionView"] & {
@@ -1143,6 +1152,7 @@ export interface components {
             };
             state: components["schemas"]["ConnectorState"];
             type: string;
+            warnings?: string[];
         };
         ConsoleSettings: {
             accounts: boolean;
@@ -1178,13 +1188,17 @@ export interface components {
             tls?: null | components["schemas"]["DoorTls"];
         };
         DoorTls: {
+            allow_v1_client_certs?: boolean | null;
+            alpn?: boolean | null;
             cert?: string | null;
             cert_pem?: string | null;
             client_ca?: string | null;
             crl?: string | null;
             key?: string | null;
             key_pem?: string | null;
-            require_client_cert?: boolean;
+            max_record_size?: number | null;
+            require_client_cert?: boolean | null;
+            username_from?: null | ("none" | "cn" | "san");
         };
         DrainOrder: {
             force?: boolean;
@@ -1228,6 +1242,7 @@ export interface components {
         };
         Imported: {
             imported: number;
+            skipped?: number | null;
         };
         LimitView: {
             hits: components["schemas"]["Hits"];
@@ -1238,6 +1253,9 @@ export interface components {
             unit: string;
             used?: number | null;
             value?: number | null;
+        };
+        ListenerUpdate: {
+            tls?: components["schemas"]["DoorTls"];
         };
         ListenerView: {
             addresses: string[];
@@ -1250,6 +1268,10 @@ export interface components {
             owner: string;
             revision: number;
             tenant?: string | null;
+        } & {
+            configured_authenticators: string[];
+            tls?: null | components["schemas"]["TlsView"];
+            warnings: string[];
         };
         MadeBan: components["schemas"]["BanView"] & {
             disconnected: number;
@@ -1277,8 +1299,9 @@ export interface components {
             authenticators: string[];
         };
         NewLimit: {
-            observe?: boolean;
-            value: number;
+            observe?: boolean | null;
+            source?: null | components["schemas"]["Source"];
+            value?: number | null;
         };
         NewMessage: {
             base64?: boolean;
@@ -1308,6 +1331,7 @@ export interface components {
             tenant?: string | null;
         };
         NewRules: {
+            revision?: number | null;
             rules: components["schemas"]["RuleSpec"][];
         };
         NewTenant: {
@@ -1436,6 +1460,7 @@ export interface components {
                 };
                 state: components["schemas"]["ConnectorState"];
                 type: string;
+                warnings?: string[];
             }[];
             next?: string | null;
             total?: number | null;
@@ -1468,7 +1493,7 @@ export interface components {
             total?: number | null;
         };
         Page_ListenerView: {
-            items: {
+            items: ({
                 addresses: string[];
                 allow_anonymous: boolean;
                 authenticators: string[];
@@ -1479,7 +1504,11 @@ export interface components {
                 owner: string;
                 revision: number;
                 tenant?: string | null;
-            }[];
+            } & {
+                configured_authenticators: string[];
+                tls?: null | components["schemas"]["TlsView"];
+                warnings: string[];
+            })[];
             next?: string | null;
             total?: number | null;
         };
@@ -1777,6 +1806,7 @@ export interface components {
             users?: string[];
         };
         RulesView: {
+            empty?: boolean;
             revision: number;
             rules: components["schemas"]["RuleSpec"][];
         };
@@ -1859,6 +1889,18 @@ export interface components {
             state: string;
             users_locked: boolean;
         };
+        TlsView: {
+            allow_v1_client_certs: boolean;
+            alpn: boolean;
+            cert?: string | null;
+            cert_pem?: string | null;
+            client_ca?: string | null;
+            crl?: string | null;
+            key?: string | null;
+            max_record_size: number;
+            require_client_cert: boolean;
+            username_from: "none" | "cn" | "san";
+        };
         TokenView: {
             created: number;
             description: string;
@@ -1917,6 +1959,7 @@ export interface components {
         };
         UserImport: {
             csv: string;
+            skip_existing?: boolean | null;
         };
         UserView: {
             attributes: {
@@ -2087,6 +2130,39 @@ export interface operations {
             };
         };
     };
+    patch_authenticator: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewAuthenticator"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SetAuthenticator"];
+                };
+            };
+        };
+    };
     backup: {
         parameters: {
             query?: never;
@@ -2245,6 +2321,37 @@ export interface operations {
         requestBody: {
             content: {
                 "application/json": components["schemas"]["BrandingObject"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BrandingObject"];
+                };
+            };
+        };
+    };
+    patch_branding: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["BrandingChange"];
             };
         };
         responses: {
@@ -2549,6 +2656,35 @@ export interface operations {
             };
         };
     };
+    listeners_show: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ListenerView"];
+                };
+            };
+        };
+    };
     listeners_delete: {
         parameters: {
             query?: never;
@@ -2573,6 +2709,68 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    listeners_update: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ListenerUpdate"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ListenerView"];
+                };
+            };
+        };
+    };
+    read_chain: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ChainView"];
+                };
             };
         };
     };
@@ -3810,6 +4008,40 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    patch_limit: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewLimit"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LimitView"];
+                };
             };
         };
     };
