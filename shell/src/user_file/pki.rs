@@ -25,6 +25,10 @@ pub(crate) enum PkiError {
         "not a certificate, revocation list or unencrypted key; convert PKCS#12 and encrypted keys with openssl"
     )]
     UnknownDer,
+    #[error(
+        "line {0} may hold a revocation list that is not in PEM; convert each list to PEM before joining them"
+    )]
+    StrayData(usize),
 }
 
 /// The contents of a PEM or DER file as clean PEM.
@@ -42,7 +46,14 @@ impl Pem {
             let label = der_label(bytes).ok_or(PkiError::UnknownDer)?;
             format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(bytes))
         } else {
-            String::from_utf8_lossy(&normalize(bytes)?).lines().flat_map(|line| [line.trim(), "\n"]).collect()
+            let normalized = normalize(bytes)?;
+            let text = String::from_utf8_lossy(&normalized);
+            // Appending to a file without a final newline joins two sections.
+            let lines = text.lines().flat_map(|line| match line.find("-----BEGIN ") {
+                Some(at) if line[..at].contains("-----END ") => [Some(&line[..at]), Some(&line[at..])],
+                _ => [Some(line), None],
+            });
+            lines.flatten().flat_map(|line| [line.trim().trim_end_matches('\u{FEFF}'), "\n"]).collect()
         };
         Ok(Pem(Zeroizing::new(text)))
     }
@@ -69,7 +80,30 @@ impl Pem {
     }
 
     pub fn revocation_lists(self) -> Result<Vec<CertificateRevocationListDer<'static>>, PkiError> {
-        self.items("revocation list")
+        let lists = self.items("revocation list")?;
+        self.first_stray_line().map_or(Ok(lists), |line| Err(PkiError::StrayData(line)))
+    }
+
+    /// The PEM parser skips what is outside the sections that it knows. Text such as that of `openssl crl -text` is harmless,
+    /// but skipping binary data or a damaged section could ignore a revocation.
+    fn first_stray_line(&self) -> Option<usize> {
+        let mut end_marker: Option<String> = None;
+        let stray = self.0.lines().position(|line| {
+            // Some editors end a file with Ctrl-Z or NUL.
+            let line = line.trim_end_matches(['\0', '\x1A']);
+            if end_marker.is_some() {
+                return end_marker.take_if(|marker| marker == line).is_none() && line.contains("-----");
+            }
+            let label = line.strip_prefix("-----BEGIN ").and_then(|rest| rest.strip_suffix("-----"));
+            let known =
+                label.filter(|label| matches!(*label, "X509 CRL" | "CERTIFICATE") || label.ends_with("KEY"));
+            end_marker = known.map(|label| format!("-----END {label}-----"));
+            let is_base64 = line.len() >= 64 && STANDARD.decode(line).is_ok();
+            let is_marker = line.contains("--BEGIN") || line.contains("--END");
+            known.is_none()
+                && (is_marker || is_base64 || line.contains(|c: char| c.is_control() && c != '\t'))
+        });
+        stray.map(|index| index + 1)
     }
 
     pub fn private_key(self) -> Result<PrivateKeyDer<'static>, PkiError> {

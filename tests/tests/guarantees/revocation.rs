@@ -48,6 +48,24 @@ fn the_newest_crl_counts_in_any_order() {
 }
 
 #[test]
+fn an_appended_crl_applies_or_is_refused() {
+    let broker = start("crl ca 01 2020 > old; crl ca 02 2021 0A > new");
+    for script in
+        [r#"printf %s "$(cat old)"; cat new"#, "openssl crl -in old -text; openssl crl -in new -text"]
+    {
+        load_crls(&broker, script);
+        assert_eq!(accepted(&broker, "ann bob"), "bob", "{script}");
+    }
+    for appended in
+        ["openssl crl -in new -outform der", "iconv -t UTF-16 new", "tail -n +2 new", "sed 's/X509 //' new"]
+    {
+        write_crls(&broker, &format!("cat old; {appended}"));
+        assert!(!broker.reload(), "{appended}");
+        assert_eq!(accepted(&broker, "ann bob"), "bob", "{appended}");
+    }
+}
+
+#[test]
 fn each_key_of_a_rekeyed_ca_has_its_own_crl() {
     let broker = start("root new ca; leaf cat new 0A; leaf dan new 0B; cat new.pem >> trusted.pem");
     for (old, new) in [("09", "01"), ("-", "-")] {
