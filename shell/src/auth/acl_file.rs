@@ -160,11 +160,18 @@ fn parse_rule<'a>(rest: &'a str, word: &'static str) -> Result<(Grant, &'a str),
 
 /// Checks a user name or filter. It extends to the end of the line, because the format has no trailing comments or quoting.
 fn check_value(value: &str) -> Result<(), Mistake> {
-    let mut later_words =
-        value.match_indices(char::is_whitespace).map(|(at, space)| &value[at + space.len()..]);
-    if let Some(comment) = later_words.find(|rest| ["#", "//", ";"].iter().any(|mark| rest.starts_with(mark)))
-    {
-        return Err(Mistake::Comment(shorten(comment)));
+    let starts_comment = |at: &usize| {
+        let (before, rest) = value.split_at(*at);
+        let starts_word = before.ends_with(char::is_whitespace);
+        let ends_word =
+            |mark: &str| rest.strip_prefix(mark).is_some_and(|after| after.starts_with(char::is_whitespace));
+        starts_word && ["#", "//", ";", "--", "/*"].iter().any(|mark| rest.starts_with(mark))
+            || ends_word("//")
+            || ends_word(";")
+            || rest == ";"
+    };
+    if let Some(at) = value.char_indices().map(|(at, _)| at).find(starts_comment) {
+        return Err(Mistake::Comment(shorten(&value[at..])));
     }
     invisible::check(value)?;
     let is_quote = |c| matches!(c, '"' | '\'' | '`' | '\u{2018}'..='\u{201F}');
