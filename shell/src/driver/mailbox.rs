@@ -138,6 +138,9 @@ pub struct Mailbox {
     relief: Notify,
 }
 
+// `AtomicWaker` stays usable after a panic, but does not declare it.
+impl std::panic::RefUnwindSafe for Mailbox {}
+
 impl Mailbox {
     /// A mailbox that is also congested once its messages take about `bytes`.
     pub(crate) fn within(bytes: usize) -> Mailbox {

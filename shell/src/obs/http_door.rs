@@ -71,6 +71,10 @@ pub struct HttpDoor {
     cut_full: AtomicU64,
 }
 
+// The TLS acceptor is only read.
+impl std::panic::UnwindSafe for HttpDoor {}
+impl std::panic::RefUnwindSafe for HttpDoor {}
+
 /// Removes its slot when the connection ends, however it does.
 struct Held(Arc<HttpDoor>, u64);
 

@@ -2,10 +2,9 @@
 //! restart because the index is built from the segments.
 
 use crate::store::files::{File, Files};
-use std::cell::RefCell;
 use std::fmt;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const NO_FRAME: u32 = u32::MAX;
 
@@ -46,9 +45,10 @@ struct Cache<const SIZE: usize> {
     failed: bool,
 }
 
-/// Reading loads a page, so it needs interior mutability. The index's lock serialises all use.
+/// Reading loads a page, so it needs interior mutability. A `RefCell` would cost the public types around it
+/// their `Sync`; the lock is never contended.
 #[derive(Default)]
-pub(super) struct Pages<const SIZE: usize>(RefCell<Cache<SIZE>>);
+pub(super) struct Pages<const SIZE: usize>(Mutex<Cache<SIZE>>);
 
 impl<const SIZE: usize> fmt::Debug for Pages<SIZE> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -120,13 +120,13 @@ impl<const SIZE: usize> Cache<SIZE> {
 impl<const SIZE: usize> Pages<SIZE> {
     /// Keeps about `bytes` in memory, and the rest in the file `name`.
     pub fn limit(&mut self, files: Arc<dyn Files>, name: &'static str, bytes: usize) {
-        self.0.get_mut().scratch =
+        self.cache_mut().scratch =
             Some(Scratch { files, name, file: None, max_frames: (bytes / SIZE).max(2) });
     }
 
     /// A page of zeros.
     pub fn allocate(&mut self) -> PageId {
-        let cache = self.0.get_mut();
+        let cache = self.cache_mut();
         let page = cache.free.pop().unwrap_or_else(|| {
             cache.slots.push(Slot { frame: NO_FRAME, checksum: 0 });
             cache.slots.len() as u32 - 1
@@ -138,7 +138,7 @@ impl<const SIZE: usize> Pages<SIZE> {
     }
 
     pub fn free(&mut self, PageId(page): PageId) {
-        let cache = self.0.get_mut();
+        let cache = self.cache_mut();
         if cache.slots[page as usize].frame != NO_FRAME {
             cache.remove_frame(cache.slots[page as usize].frame as usize);
         }
@@ -148,12 +148,12 @@ impl<const SIZE: usize> Pages<SIZE> {
     /// `None` if the page cannot be read back; see [`Pages::has_failed`].
     #[inline]
     pub fn read<T>(&self, page: PageId, read: impl FnOnce(&[u8; SIZE]) -> T) -> Option<T> {
-        self.0.borrow_mut().frame(page).map(|frame| read(&frame.bytes))
+        self.cache().frame(page).map(|frame| read(&frame.bytes))
     }
 
     #[inline]
     pub fn write(&mut self, page: PageId, write: impl FnOnce(&mut [u8; SIZE])) {
-        if let Some(frame) = self.0.get_mut().frame(page) {
+        if let Some(frame) = self.cache_mut().frame(page) {
             frame.dirty = true;
             write(&mut frame.bytes);
         }
@@ -161,18 +161,26 @@ impl<const SIZE: usize> Pages<SIZE> {
 
     /// Whether a page was lost. The index is then incomplete until it is built again.
     pub fn has_failed(&self) -> bool {
-        self.0.borrow().failed
+        self.cache().failed
     }
 
     /// Whether some pages are only in the file.
     pub fn has_spilled(&self) -> bool {
-        let cache = self.0.borrow();
+        let cache = self.cache();
         cache.slots.len() - cache.free.len() > cache.frames.len()
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache<SIZE>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn cache_mut(&mut self) -> &mut Cache<SIZE> {
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Bytes in memory.
     pub fn memory(&self) -> usize {
-        let cache = self.0.borrow();
+        let cache = self.cache();
         cache.frames.len() * SIZE + cache.slots.len() * size_of::<Slot>()
     }
 }
@@ -198,7 +206,7 @@ mod tests {
     fn pages_leave_memory_and_a_damaged_one_is_noticed() {
         let files: Arc<dyn Files> = Arc::new(FaultFiles::new(1 << 20));
         let (pages, ids) = filled(&files);
-        assert!(pages.has_spilled() && pages.0.borrow().frames.len() == 4 && !pages.has_failed());
+        assert!(pages.has_spilled() && pages.cache().frames.len() == 4 && !pages.has_failed());
         files.open("scratch").unwrap().write_at(&[1], 0).unwrap();
         assert!(pages.read(ids[0], |_| ()).is_none() && pages.has_failed());
     }
