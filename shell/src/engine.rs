@@ -498,7 +498,7 @@ impl Engine for AllInOne {
                 );
             }
         });
-        self.context.admin.doors.tls_failures()
+        self.context.admin.doors.failures()
     }
 
     async fn drain(&mut self) {

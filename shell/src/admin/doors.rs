@@ -1,6 +1,7 @@
 //! Listeners that are made while running: kept in the store, opened again at every start.
 
 use super::Admin;
+use super::closed_listeners::{self, ClosedListeners};
 use super::listener_tls::public_part;
 pub use super::listener_tls::{DoorTls, Secret};
 use super::problem::Problem;
@@ -85,6 +86,7 @@ struct Open {
 #[derive(Default)]
 pub struct Doors {
     open: Mutex<BTreeMap<String, Open>>,
+    pub(super) closed: ClosedListeners,
 }
 
 impl Doors {
@@ -96,9 +98,18 @@ impl Doors {
             .collect()
     }
 
-    /// A message for each listener that could not load its latest TLS files.
-    pub(crate) fn tls_failures(&self) -> Vec<String> {
-        self.secured().iter().filter_map(|(name, tls)| tls.failure_message(name)).collect()
+    /// A message for each listener that is closed, or could not load its latest TLS files.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        let secured = self.secured();
+        secured
+            .iter()
+            .filter_map(|(name, tls)| tls.failure_message(name))
+            .chain(self.closed_messages())
+            .collect()
+    }
+
+    pub(super) fn closed_messages(&self) -> impl Iterator<Item = String> {
+        self.closed.causes().into_iter().map(|(name, cause)| format!("listener {name} is not open: {cause}"))
     }
 
     fn open(&self) -> MutexGuard<'_, BTreeMap<String, Open>> {
@@ -107,6 +118,7 @@ impl Doors {
 
     /// Lets nobody in at a listener any more. Who is in stays. When this is over, the address is free.
     pub async fn close(&self, name: &str) {
+        self.closed.remove(name);
         let open = self.open().remove(name);
         for accept in open.into_iter().flat_map(|open| open.loops) {
             accept.abort();
@@ -117,6 +129,7 @@ impl Doors {
 
     /// Lets nobody in any more.
     pub fn close_all(&self) {
+        self.closed.clear();
         let all = std::mem::take(&mut *self.open());
         all.into_values().flat_map(|open| open.loops).for_each(|accept| accept.abort());
     }
@@ -228,7 +241,10 @@ impl NewCertificates {
 impl Resource for DoorObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
         match cause {
-            Cause::Ready => admin.open_doors(),
+            Cause::Ready => {
+                admin.open_doors();
+                tokio::spawn(closed_listeners::retry(Arc::downgrade(admin)));
+            }
             // A local request opens the sockets that it bound before the commit.
             Cause::Local(_) => {
                 for name in cause.deleted::<Self>(admin).concat() {
@@ -278,6 +294,7 @@ impl Admin {
         let loops = self.control.listen(open).map_err(|e| {
             Problem::new(503, "cannot_listen", e.to_string(), "check the open file limit, and try again")
         })?;
+        self.doors.closed.remove(&settings.name);
         self.doors.open().insert(settings.name.clone(), Open { settings, loops, tls });
         Ok(())
     }
@@ -353,6 +370,7 @@ impl Admin {
     /// Opens one, or says why it stays closed.
     pub(super) fn open_one(&self, door: &DoorObject) {
         if self.control.config().listeners.iter().any(|l| l.name == door.name) {
+            self.doors.closed.remove(&door.name);
             tracing::error!(
                 listener = door.name,
                 "the configuration defines a listener with the same name, which takes precedence"
@@ -364,7 +382,13 @@ impl Admin {
                 tracing::info!(listener = door.name, port = door.port, "listening (created through the API)")
             }
             Err(problem) => {
-                tracing::error!(listener = door.name, problem = problem.what, "failed to open listener")
+                if self.doors.closed.insert(&door.name, &problem.what) {
+                    tracing::error!(
+                        listener = door.name,
+                        problem = problem.what,
+                        "failed to open listener; retrying"
+                    );
+                }
             }
         }
     }

@@ -11,6 +11,7 @@ pub mod authenticators;
 mod backlogs;
 pub(crate) mod backup;
 pub mod bans;
+mod closed_listeners;
 pub(crate) mod connectors;
 pub mod control;
 pub mod desk;

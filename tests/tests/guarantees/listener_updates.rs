@@ -198,6 +198,23 @@ fn an_update_opens_a_listener_whose_files_were_missing() {
 }
 
 #[test]
+fn a_listener_that_failed_to_open_raises_an_alarm_and_opens_by_itself() {
+    let mut broker = start();
+    create_mutual(&broker);
+    sh(&broker, "mv crl.pem moved.pem");
+    broker.crash();
+    let raised = crate::pki::alarms(&broker, "listener");
+    assert_contains(&json!(raised).to_string(), &["listener s is not open", "crl.pem"]);
+    assert_contains(&sh(&broker, "mast reload"), &["listener s is not open"]);
+    sh(&broker, "mv moved.pem crl.pem");
+    broker.until("the alarm to end", || crate::pki::alarms(&broker, "listener").is_empty());
+    assert_eq!(accepted(&broker, EVERYONE), "bob");
+    let relative =
+        format!("mast listener update s --crl $(realpath --relative-to /proc/{}/cwd crl.pem)", broker.id());
+    assert_contains(&sh(&broker, &relative), &["a relative path"]);
+}
+
+#[test]
 fn an_update_on_one_edge_applies_on_another() {
     let (files, servers) = (start(), Servers::start(1));
     let [mut first, mut second] = ["a", "b"].map(|name| edge(&servers, name, 8, ""));

@@ -6,7 +6,7 @@ use crate::admin::Admin;
 use crate::admin::doors::{DoorObject, DoorTls};
 use crate::admin::listener_tls::{TlsView, invalid_body, warning};
 use crate::admin::problem::Problem;
-use crate::config::{Endpoint, Listener};
+use crate::config::{Endpoint, Listener, TlsFiles};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -99,6 +99,13 @@ fn view(
     let checked = listener.tls.as_ref().filter(|tls| owner == "store" || tls.client_ca.is_some());
     let closed = owner == "store" && !admin.doors.is_open(&listener.name);
     let closed = closed.then_some("the listener is not open on this node; its log has the cause");
+    let is_relative = |tls: &TlsFiles| {
+        let pair = [&tls.cert, &tls.key].into_iter().filter(|_| tls.given.is_none());
+        pair.chain(&tls.client_ca).chain(&tls.crl).any(|path| path.is_relative())
+    };
+    let relative = (owner == "store" && listener.tls.as_ref().is_some_and(is_relative)).then_some(
+        "a relative path depends on the directory that the broker is started in; use absolute paths",
+    );
     ListenerDetails {
         summary,
         configured_authenticators: if chain_locked {
@@ -107,7 +114,7 @@ fn view(
             chain
         },
         tls: listener.tls.as_ref().map(TlsView::new),
-        warnings: checked.and_then(warning).into_iter().chain(closed).collect(),
+        warnings: checked.and_then(warning).into_iter().chain(closed).chain(relative).collect(),
     }
 }
 

@@ -51,7 +51,7 @@ struct Overview {
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct Alarm {
-    /// `certificate`, `crl`, `tls`, `metrics`, `disk`, `health`, `cluster`, `limit` or `connector`.
+    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `health`, `cluster`, `limit` or `connector`.
     kind: &'static str,
     /// Clients are or may be affected now. Otherwise it is a warning.
     critical: bool,
@@ -134,6 +134,7 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
             raise("tls", tls.verifies_clients(), message);
         }
     }
+    admin.doors.closed_messages().for_each(|message| raise("listener", true, message));
     if admin.exposes_tenants() {
         let message = "/metrics needs no token, so tenants with access to the admin port can read the names and \
                        counters of all tenants; to close it, set admin.token, restart, and give that token to Prometheus";
