@@ -10,7 +10,7 @@ target="${CARGO_TARGET_DIR:-$PWD/target}"
 # Installing mostly waits for the network, so it runs beside the build.
 bash tests/setup.sh &
 setup=$!
-cargo test --workspace --locked --no-run || {
+built="$(cargo test --workspace --locked --no-run --message-format json-render-diagnostics)" || {
   wait "$setup"
   exit 1
 }
@@ -32,7 +32,13 @@ unshare -rnpf true 2>/dev/null || skipped+=(::in_namespace_)
 
 # Always the whole workspace: a single package would be rebuilt with other features.
 cargo_test() { cargo test --workspace --locked --no-fail-fast "$@"; }
-names() { cargo_test "$@" --list --format terse 2>/dev/null | sed -n 's/: test$//p'; }
+# Runs one binary of tests/tests. `cargo test --test` would compile some dependencies again.
+suite() {
+  local file
+  file="$(jq -r --arg name "$1" 'select(.target.name == $name and .target.kind == ["test"]).executable' <<<"$built")"
+  (cd tests && "$file" "${@:2}")
+}
+names() { suite "$@" --list --format terse | sed -n 's/: test$//p'; }
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
 
 # Runs the tests of a nextest filter, except for those that match a further argument.
@@ -47,8 +53,8 @@ mqtt_suite() {
   if has_nextest; then
     nextest 'binary(=mqtt)' "$@"
   else
-    names --test mqtt -- "${@/#/--skip=}" | while read -r name; do
-      cargo_test --test mqtt -- --exact "$name" </dev/null
+    names mqtt "${@/#/--skip=}" | while read -r name; do
+      suite mqtt --exact "$name" </dev/null
     done
   fi
 }
@@ -56,7 +62,7 @@ mqtt_suite() {
 if has_nextest; then
   # The contract rules share their NATS servers, which needs one process.
   nextest 'all()' store_contract_nats:: "${skipped[@]}"
-  cargo_test --test cluster -- --test-threads "$NEXTEST_TEST_THREADS" store_contract_nats::
+  suite cluster --test-threads "$NEXTEST_TEST_THREADS" store_contract_nats::
 else
   cargo_test --lib --bins --tests -- "${skipped[@]/#/--skip=}"
 fi
@@ -67,7 +73,7 @@ MAST_TWO_TENANTS=1 mqtt_suite
 # Again on two edges of a cluster (tests/src/edges.rs), with clients that pipeline a packet after CONNECT and close
 # right after DISCONNECT. tests/one-box.tsv lists the exceptions.
 mapfile -t single_node < <(tail -n +2 tests/one-box.tsv | cut -f 1)
-all="$(names --test mqtt --)"
+all="$(names mqtt)"
 for name in "${single_node[@]}"; do
   if [[ $(grep -c "::$name" <<<"$all") != 1 ]]; then
     echo "tests/one-box.tsv: $name must match exactly one test" >&2
@@ -82,5 +88,5 @@ npm --prefix shell/console test
 
 if ((${#skipped[@]})); then
   echo "Skipped, because they need root or user namespaces:"
-  names --tests -- "${skipped[@]}"
+  for binary in mqtt broker cluster store guarantees; do names "$binary" "${skipped[@]}"; done
 fi

@@ -339,7 +339,9 @@ impl Broker {
                 break;
             }
             assert!(Instant::now() < end, "the broker does not become ready:\n{}", self.log());
-            pause_before(end);
+            // A cluster takes seconds, and polling it fast takes CPU time from the other tests.
+            let waited = DEADLINE.saturating_sub(end.saturating_duration_since(Instant::now()));
+            std::thread::sleep((waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(100)));
         }
         // It joins the first one, so that is there before it.
         if let Some(edges) = &mut self.edges
@@ -580,16 +582,9 @@ impl Broker {
         let end = Instant::now() + DEADLINE;
         while !done() {
             assert!(Instant::now() < end, "waited in vain for {what}:\n{}", self.log());
-            pause_before(end);
+            std::thread::sleep(Duration::from_millis(10));
         }
     }
-}
-
-/// Sleeps between two polls of a wait that times out at `end`. The pause grows with the wait, because polling an unoptimised
-/// broker takes CPU time from the other tests.
-fn pause_before(end: Instant) {
-    let waited = DEADLINE.saturating_sub(end.saturating_duration_since(Instant::now()));
-    std::thread::sleep((waited / 8).clamp(Duration::from_millis(10), Duration::from_millis(100)));
 }
 
 impl Drop for Broker {

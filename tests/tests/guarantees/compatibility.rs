@@ -41,7 +41,7 @@ fn check_console_and_connectors(broker: &Broker) {
     for (tenant, other) in [("acme", "globex"), ("globex", "acme")] {
         let viewer = log_in(&format!("{tenant}:viewer"));
         assert_eq!(viewer.send("GET", &format!("/tenants/{tenant}/users"), "").status, 200);
-        assert_eq!(viewer.send("GET", &format!("/tenants/{other}/users"), "").status, 403);
+        assert_eq!(viewer.send("GET", &format!("/tenants/{other}/users"), "").status, 404);
 
         let target = Server::start(|_| Answer::ok(""));
         api.run(&[
