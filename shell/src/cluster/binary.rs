@@ -2,7 +2,7 @@
 
 use super::embedded::Embedded;
 use crate::config::Config;
-use crate::nats::stream::check_version;
+use crate::nats::version::check_version;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

@@ -11,7 +11,7 @@ use crate::config::{Config, Role};
 use crate::entropy::entropy;
 use crate::nats::api::{Api, ApiError};
 use crate::nats::patience::Patience;
-use crate::nats::stream::check_version;
+use crate::nats::version::check_version;
 use crate::obs::health::Component;
 use crate::obs::{Health, Metrics};
 use async_nats::ConnectOptions;

@@ -117,7 +117,7 @@ impl Offline {
             let options = stream_options(config, &name, reached).map_err(io::Error::other)?;
             // Packs would change the order of sequences within a batch.
             let settings = LogSettings { telemetry: [].into(), ..LogSettings::of(config, 0) };
-            let (store, restored) = NatsStore::open_with(options, Some(settings), &mut tenants, sinks)
+            let (store, restored) = NatsStore::open_partitioned(options, settings, &mut tenants, sinks)
                 .map_err(io::Error::other)?;
             (OpenStore::Shared(store), restored)
         };

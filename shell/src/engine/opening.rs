@@ -51,9 +51,9 @@ pub(super) fn open_stream(
         registry = registry_of(config, &state).map_err(|(name, e)| format!("tenant {name:?}: {e:?}"))?;
         Ok(registry.clone())
     };
-    let opened = NatsStore::open_with(
+    let opened = NatsStore::open_partitioned(
         clustered.stream.clone(),
-        Some(crate::nats::LogSettings::of(config, sinks.len() - 1)),
+        crate::nats::LogSettings::of(config, sinks.len() - 1),
         &mut tenants,
         sinks,
     );

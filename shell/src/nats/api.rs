@@ -1,8 +1,9 @@
 //! JetStream's API as far as the store uses it: requests to the stream's leader, and direct gets from any replica.
 
+use super::connection::{Connection, Transport};
 use super::patience::Patience;
 use super::wire::{HEAD, OFFSET, Stored};
-use async_nats::{Client, HeaderMap, Message, RequestErrorKind, StatusCode};
+use async_nats::{Client, HeaderMap, Message, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -38,6 +39,30 @@ pub enum ApiError {
     },
 }
 
+impl ApiError {
+    /// A fault that mast itself has found, and that a retry will not fix.
+    pub(crate) fn local(text: impl ToString) -> ApiError {
+        ApiError::Refused { code: 0, text: text.to_string() }
+    }
+
+    /// A state that another edge is about to change, so the request should be repeated.
+    pub(super) fn retry(text: &str) -> ApiError {
+        ApiError::Busy(text.to_owned())
+    }
+
+    pub(super) fn unknown_tenant() -> ApiError {
+        ApiError::local("the tenant has been deleted")
+    }
+
+    pub(super) fn subject_too_long() -> ApiError {
+        ApiError::local("the subject exceeds the servers' max_control_line")
+    }
+
+    pub(super) fn closed() -> ApiError {
+        ApiError::local("the store is closed")
+    }
+}
+
 /// The answer to a direct get of several messages.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
@@ -56,6 +81,8 @@ pub struct Api {
     pub client: Client,
     /// Messages that the connection dropped because they were not taken from it as fast as they came, at least.
     pub missed: Arc<AtomicU64>,
+    /// Replaces `client` in the simulator.
+    transport: Option<Arc<dyn Transport>>,
     prefix: String,
     stream: String,
     patience: Patience,
@@ -134,7 +161,16 @@ impl Api {
     #[must_use]
     pub fn new(client: Client, domain: Option<&str>, stream: &str, patience: Patience) -> Api {
         let prefix = domain.map_or_else(|| "$JS.API".to_owned(), |domain| format!("$JS.{domain}.API"));
-        Api { client, missed: Arc::default(), prefix, stream: stream.to_owned(), patience }
+        Api { client, missed: Arc::default(), transport: None, prefix, stream: stream.to_owned(), patience }
+    }
+
+    pub(super) fn in_memory(transport: Arc<dyn Transport>, stream: &str, patience: Patience) -> Api {
+        let api = Api::new(transport.closed_client(), None, stream, patience);
+        Api { transport: Some(transport), ..api }
+    }
+
+    pub(super) fn connection(&self) -> Connection<'_> {
+        self.transport.as_deref().map_or(Connection::Network(&self.client), Connection::InMemory)
     }
 
     /// The same connection, for another stream.
@@ -168,24 +204,17 @@ impl Api {
     /// # Errors
     /// See [`ApiError`].
     pub async fn publish(&self, subject: String, headers: HeaderMap, body: Bytes) -> Result<Value, ApiError> {
-        let patience = Some(self.patience.now());
-        let request = async_nats::Request::new().headers(headers).payload(body).timeout(patience);
-        let asked = Instant::now();
-        match self.client.send_request(self.address(subject), request).await {
-            Ok(message) => {
-                self.patience.answered(asked.elapsed());
-                answer_of(&message)
-            }
-            Err(error) if error.kind() == RequestErrorKind::NoResponders => Err(ApiError::Nobody),
-            Err(_) => Err(ApiError::Silence),
-        }
+        let (timeout, sent) = (self.patience.now(), Instant::now());
+        let response = self.connection().request(self.address(subject), headers, body, timeout).await?;
+        self.patience.answered(sent.elapsed());
+        answer_of(&response)
     }
 
     /// Whether a server that has the stream answers.
     pub async fn is_there(&self) -> bool {
-        let request = async_nats::Request::new().payload(Bytes::from_static(br#"{"seq":1}"#));
+        let request = Bytes::from_static(br#"{"seq":1}"#);
         let subject = format!("{}.DIRECT.GET.{}", self.prefix, self.stream);
-        self.client.send_request(subject, request.timeout(Some(self.patience.now()))).await.is_ok()
+        self.connection().request(subject, HeaderMap::new(), request, self.patience.now()).await.is_ok()
     }
 
     /// Asks `$JS.API.<verb>`, once.
@@ -233,10 +262,11 @@ impl Api {
     /// # Errors
     /// See [`ApiError`]. A page of which something was lost on the way counts as silence.
     pub async fn direct(&self, which: &Value) -> Result<Batch, ApiError> {
-        let inbox = self.client.new_inbox();
-        let mut answers = self.client.subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
+        let inbox = self.connection().new_inbox();
+        let mut answers = self.connection().subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
         let subject = format!("{}.DIRECT.GET.{}", self.prefix, self.stream);
-        let asked = self.client.publish_with_reply(subject, inbox, Bytes::from(which.to_string())).await;
+        let asked =
+            self.connection().send(subject, Some(inbox), HeaderMap::new(), which.to_string().into()).await;
         asked.map_err(|_| ApiError::Silence)?;
         let mut batch = Batch::default();
         let mut last = 0;

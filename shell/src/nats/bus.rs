@@ -2,6 +2,7 @@
 //! and nothing else.
 
 use super::NatsClient;
+use super::connection::Subscription;
 use super::deletions::Deletions;
 use super::packs::{Pack, Packs, unpack};
 use super::peers::Notice;
@@ -64,21 +65,21 @@ impl Bus {
         registry: Arc<ArcSwap<Registry>>,
         (shards, pressure): (Vec<Arc<Mailbox>>, Arc<Pressure>),
     ) -> Result<Arc<Bus>, String> {
-        let (connection, root) = (client.connection(), client.root().to_owned());
-        let joining = Bus::join(client.clone(), connection, root, node, registry, (shards, pressure));
+        let joining = Bus::open_on_current_runtime(client.clone(), node, registry, (shards, pressure));
         let opened = super::wait(&client.runtime, joining);
         opened.map_err(|e| e.to_string())?
     }
 
-    async fn join(
+    /// Like [`Bus::open`], without blocking. For the simulator.
+    #[doc(hidden)]
+    pub async fn open_on_current_runtime(
         client: NatsClient,
-        connection: async_nats::Client,
-        root: String,
         node: NodeId,
         registry: Arc<ArcSwap<Registry>>,
         (shards, pressure): (Vec<Arc<Mailbox>>, Arc<Pressure>),
     ) -> Result<Arc<Bus>, String> {
         let (out, waiting) = channel(WAITING);
+        let (connection, root) = (client.shared.api.connection(), client.root().to_owned());
         let bus = Arc::new(Bus {
             node,
             root,
@@ -103,7 +104,7 @@ impl Bus {
         lock(&client.shared.peers).start(node);
         client.shared.notices_due.notify_one();
         tokio::spawn(exchange_interest(Arc::clone(&client.shared), notices));
-        tokio::spawn(send_all(Arc::clone(&bus), client, connection, waiting));
+        tokio::spawn(send_all(Arc::clone(&bus), client, waiting));
         Ok(bus)
     }
 
@@ -136,13 +137,8 @@ impl Bus {
     }
 }
 
-async fn send_all(
-    bus: Arc<Bus>,
-    client: NatsClient,
-    connection: async_nats::Client,
-    mut waiting: Receiver<(Option<NodeId>, wire::Mail)>,
-) {
-    let mut on_the_way = 0;
+async fn send_all(bus: Arc<Bus>, client: NatsClient, mut waiting: Receiver<(Option<NodeId>, wire::Mail)>) {
+    let (connection, mut on_the_way) = (client.shared.api.connection(), 0);
     while let Some(first) = waiting.recv().await {
         let outgoing = std::iter::once(first).chain(std::iter::from_fn(|| waiting.try_recv().ok()));
         for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.take(ROUTED)) {
@@ -178,7 +174,7 @@ fn notice_subject(root: &str, node: NodeId) -> String {
 }
 
 /// Sends this edge's interest to its peers and applies theirs.
-async fn exchange_interest(shared: Arc<Shared>, mut incoming: async_nats::Subscriber) {
+async fn exchange_interest(shared: Arc<Shared>, mut incoming: Subscription) {
     let mut repeat = tokio::time::interval(NOTICE_INTERVAL);
     repeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -193,7 +189,7 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: async_nats::Subscr
         for (to, notice) in due {
             let body = serde_json::to_vec(&notice).unwrap_or_default();
             if let Err(error) =
-                shared.api.client.publish(notice_subject(&shared.options.root, to), body.into()).await
+                shared.api.connection().publish(notice_subject(&shared.options.root, to), body.into()).await
             {
                 tracing::debug!(%error, "failed to send this edge's interest; will retry");
             }
@@ -201,7 +197,7 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: async_nats::Subscr
     }
 }
 
-async fn hear(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: async_nats::Subscriber) {
+async fn hear(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subscription) {
     let mut post: Vec<Vec<Mail>> = bus.shards.iter().map(|_| Vec::new()).collect();
     while let Some(message) = subscription.next().await {
         bus.receive(&lock(&shared.deletions), &message.payload, &mut post);
@@ -230,7 +226,8 @@ impl Bus {
         outgoing: impl Iterator<Item = (Option<NodeId>, wire::Mail)>,
     ) -> Vec<Pack> {
         // The position is read first, so the registry is at least as new.
-        let (mut packs, mut nodes) = (Packs::new(shared.told(), shared.api.client.max_payload()), Vec::new());
+        let (mut packs, mut nodes) =
+            (Packs::new(shared.told(), shared.api.connection().max_payload()), Vec::new());
         let (registry, mut peers) = (self.registry.load(), lock(&shared.peers));
         let mut copied = 0;
         for (to, mail) in outgoing {

@@ -1,9 +1,8 @@
 //! The shards' handle to a store on JetStream.
 
 use super::api::ApiError;
-use super::shared::{Asker, Request, Shared, lock};
-use super::subjects::Kind;
-use super::{reader, records};
+use super::shared::{Asker, Shared};
+use super::{backend::Backend, records};
 use crate::store::{LogUse, StoreHealth};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
@@ -27,8 +26,7 @@ const REQUEST_OVERHEAD: usize = 128;
 pub struct NatsClient {
     pub(super) shared: Arc<Shared>,
     pub(super) runtime: Handle,
-    /// `None` for the single stream of format 1.
-    pub(super) log: Option<Arc<super::log::Log>>,
+    pub(super) backend: Arc<dyn Backend>,
 }
 
 fn bytes_of(writes: &[Write]) -> usize {
@@ -56,10 +54,7 @@ impl NatsClient {
     ) -> Result<(), Refusal> {
         let bytes = bytes_of(&writes);
         let asker = Asker { shard, op, bytes, place: 0, more: false };
-        match &self.log {
-            Some(log) => log.commit(asker, writes),
-            None => self.shared.push(Request { asker, writes }),
-        }
+        self.backend.commit(asker, writes)
     }
 
     /// Asks for a read; the answer goes to the sink of `shard`, under `op`.
@@ -70,28 +65,23 @@ impl NatsClient {
         if *self.shared.closed.borrow() {
             return Err(Refusal::Unavailable);
         }
-        match self.log.clone() {
-            Some(log) => self.runtime.spawn(log.read(shard, op, read)),
-            None => self.runtime.spawn(reader::serve(self.shared.clone(), shard, op, read)),
-        };
+        Arc::clone(&self.backend).start_read(&self.runtime, shard, op, read);
         Ok(())
     }
 
-    /// Sets the topics of a tenant that a shard needs. A partitioned store announces no others.
+    /// Sets the topics of a tenant that a shard needs. The store need not announce others.
     pub fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
-        if let Some(log) = &self.log {
-            log.set_interest(shard, tenant, shapes);
-        }
+        self.backend.set_interest(shard, tenant, shapes);
     }
 
     pub(crate) fn log(&self) -> Option<&super::log::Log> {
-        self.log.as_deref()
+        self.backend.log()
     }
 
     /// Raises the number of partitions, and returns whether that succeeded. For the simulator.
     #[doc(hidden)]
     pub async fn set_partitions(&self, count: u16) -> bool {
-        match &self.log {
+        match self.log() {
             Some(log) => log.set_partitions(count).await.is_ok(),
             None => false,
         }
@@ -100,9 +90,7 @@ impl NatsClient {
     /// Takes in the node's tenants from now on. A commit with a message of a tenant that is not among them is refused,
     /// and such messages of other nodes are passed over.
     pub fn set_tenants(&self, registry: &Registry) {
-        if let Some(log) = &self.log {
-            log.set_tenants(registry);
-        }
+        self.backend.set_tenants(registry);
         self.shared.registry.store(Arc::new(registry.clone()));
         self.shared.registered.notify_waiters();
     }
@@ -128,28 +116,18 @@ impl NatsClient {
     /// Bytes and messages that the log holds of a tenant, as far as this node was told.
     #[must_use]
     pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
-        if let Some(log) = &self.log {
-            return log.amount_of(tenant);
-        }
-        let registry = self.shared.registry.load();
-        registry.name(tenant).map_or((0, 0), |name| lock(&self.shared.usage).of(name))
+        self.backend.amount_of(tenant)
     }
 
     /// Bytes in the log, and how often a limit on them was met, by tenant; of those that have any of it.
     #[must_use]
     pub fn log_use(&self) -> BTreeMap<String, LogUse> {
-        if let Some(log) = &self.log {
-            return log.usage();
-        }
-        lock(&self.shared.usage).all()
+        self.backend.usage()
     }
 
     /// Puts tenants' own limits on the bytes of their messages in force.
     pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
-        if let Some(log) = &self.log {
-            return log.set_limits(registry, limits);
-        }
-        lock(&self.shared.usage).set_limits(registry, limits);
+        self.backend.set_limits(registry, limits);
     }
 
     /// The connection to the servers, for what is not kept.
@@ -213,19 +191,11 @@ impl NatsClient {
     /// # Errors
     /// The stream cannot take it now, and may have removed a part.
     pub async fn purge(&self, tenant: &str, before: Seq) -> Result<(), Refusal> {
-        let subjects = &self.shared.subjects;
-        let messages = [Kind::Log, Kind::Spill, Kind::Retained].map(|kind| subjects.tenant(kind, tenant));
-        let id =
-            self.shared.registry.load().id(tenant).filter(|id| lock(&self.shared.deletions).contains(*id));
-        if let (Some(log), Some(id)) = (&self.log, id)
-            && let Err(error) = log.purge(id).await
-        {
+        if let Err(error) = self.backend.purge_messages(tenant, before).await {
             tracing::warn!(%error, tenant, "store: cannot remove a tenant's messages");
             return Err(Refusal::Unavailable);
         }
-        for filter in
-            messages.into_iter().take(if self.log.is_some() { 0 } else { 3 }).chain(subjects.keys_of(tenant))
-        {
+        for filter in self.shared.subjects.keys_of(tenant) {
             let what = json!({ "filter": filter, "seq": before.0 });
             if let Err(error) = self.shared.api.ask_stream("STREAM.PURGE", &what).await {
                 tracing::warn!(%error, filter, "store: cannot remove a tenant's remaining data");

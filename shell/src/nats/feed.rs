@@ -1,35 +1,29 @@
-//! The feed: what every node is told of, in the stream's order. One ordered consumer brings it.
+//! Follows the keys that concern all nodes, and announces them to the shards in stream order. Also writes this edge's fences.
 
 use super::api::ApiError;
+use super::log::Log;
 use super::ordered::Ordered;
 use super::plan::LONG_TOMBSTONE;
-use super::ring::Held;
 use super::shared::{Shared, lock, nothing_upto};
-use super::subjects::{Kind, Subjects};
-use super::wire::{Entry, Stored, read};
+use super::subjects::Named;
+use super::wire::Stored;
 use crate::model::records::{TenantObject, decode, tenant_of};
 use bytes::Bytes;
 use mast_core::ids::TenantId;
-use mast_core::store::port::{CommittedEntry, CommittedRecord, Restored};
+use mast_core::store::key::Key;
+use mast_core::store::port::{Committed, CommittedRecord, Restored};
 use mast_core::store::position::Seq;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Messages that are told at once, at most.
-const AT_ONCE: usize = 500;
-/// How long a message of an unknown tenant waits for that tenant: its record came just before, and whoever reads it
-/// tells the store.
-const ACQUAINTANCE: Duration = Duration::from_secs(2);
+// Released path.
+pub use super::format1::feed::{followed, run};
 
-/// The subjects of all logged messages, shared keys and a node's fence.
-#[must_use]
-pub fn followed(subjects: &Subjects, node: &str) -> Vec<String> {
-    let kinds = if subjects.is_bucket() { ["sessions", "meta", "cluster"] } else { ["log", "spill", "pub"] };
-    let mut all: Vec<String> = kinds.iter().map(|kind| subjects.all_of(kind)).collect();
-    all.push(subjects.fence(node));
-    all
-}
+/// The most stream messages in one announcement.
+const BATCH: usize = 500;
+/// How long the feed waits for administration to apply a tenant's creation or deletion.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// When tenants were made, by name: one that was made at another time is another one.
 #[derive(Debug, Default)]
@@ -58,115 +52,113 @@ impl Births {
     }
 }
 
-/// Announces the stream to all shards until the store closes.
-pub async fn run(shared: Arc<Shared>, next: u64, mut births: Births) {
-    let fence = shared.subjects.fence(&shared.options.node);
-    let mut subjects = followed(&shared.subjects, &shared.options.node);
-    subjects.extend((!shared.subjects.is_bucket()).then(|| shared.subjects.usage_reports()));
-    let (mut ordered, mut strangers) = (Ordered::new(shared.feed.clone(), subjects, next), BTreeSet::new());
-    let kept =
-        if shared.subjects.is_bucket() { LONG_TOMBSTONE } else { shared.options.max_age.min(LONG_TOMBSTONE) };
+/// Announces the state bucket from revision `next` on, until the store closes.
+pub(super) async fn follow_state(shared: Arc<Shared>, log: Arc<Log>, next: u64, births: Births) {
+    let mut announcer = Announcer::new(&shared, births);
+    let kinds = ["sessions", "meta", "cluster"].map(|kind| shared.subjects.all_of(kind));
+    let subjects = kinds.into_iter().chain([announcer.fence.clone()]).collect();
+    let mut consumer = Ordered::new(shared.feed.clone(), subjects, next);
     loop {
-        let some = ordered.next(AT_ONCE, &|what| shared.trouble("feed", what)).await;
-        if ordered.longest_silence() > kept {
+        for stored in announcer.receive(&mut consumer, LONG_TOMBSTONE).await {
+            log.record_seen(&stored);
+            if !announcer.is_own_fence(&stored)
+                && let Some(Named::Key(key)) = shared.subjects.read(&stored.subject)
+            {
+                announcer.add_record(key, &stored).await;
+            }
+        }
+        announcer.finish();
+    }
+}
+
+/// Collects a batch of stream messages into announcements.
+pub(super) struct Announcer<'a> {
+    shared: &'a Shared,
+    births: Births,
+    /// The subject of this edge's fences.
+    fence: String,
+    /// The number and sequence of the latest own fence in the batch.
+    passed: Option<(u64, u64)>,
+    /// What has not been announced yet. Its `upto` is the end of the batch.
+    pub pending: Committed,
+}
+
+impl<'a> Announcer<'a> {
+    pub fn new(shared: &'a Shared, births: Births) -> Announcer<'a> {
+        let fence = shared.subjects.fence(&shared.options.node);
+        Announcer { shared, births, fence, passed: None, pending: nothing_upto(0) }
+    }
+
+    /// Waits for the next batch, and until the shards have room for it. An edge that was disconnected for longer than
+    /// `retention` may have missed deletions.
+    pub async fn receive(&mut self, consumer: &mut Ordered, retention: Duration) -> Vec<Stored> {
+        let shared = self.shared;
+        let batch = consumer.next(BATCH, &|what| shared.trouble("feed", what)).await;
+        if consumer.longest_silence() > retention {
             let what = "was disconnected for longer than the message retention period: restart this node";
             shared.trouble("feed, former messages", Some(what.to_owned()));
         }
         // Flow control pauses the consumer meanwhile.
         shared.room().await;
-        tell(&shared, &fence, some, (&mut strangers, &mut births)).await;
+        self.pending.upto = batch.last().map_or(self.pending.upto, |last| Seq(last.seq));
+        batch
     }
-}
 
-async fn tell(
-    shared: &Shared,
-    fence: &str,
-    some: Vec<Stored>,
-    (strangers, births): (&mut BTreeSet<String>, &mut Births),
-) {
-    let Some(last) = some.last().map(|s| s.seq) else { return };
-    let mut committed = nothing_upto(last);
-    let mut held = Vec::new();
-    let mut passed = None;
-    let reports = shared.subjects.usage_reports();
-    for stored in some {
-        let seq = Seq(stored.seq);
-        if let Some(log) = shared.log() {
-            log.record_seen(&stored);
+    /// Whether a message is one of this edge's fences. Its barriers then pass with the batch.
+    pub fn is_own_fence(&mut self, stored: &Stored) -> bool {
+        if stored.subject != self.fence {
+            return false;
         }
-        if stored.subject == reports {
-            super::usage::reported(shared, &stored.body);
-            continue;
-        }
-        if stored.subject == fence {
-            let text = std::str::from_utf8(&stored.body).unwrap_or_default();
-            let number = text.split_once(' ').filter(|(life, _)| *life == shared.life);
-            let number = number.and_then(|(_, number)| number.parse().ok());
-            passed = number.map(|number: u64| (number, stored.seq)).or(passed);
-            continue;
-        }
-        let named = shared.subjects.read(&stored.subject);
-        let mut entry = read(named.clone(), &stored, &shared.registry.load());
-        if let Entry::Stranger(tenant) = &entry
-            && strangers.insert(tenant.clone())
-        {
-            // The others first: the record of this tenant may be among them.
-            let before = std::mem::replace(&mut committed, nothing_upto(last));
-            hold(shared, std::mem::take(&mut held));
-            shared.announce(mast_core::store::port::Committed { upto: Seq(stored.seq - 1), ..before });
-            acquaint(shared, tenant).await;
-            entry = read(named.clone(), &stored, &shared.registry.load());
-        }
+        let text = std::str::from_utf8(&stored.body).unwrap_or_default();
+        let number = text.split_once(' ').filter(|(life, _)| *life == self.shared.life);
+        let number = number.and_then(|(_, number)| number.parse().ok());
+        self.passed = number.map(|number: u64| (number, stored.seq)).or(self.passed);
+        true
+    }
 
-        match entry {
-            Entry::Message(append, Kind::Log | Kind::Spill) => {
-                held.extend(Held::new(stored.seq, &append));
-                committed.entries.push(CommittedEntry { seq, append });
+    /// Adds a key's new value. After a tenant's deletion, waits until this edge has released the name, so that later data
+    /// under it belongs to the next tenant.
+    pub async fn add_record(&mut self, key: Key, stored: &Stored) {
+        let (seq, value) = (Seq(stored.seq), (!stored.is_removal()).then(|| stored.body.clone()));
+        let Some(tenant) = tenant_of(&key) else {
+            return self.pending.records.push(CommittedRecord { seq, key, value });
+        };
+        // An edge that was disconnected may see only the next tenant's record, and has to delete the previous one first.
+        let replaced = value.as_ref().is_some_and(|value| self.births.is_another(&tenant, value));
+        let removed = replaced || value.is_none();
+        note_deletion(self.shared, &tenant, stored, removed);
+        if removed {
+            self.pending.records.push(CommittedRecord { seq, key: key.clone(), value: None });
+            if let Some(former) = self.shared.registry.load_full().id(&tenant) {
+                self.announce(if replaced { Seq(seq.0 - 1) } else { seq });
+                if !wait_for_change(self.shared, &tenant, Some(former)).await {
+                    tracing::warn!(tenant, "store: a deleted tenant is still registered on this node");
+                }
             }
-            Entry::Key(key, value) => {
-                let tenant = tenant_of(&key);
-                // This node may not have been there when the former one ended. It has to end here as well.
-                let replaces = matches!((&tenant, &value), (Some(t), Some(v)) if births.is_another(t, v));
-                let new = replaces.then(|| CommittedRecord { seq, key: key.clone(), value: value.clone() });
-                let value = value.filter(|_| !replaces);
-                let removed = value.is_none();
-                if let Some(tenant) = &tenant {
-                    note_deletion(shared, tenant, &stored, removed);
-                }
-                committed.records.push(CommittedRecord { seq, key, value });
-                let Some(tenant) = tenant else { continue };
-                // The next one of this name is to be waited for, and is not to be taken for the one that has ended.
-                strangers.remove(&tenant);
-                let former = shared.registry.load().id(&tenant);
-                if removed && former.is_some() {
-                    let before = std::mem::replace(&mut committed, nothing_upto(last));
-                    hold(shared, std::mem::take(&mut held));
-                    let upto = if replaces { Seq(seq.0 - 1) } else { seq };
-                    shared.announce(mast_core::store::port::Committed { upto, ..before });
-                    if !renamed(shared, &tenant, former).await {
-                        tracing::warn!(tenant, "store: a deleted tenant is still registered on this node");
-                    }
-                }
-                if removed {
-                    lock(&shared.usage).forget(&tenant);
-                }
-                if removed && !replaces {
-                    births.0.remove(&tenant);
-                }
-                committed.records.extend(new);
-            }
-            Entry::Message(..) | Entry::Stranger(_) | Entry::Nothing => {}
+        }
+        match value {
+            Some(_) => self.pending.records.push(CommittedRecord { seq, key, value }),
+            None => drop(self.births.0.remove(&tenant)),
         }
     }
-    hold(shared, held);
-    shared.announce(committed);
-    if let Some(passed) = passed {
-        shared.fence.send_replace(passed);
+
+    /// Announces what has been collected, as everything up to `upto`.
+    pub fn announce(&mut self, upto: Seq) {
+        let rest = nothing_upto(self.pending.upto.0);
+        self.shared.announce(Committed { upto, ..std::mem::replace(&mut self.pending, rest) });
+    }
+
+    /// Announces the rest of the batch, and releases the barriers that waited for it.
+    pub fn finish(&mut self) {
+        self.announce(self.pending.upto);
+        if let Some(passed) = self.passed.take() {
+            self.shared.fence.send_replace(passed);
+        }
     }
 }
 
 /// Notes a tenant whose deletion is in progress at startup.
-pub(super) fn note_ending(shared: &Shared, key: &mast_core::store::key::Key, value: &[u8]) {
+pub(super) fn note_ending(shared: &Shared, key: &Key, value: &[u8]) {
     if let Some(tenant) =
         tenant_of(key).filter(|_| decode(value).is_ok_and(|object: TenantObject| object.ending))
     {
@@ -186,21 +178,8 @@ fn note_deletion(shared: &Shared, tenant: &str, record: &Stored, removed: bool) 
     }
 }
 
-/// Keeps announced messages in memory for readers.
-fn hold(shared: &Shared, held: Vec<Held>) {
-    let mut ring = lock(&shared.ring);
-    held.into_iter().for_each(|h| ring.push(h));
-}
-
-/// Waits for a tenant to become known, for a while.
-async fn acquaint(shared: &Shared, tenant: &str) {
-    if !renamed(shared, tenant, None).await {
-        tracing::info!(tenant, "store: skipping messages of a tenant that this node does not serve");
-    }
-}
-
 /// Waits until a name no longer stands for `former`. False if it still does after a while.
-async fn renamed(shared: &Shared, name: &str, former: Option<TenantId>) -> bool {
+pub(super) async fn wait_for_change(shared: &Shared, name: &str, former: Option<TenantId>) -> bool {
     let changed = async {
         loop {
             let changed = shared.registered.notified();
@@ -210,7 +189,7 @@ async fn renamed(shared: &Shared, name: &str, former: Option<TenantId>) -> bool 
             changed.await;
         }
     };
-    tokio::time::timeout(ACQUAINTANCE, changed).await.is_ok()
+    tokio::time::timeout(REGISTRY_TIMEOUT, changed).await.is_ok()
 }
 
 /// Writes a fence for all that wait, and lets them go once it has come back, for ever.

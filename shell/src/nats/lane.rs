@@ -5,15 +5,15 @@
 //! fails, the marker's text tells whether an earlier try went through.
 
 use super::api::{ApiError, Pause, answer_of};
+use super::connection::Subscription;
 use super::fault::Fault;
-use super::plan::{Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
+use super::plan::{BatchFormat, Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
 use super::records::last_of;
 use super::refusal::{classify, needs_space};
 use super::shared::lock;
 use super::shared::{Answer, Asker, Shared, unknown_of};
 use super::tombstones::Tombstones;
 use super::wire::Stored;
-use async_nats::Subscriber;
 use async_nats::client::PublishErrorKind;
 use futures_util::StreamExt as _;
 use mast_core::store::port::{CommitResult, Expect, Refusal, Write};
@@ -86,12 +86,17 @@ enum Sent {
 }
 
 /// The commit of a request, or its portions.
-fn commits_of(asker: Asker, writes: Vec<Write>, context: &Context<'_>) -> Result<Vec<Commit>, Refusal> {
+fn commits_of(
+    format: &dyn BatchFormat,
+    asker: Asker,
+    writes: Vec<Write>,
+    context: &Context<'_>,
+) -> Result<Vec<Commit>, Refusal> {
     let portions = portions(writes);
     let last = portions.len() - 1;
     let portion = |(n, writes): (usize, Vec<Write>)| {
         let asker = if n < last { Asker { more: true, bytes: 0, ..asker } } else { asker };
-        Commit::new(asker, &writes, context)
+        format.commit(asker, &writes, context)
     };
     portions.into_iter().enumerate().map(portion).collect()
 }
@@ -107,7 +112,7 @@ pub struct Lane {
     /// The tries of the batch under way: their numbers, and when each was sent.
     sent: Vec<(u64, Instant)>,
     inbox: String,
-    answers: Subscriber,
+    answers: Subscription,
     tombstones: Tombstones,
     ready: VecDeque<Commit>,
     answers_due: InOrder,
@@ -125,8 +130,8 @@ impl Lane {
     /// # Errors
     /// The connection is closed.
     pub async fn open(shared: Arc<Shared>, ix: usize, last: u64) -> Result<Lane, ApiError> {
-        let inbox = shared.api.client.new_inbox();
-        let answers = shared.api.client.subscribe(format!("{inbox}.>")).await;
+        let inbox = shared.api.connection().new_inbox();
+        let answers = shared.api.connection().subscribe(format!("{inbox}.>")).await;
         let subject = shared.subjects.lane(&shared.options.node, ix);
         let life = shared.life.clone();
         Ok(Lane {
@@ -209,7 +214,7 @@ impl Lane {
             registry: &registry,
             max_age: shared.options.max_age,
             now: (shared.options.clock)(),
-            max_payload: shared.api.client.max_payload(),
+            max_payload: shared.api.connection().max_payload(),
         };
         let full = shared.is_full();
         let reserve_used = full && shared.health().free_bytes == 0;
@@ -219,7 +224,7 @@ impl Lane {
             let commits = if full && r.writes.iter().any(|write| needs_space(write, reserve_used)) {
                 Err(Refusal::Full)
             } else {
-                commits_of(r.asker, r.writes, &context)
+                commits_of(shared.format, r.asker, r.writes, &context)
             };
             match commits {
                 Ok(commits) => self.ready.extend(commits),
@@ -260,7 +265,8 @@ impl Lane {
                 // Nothing to write: done as soon as all before it.
                 return self.done(group, self.marker.last, 0);
             }
-            let (batch, first) = group.compose(&self.marker, &|subject| self.tombstones.get(subject));
+            let (batch, first) =
+                shared.format.compose(group, &self.marker, &|subject| self.tombstones.get(subject));
             let count = batch.len();
             let sent = Instant::now();
             match self.send(batch).await {
@@ -362,17 +368,14 @@ impl Lane {
     }
 
     /// Reports a group whose batch was applied: its marker has sequence `last`, and `behind` messages of the batch, with the
-    /// marker, are not retained copies.
+    /// marker, follow its unnumbered ones.
     fn done(&mut self, group: &mut Group, last: u64, behind: usize) {
         self.marker.last = last;
         self.shared.learn(last);
         let bytes: usize = group.commits.iter().map(Commit::stored_bytes).sum();
         self.shared.spend(bytes as u64);
         let mut next = last + 1 - behind as u64;
-        super::usage::written(
-            &self.shared,
-            (next..).zip(group.commits.iter().flat_map(|commit| &commit.parts)),
-        );
+        self.shared.format.stored(&self.shared, group, next);
         let mut answers = Vec::with_capacity(group.commits.len());
         for commit in std::mem::take(&mut group.commits) {
             let behind = commit.told.map_or(0, |part| next + part as u64);
@@ -486,7 +489,7 @@ impl Lane {
         self.sent.push((tries, Instant::now()));
         // The server stages batches by id alone, so the id must be unique across lanes and processes.
         let id = format!("{}.{}.{tries}", self.life, self.ix);
-        let client = &self.shared.api.client;
+        let connection = self.shared.api.connection();
         for (i, mut message) in batch.into_iter().enumerate() {
             let last = i + 1 == count;
             if count > 1 {
@@ -499,12 +502,9 @@ impl Lane {
             let Publish { subject, headers, body, .. } = message;
             let subject = self.shared.api.address(subject);
             // The first one is answered as well: if the server takes no batch now, only that answer says why.
-            let sent = if last || i == 0 {
-                let reply = format!("{}.{tries}.{}", self.inbox, if last { "end" } else { "begin" });
-                client.publish_with_reply_and_headers(subject, reply, headers, body).await
-            } else {
-                client.publish_with_headers(subject, headers, body).await
-            };
+            let reply = (last || i == 0)
+                .then(|| format!("{}.{tries}.{}", self.inbox, if last { "end" } else { "begin" }));
+            let sent = connection.send(subject, reply, headers, body).await;
             match sent.map_err(|e| (e.kind(), e)) {
                 Ok(()) => {}
                 Err((PublishErrorKind::Send, error)) => return Sent::Again(error.to_string()),

@@ -3,12 +3,12 @@
 
 use super::api::{Api, ApiError, Pause};
 use super::error::NatsError;
+use super::log::{LogSettings, setup};
 use super::options::NatsOptions;
 use super::ordered::Ordered;
 use super::patience::Patience;
-use super::stream;
 use super::subjects::Subjects;
-use super::usage::RECORDS;
+use super::version::check_version;
 use super::wire::{Entry, Stored, read};
 use crate::store::{AdminRecord, TenantsOf};
 use async_nats::{Client, Event};
@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+// Released path.
+pub use super::format1::open;
 
 /// Messages that are taken at once while reading what is kept.
 const AT_ONCE: usize = 1000;
@@ -120,12 +123,31 @@ async fn mark(api: &Api, subject: String, body: &str) -> Result<u64, NatsError> 
     }
 }
 
-/// Connects, prepares the stream and reads what is kept for all nodes.
-///
-/// # Errors
-/// See [`NatsError`].
-pub async fn open(options: &NatsOptions) -> Result<Found, NatsError> {
-    open_with(options, None).await
+/// Opens two connections: one for writes, and one for the feed and reads.
+pub(super) async fn connect_both(options: &NatsOptions) -> Result<(Api, Api), NatsError> {
+    options.check().map_err(NatsError::Options)?;
+    let patience = Patience::new(options.patience);
+    let open = async |purpose| {
+        let missed = Arc::default();
+        let client = connect(options, purpose, &missed).await?;
+        let mut api = Api::new(client, options.domain.as_deref(), &options.stream(), patience.clone());
+        api.missed = missed;
+        Ok::<_, NatsError>(api)
+    };
+    let (api, feed) = (open("writes").await?, open("reads").await?);
+    check_version(&api.client.server_info().version)?;
+    Ok((api, feed))
+}
+
+/// Prepares the buckets and partitions, migrating a cluster of format 1, and reads the keys that concern all nodes.
+pub(super) async fn open_buckets(
+    (api, feed): (Api, Api),
+    options: &NatsOptions,
+    settings: &LogSettings,
+) -> Result<Found, NatsError> {
+    let name = setup::prepare(&api, options, settings).await?;
+    let apis = (api.for_stream(name.clone()), feed.for_stream(name));
+    read_state(apis, options, &["meta", "cluster"]).await
 }
 
 /// The subjects of the stream that `api` addresses.
@@ -137,29 +159,12 @@ pub(super) fn subjects_of(api: &Api, options: &NatsOptions) -> Subjects {
     }
 }
 
-/// Like [`open`]. With `log`, it opens the state bucket of a partitioned store.
-pub(super) async fn open_with(
+/// Fences the batches of this edge's previous process, then reads the latest record of each subject of the given kinds.
+pub(super) async fn read_state(
+    (api, feed): (Api, Api),
     options: &NatsOptions,
-    log: Option<&super::LogSettings>,
+    kinds: &[&str],
 ) -> Result<Found, NatsError> {
-    options.check().map_err(NatsError::Options)?;
-    let patience = Patience::new(options.patience);
-    let open = async |purpose| {
-        let missed = Arc::default();
-        let client = connect(options, purpose, &missed).await?;
-        let mut api = Api::new(client, options.domain.as_deref(), &options.stream(), patience.clone());
-        api.missed = missed;
-        Ok::<_, NatsError>(api)
-    };
-    let (api, feed) = (open("writes").await?, open("reads").await?);
-    stream::check_version(&api.client.server_info().version)?;
-    let name = match log {
-        Some(settings) => super::log::setup::prepare(&api, options, settings).await?,
-        None => {
-            stream::prepare(&api, options, &subjects_of(&api, options)).await.map(|()| options.stream())?
-        }
-    };
-    let (api, feed) = (api.for_stream(name.clone()), feed.for_stream(name));
     let subjects = subjects_of(&api, options);
     let mut markers = Vec::with_capacity(options.lanes);
     for lane in 0..options.lanes {
@@ -170,7 +175,6 @@ pub(super) async fn open_with(
         super::external::check_limits(&api, &fence).await?;
     }
     let head = mark(&api, fence.clone(), "open").await?;
-    let kinds: &[&str] = if log.is_some() { &["meta", "cluster"] } else { &["ret", "pub", "usage"] };
     let followed = kinds.iter().map(|kind| subjects.all_of(kind)).chain([fence]).collect();
     let mut kept = BTreeMap::new();
     let mut ordered = Ordered::of_latest(feed.clone(), followed);
@@ -190,9 +194,7 @@ pub(super) async fn open_with(
         }
     }
     ordered.end();
-    let usage =
-        (0..RECORDS).filter_map(|n| kept.remove(&subjects.usage(n))).map(|stored| stored.body).collect();
-    Ok(Found { api: (api, feed), markers, head, kept, usage })
+    Ok(Found { api: (api, feed), markers, head, kept, usage: Vec::new() })
 }
 
 /// What the shards are told first: keys in order, retained messages, and where the log stands.

@@ -2,9 +2,10 @@
 //! got lost by the numbers of deliveries and by heartbeats, and begins again behind the last message that came.
 
 use super::api::{Api, ApiError, Pause, header, number};
+use super::connection::Subscription;
 use super::wire::{HEAD, OFFSET, Stored};
+use async_nats::Message;
 use async_nats::jetstream::consumer::{AckPolicy, Config, DeliverPolicy};
-use async_nats::{Message, Subscriber};
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::stream::{SelectAll, select_all};
@@ -35,7 +36,7 @@ pub(crate) async fn evacuate(client: &async_nats::Client, server: &str) {
 struct Running {
     name: String,
     /// Deliveries, and the notices of its server that it is stopping.
-    messages: SelectAll<Subscriber>,
+    messages: SelectAll<Subscription>,
     /// Deliveries so far.
     delivered: u64,
 }
@@ -113,9 +114,9 @@ impl Ordered {
     }
 
     async fn begin(&self) -> Result<Running, ApiError> {
-        let inbox = self.api.client.new_inbox();
+        let inbox = self.api.connection().new_inbox();
         let name = inbox.rsplit('.').next().unwrap_or_default().to_owned();
-        let messages = self.api.client.subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
+        let messages = self.api.connection().subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
         let config = Config {
             name: Some(name.clone()),
             deliver_subject: Some(inbox),
@@ -139,7 +140,7 @@ impl Ordered {
             self.api.ask(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
         let mut messages = select_all([messages]);
         if let Some(server) = created["cluster"]["leader"].as_str() {
-            messages.extend(self.api.client.subscribe(format!("{STOPPING}{server}")).await);
+            messages.extend(self.api.connection().subscribe(format!("{STOPPING}{server}")).await);
         }
         Ok(Running { name, messages, delivered: 0 })
     }
@@ -152,7 +153,7 @@ impl Ordered {
             // Flow control, or a heartbeat that says that an answer to it got lost.
             let reply = message.reply.as_deref().or_else(|| header(headers, "Nats-Consumer-Stalled"));
             if let Some(reply) = reply {
-                let answered = self.api.client.publish(reply.to_owned(), Bytes::new()).await;
+                let answered = self.api.connection().publish(reply.to_owned(), Bytes::new()).await;
                 answered.ok()?;
             }
             let seen = header(headers, "Nats-Last-Consumer").and_then(|n| n.parse().ok());

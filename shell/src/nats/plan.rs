@@ -1,17 +1,16 @@
-//! Commits as one atomic batch: what lies where in it, and on which message each condition rides.
+//! Turns commits into one atomic JetStream batch, and decides which message carries each condition.
 //!
 //! ```text
-//! retained messages | parts of the first commit | parts of the second … | carriers | the lane's marker
+//! parts of the first commit | parts of the second … | carriers | the lane's marker
 //! ```
-//! The stream numbers the messages of a batch consecutively, so a commit's parts are too. A message that is logged
-//! and retained lies in the batch twice; the retained copy tells how far behind it its part comes. A condition on
-//! a key that the batch writes belongs to that write. One that is only checked rides on any message that has none of its own,
-//! and if all have, on a carrier.
+//! The stream numbers the messages of a batch consecutively, so a commit's parts are too. A condition on a key that the batch
+//! writes belongs to that write. A key that is only checked uses any message without a condition of its own, or else an empty
+//! *carrier* message.
 
 use super::lane::MESSAGE_OVERHEAD;
-use super::shared::Asker;
-use super::subjects::{Kind, Subjects};
-use super::wire::{HEAD, HEADER_PROPS_MAX, OFFSET, REMOVED, body_of, head_of};
+use super::shared::{Asker, Shared};
+use super::subjects::Subjects;
+use super::wire::{HEAD, HEADER_PROPS_MAX, REMOVED};
 use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::ids::TenantId;
@@ -32,8 +31,6 @@ const PORTION: usize = MAX_MESSAGES / 2;
 const NEVER: u64 = i64::MAX as u64;
 /// Bytes of headers and subject beside those counted, at most.
 const MARGIN: usize = 1024;
-/// Expired messages stay in the log this long, so that their receivers' edges can count them as dropped.
-const EXPIRED_GRACE: Duration = Duration::from_secs(300);
 
 /// The largest MQTT packet that always fits into a NATS message of `max_payload` bytes.
 pub(crate) fn max_packet(max_payload: usize, max_subject: usize) -> usize {
@@ -54,13 +51,11 @@ pub struct Part {
     /// Its subject.
     pub subject: String,
     /// Its header [`HEAD`].
-    head: Option<String>,
-    body: Bytes,
+    pub(super) head: Option<String>,
+    pub(super) body: Bytes,
     /// It replaces the subject's former one.
-    rollup: bool,
-    ttl: Option<Duration>,
-    /// The tenant and size of a message that counts towards a tenant's log.
-    pub(super) logged: Option<(TenantId, usize)>,
+    pub(super) rollup: bool,
+    pub(super) ttl: Option<Duration>,
 }
 
 impl Part {
@@ -78,7 +73,7 @@ impl Part {
         self.bytes() + MARGIN
     }
 
-    fn publish(&self) -> Publish {
+    pub(super) fn publish(&self) -> Publish {
         let mut headers = if self.rollup { super::wire::replacing(&self.subject) } else { HeaderMap::new() };
         if let Some(head) = &self.head {
             headers.insert(HEAD, head.as_str());
@@ -138,8 +133,8 @@ pub struct Commit {
     pub asker: Asker,
     /// Its numbered messages.
     pub parts: Vec<Part>,
-    /// Retained copies, each with the index of its part.
-    copies: Vec<(usize, Part)>,
+    /// Messages that take no number of their own, each with the index of the part that it repeats.
+    pub(super) copies: Vec<(usize, Part)>,
     /// What has to hold.
     pub conditions: Vec<Condition>,
     /// Index of the last part that all nodes are told of.
@@ -162,18 +157,14 @@ pub struct Context<'a> {
     pub max_payload: usize,
 }
 
-impl Context<'_> {
-    fn left(&self, expires: Option<Wall>) -> Option<Duration> {
-        expires.map(|at| Duration::from_millis(at.millis_since(self.now).div_ceil(1000) * 1000))
-    }
-}
-
 impl Commit {
-    /// Makes messages of `writes`.
-    ///
-    /// # Errors
-    /// Too large for the stream, a tenant that is not known, or a key that is written twice, which a batch cannot do.
-    pub fn new(asker: Asker, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal> {
+    /// Converts `writes` to stream messages. `append` adds those of a [`Write::Append`].
+    pub(super) fn build(
+        asker: Asker,
+        writes: &[Write],
+        context: &Context<'_>,
+        append: fn(&mut Commit, &Append, &Context<'_>) -> Result<(), Refusal>,
+    ) -> Result<Commit, Refusal> {
         let (parts, copies, conditions) = (Vec::with_capacity(writes.len()), Vec::new(), Vec::new());
         let adds_to = writes.iter().find_map(|write| match write {
             Write::Append(append) => Some(append.message.tenant),
@@ -183,7 +174,7 @@ impl Commit {
         let mut commit = Commit { asker, parts, copies, conditions, told: None, adds_to };
         for (i, write) in writes.iter().enumerate() {
             match write {
-                Write::Append(append) => commit.append(append, context)?,
+                Write::Append(message) => append(&mut commit, message, context)?,
                 Write::Put { key, value, expect } => {
                     let subject = commit.condition(i, key, *expect, context)?;
                     commit.write(key, subject, Some(value));
@@ -205,41 +196,10 @@ impl Commit {
         Ok(commit)
     }
 
-    /// An estimate of the space that it takes in the stream, with its retained copies.
+    /// An estimate of the space that it takes in the stream.
     pub(super) fn stored_bytes(&self) -> usize {
         let copies = self.copies.iter().map(|(_, copy)| copy);
         self.parts.iter().chain(copies).map(|part| part.bytes() + MESSAGE_OVERHEAD).sum()
-    }
-
-    fn append(&mut self, append: &Append, context: &Context<'_>) -> Result<(), Refusal> {
-        let message = &append.message;
-        let tenant = context.registry.name(message.tenant).ok_or(Refusal::Unavailable)?;
-        let subject = |kind| context.subjects.topic(kind, tenant, message.topic()).ok_or(Refusal::TooLarge);
-        let kind = if append.spill.is_some() { Kind::Spill } else { Kind::Log };
-        let left = context.left(message.expires);
-        let part = Part {
-            subject: subject(kind)?,
-            head: Some(head_of(append)),
-            body: body_of(message),
-            rollup: false,
-            logged: (append.log || append.spill.is_some()).then(|| (message.tenant, message.size())),
-            ttl: Some(left.map_or(context.max_age, |left| (left + EXPIRED_GRACE).min(context.max_age))),
-        };
-        if append.retain {
-            let empty = message.payload().is_empty();
-            let copy = Part {
-                subject: subject(Kind::Retained)?,
-                head: if empty { Some(REMOVED.to_owned()) } else { part.head.clone() },
-                body: part.body.clone(),
-                rollup: true,
-                logged: None,
-                ttl: if empty { Some(LONG_TOMBSTONE) } else { left },
-            };
-            self.copies.push((self.parts.len(), copy));
-        }
-        self.told = Some(self.parts.len());
-        self.parts.push(part);
-        Ok(())
     }
 
     /// Notes what part `part` expects of a key, and returns the key's subject.
@@ -284,7 +244,7 @@ impl Commit {
             head: value.is_none().then(|| REMOVED.to_owned()),
             body: value.cloned().unwrap_or_default(),
             rollup: true,
-            logged: None,
+
             ttl: expires.then_some(tombstone),
         });
     }
@@ -341,8 +301,7 @@ impl Marker {
     #[must_use]
     pub fn publish(&self) -> Publish {
         let body = Bytes::from(self.id.clone());
-        let part =
-            Part { subject: self.subject.clone(), head: None, body, rollup: true, logged: None, ttl: None };
+        let part = Part { subject: self.subject.clone(), head: None, body, rollup: true, ttl: None };
         let mut publish = part.publish();
         publish.require(&self.subject, self.last);
         publish
@@ -403,34 +362,14 @@ impl Group {
         self.required.keys()
     }
 
-    /// The batch, and the index in it of the first part. `absent` tells the last sequence of an absent key's subject: that of its
-    /// tombstone, or 0.
-    #[must_use]
-    pub fn compose(&self, marker: &Marker, absent: &dyn Fn(&str) -> u64) -> (Vec<Publish>, usize) {
-        // Of several retained messages of a topic the last one counts.
-        let mut copies: Vec<(usize, &Part)> = Vec::new();
-        let mut known: HashMap<&str, usize> = HashMap::new();
-        let mut base = 0;
-        for commit in &self.commits {
-            for (part, copy) in &commit.copies {
-                let entry = (base + part, copy);
-                match known.get(copy.subject.as_str()) {
-                    Some(&at) => copies[at] = entry,
-                    None => {
-                        known.insert(&copy.subject, copies.len());
-                        copies.push(entry);
-                    }
-                }
-            }
-            base += commit.parts.len();
-        }
-        let first = copies.len();
-        let mut batch: Vec<Publish> = Vec::with_capacity(first + base + 1);
-        for (at, (part, copy)) in copies.iter().enumerate() {
-            let mut publish = copy.publish();
-            publish.headers.insert(OFFSET, (first + part - at).to_string());
-            batch.push(publish);
-        }
+    /// Adds the group's messages and the marker to `batch`. `absent` returns the last sequence of an absent key's subject: that
+    /// of its tombstone, or 0.
+    pub(super) fn extend(
+        &self,
+        mut batch: Vec<Publish>,
+        marker: &Marker,
+        absent: &dyn Fn(&str) -> u64,
+    ) -> Vec<Publish> {
         let mut required: BTreeMap<&str, u64> = BTreeMap::new();
         for (subject, expect) in &self.required {
             let seq = match expect {
@@ -455,47 +394,59 @@ impl Group {
             }
             if free == batch.len() {
                 let subject = format!("{}.{carrier}", marker.subject);
-                let part =
-                    Part { subject, head: None, body: Bytes::new(), rollup: true, logged: None, ttl: None };
+                let part = Part { subject, head: None, body: Bytes::new(), rollup: true, ttl: None };
                 batch.push(part.publish());
             }
             batch[free].require(subject, seq);
         }
         batch.push(marker.publish());
-        (batch, first)
+        batch
+    }
+}
+
+/// How a lane builds its batches. Chosen when the store is opened.
+pub(super) trait BatchFormat: Sync {
+    fn commit(&self, asker: Asker, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal>;
+
+    /// A group's batch, and the number of messages in it that precede the first commit's parts.
+    fn compose(&self, group: &Group, marker: &Marker, absent: &dyn Fn(&str) -> u64) -> (Vec<Publish>, usize);
+
+    /// Called once a group is stored. Its first part has the sequence `first`.
+    fn stored(&self, _shared: &Shared, _group: &Group, _first: u64) {}
+}
+
+/// Batches for the state bucket, which holds only keys.
+pub(super) struct KeysOnly;
+
+impl BatchFormat for KeysOnly {
+    fn commit(&self, asker: Asker, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal> {
+        Commit::build(asker, writes, context, |_, _, _| {
+            debug_assert!(false, "the log replaces a message with an outbox entry");
+            Err(Refusal::Unavailable)
+        })
+    }
+
+    fn compose(&self, group: &Group, marker: &Marker, absent: &dyn Fn(&str) -> u64) -> (Vec<Publish>, usize) {
+        (group.extend(Vec::with_capacity(group.count), marker, absent), 0)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
-    use mast_core::message::{Message, MessageParts, QoS};
-    use mast_core::store::key::Space;
-    use mast_core::store::position::{Partition, Seq};
+    use mast_core::ids::{OpId, ShardIx};
+    use mast_core::store::position::Seq;
+
+    const PREFIX: &str = "$KV.mast_state.clients.acme.";
 
     fn commit(writes: &[Write]) -> Result<Commit, Refusal> {
-        let subjects = Subjects::new("mast", 0, 4000);
+        let subjects = Subjects::in_bucket("mast", 4000);
         let registry = Registry::new(&["acme"]).expect("a good name");
         let (max_age, now) = (Duration::from_secs(60), Wall(1000));
         let context =
             Context { subjects: &subjects, registry: &registry, max_age, now, max_payload: 1 << 20 };
         let op = OpId { idx: 0, generation: 0 };
-        Commit::new(Asker { shard: ShardIx(0), op, bytes: 100, place: 0, more: false }, writes, &context)
-    }
-
-    fn append(topic: &str, retain: bool) -> Write {
-        let message = Message::new(&MessageParts {
-            tenant: TenantId(0),
-            qos: QoS::AtLeastOnce,
-            retain,
-            expires: Some(Wall(3500)),
-            publisher: SessionUid(1),
-            topic,
-            props: &[],
-            payload: b"x",
-        });
-        Write::Append(Append { message, partition: Partition(0), log: true, retain, spill: None })
+        KeysOnly.commit(Asker { shard: ShardIx(0), op, bytes: 100, place: 0, more: false }, writes, &context)
     }
 
     fn key(name: &str) -> Key {
@@ -513,18 +464,17 @@ mod tests {
     fn compose(commits: &[&[Write]]) -> Vec<String> {
         let group = Group::of(commits.iter().map(|w| commit(w).expect("it fits")).collect());
         let marker = Marker { subject: "m".to_owned(), last: 9, id: "b".to_owned() };
-        let (batch, _) = group.compose(&marker, &|_| 3);
+        let (batch, _) = KeysOnly.compose(&group, &marker, &|_| 3);
         let of = |p: &Publish, name: &str| p.headers.get(name).map(|v| v.as_str().to_owned());
         let line = |p: &Publish| {
-            let mut out = p.subject.replace("mast.", "").replace(".0.acme", "");
+            let mut out = p.subject.replace(PREFIX, "");
             for (sign, name) in [
-                ('+', OFFSET),
                 ('=', "Nats-Expected-Last-Subject-Sequence"),
                 ('@', "Nats-Expected-Last-Subject-Sequence-Subject"),
                 ('t', "Nats-TTL"),
             ] {
                 if let Some(value) = of(p, name) {
-                    out += &format!(" {sign}{}", value.replace("mast.key.0.acme.", ""));
+                    out += &format!(" {sign}{}", value.replace(PREFIX, ""));
                 }
             }
             out
@@ -533,25 +483,9 @@ mod tests {
     }
 
     #[test]
-    fn copies_come_first_and_conditions_ride_where_there_is_room() {
-        let first = [check("s", 7), append("r", true), put("a", Expect::Absent)];
-        let second = [append("r", true), check("s", 7), put("b", Expect::Any)];
-        let wanted = [
-            // 2.5 s are left.
-            "ret.r.$ +3 =7 @s.cursor t3",
-            "log.r.$ t60",
-            "key.a.cursor =3",
-            "log.r.$ t60",
-            "key.b.cursor",
-            "m =9",
-        ];
-        assert_eq!(compose(&[&first, &second]), wanted);
-    }
-
-    #[test]
     fn a_check_without_a_free_message_gets_a_carrier() {
         let writes = [check("s", 7), put("a", Expect::Revision(Seq(4)))];
-        assert_eq!(compose(&[&writes]), ["key.a.cursor =4", "m.0 =7 @s.cursor", "m =9"]);
+        assert_eq!(compose(&[&writes]), ["a.cursor =4", "m.0 =7 @s.cursor", "m =9"]);
         assert_eq!(compose(&[&[check("s", 7)]]), ["m.0 =7 @s.cursor", "m =9"]);
         let of_a_tombstone = format!("m.0 ={NEVER} @s.cursor");
         assert_eq!(compose(&[&[check("s", 3)]]), [&of_a_tombstone, "m =9"]);
@@ -559,17 +493,17 @@ mod tests {
 
     #[test]
     fn a_check_and_a_write_of_a_key_are_one_condition() {
-        assert_eq!(compose(&[&[check("a", 7), put("a", Expect::Any)]]), ["key.a.cursor =7", "m =9"]);
+        assert_eq!(compose(&[&[check("a", 7), put("a", Expect::Any)]]), ["a.cursor =7", "m =9"]);
         assert!(commit(&[put("a", Expect::Any), put("a", Expect::Any)]).is_err());
     }
 
     #[test]
     fn a_long_commit_goes_in_portions_on_the_same_conditions() {
         let names: Vec<String> = (0..1200).map(|n| format!("f{n}")).collect();
-        let mut writes = vec![append("will", false), put("s", Expect::Revision(Seq(7)))];
+        let mut writes = vec![put("s", Expect::Revision(Seq(7)))];
         writes.extend(names.iter().map(|name| put(name, Expect::Any)));
         let portions = portions(writes);
-        assert_eq!(portions.iter().map(Vec::len).collect::<Vec<_>>(), [501, 501, 201, 2]);
+        assert_eq!(portions.iter().map(Vec::len).collect::<Vec<_>>(), [501, 501, 201, 1]);
         for portion in &portions {
             let commit = commit(portion).expect("it fits");
             assert_eq!(commit.conditions.len(), 1);

@@ -2,16 +2,16 @@
 
 use super::api::Api;
 use super::deletions::Deletions;
+use super::format1::{shelf::Shelf, usage::Usage};
 use super::lane::MESSAGE_OVERHEAD;
 use super::log::Log;
 use super::options::NatsOptions;
 use super::pace::Pace;
 use super::peers::Peers;
+use super::plan::BatchFormat;
 use super::ring::Ring;
 use super::room::{Mark, Room};
-use super::shelf::Shelf;
 use super::subjects::Subjects;
-use super::usage::Usage;
 use crate::store::{Event, Sink, StoreHealth};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -113,26 +113,27 @@ pub struct Shared {
     pub lanes: Vec<Waiting>,
     /// Reads that may begin.
     pub reads: Semaphore,
-    /// The latest messages.
+    /// The latest messages. Released field that only format 1 uses.
     pub ring: Mutex<Ring>,
     /// How fast long replays go.
     pub pace: Pace,
-    /// Scans of readers that will go on.
+    /// Paused scans. Released field that only format 1 uses.
     pub scans: Mutex<Shelf>,
-    /// What each tenant has in the log.
+    /// Log usage by tenant. Released field that only format 1 uses.
     pub usage: Mutex<Usage>,
     /// Everything that this node was told of, by whatever way, lies at or below this.
     pub known: AtomicU64,
     /// What messages may still take of the stream. What is left beyond it is for keys.
     room: Room,
-    /// Messages below this are gone by age.
+    /// Messages below this sequence have aged out. Released field that only format 1 uses.
     pub first: AtomicU64,
     /// Number and sequence of this node's last fence that came back.
     pub fence: watch::Sender<(u64, u64)>,
     /// Ends the tasks.
     pub closed: watch::Sender<bool>,
+    pub(super) format: &'static dyn BatchFormat,
     pub(super) deletions: Mutex<Deletions>,
-    /// Set if the stream is the state bucket of a partitioned store.
+    /// Takes the results of commits that include an outbox entry.
     pub(super) log: OnceLock<Weak<Log>>,
     pub(super) peers: Mutex<Peers>,
     pub(super) notices_due: Notify,
@@ -152,23 +153,24 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Shared {
-    /// For sinks whose shards were told of everything up to `head`, with the stream's records of what tenants have in the log.
-    #[must_use]
-    pub fn new(
+    /// The sinks' shards start at the sequence `head`.
+    pub(super) fn with_format(
         options: NatsOptions,
         (api, feed): (Api, Api),
         registry: Registry,
         sinks: Vec<Box<dyn Sink>>,
-        (head, usage): (u64, &[Bytes]),
+        head: u64,
+        (subjects, format): (Subjects, &'static dyn BatchFormat),
     ) -> Shared {
-        let life = api.client.new_inbox().rsplit('.').next().unwrap_or_default().to_owned();
+        let life = api.connection().unique_id();
         Shared {
             deletions: Mutex::default(),
             log: OnceLock::new(),
             peers: Mutex::new(Peers::new(crc32fast::hash(life.as_bytes()).into())),
             notices_due: Notify::new(),
             life,
-            subjects: super::open::subjects_of(&api, &options),
+            subjects,
+            format,
             api,
             feed,
             registry: ArcSwap::from_pointee(registry),
@@ -178,7 +180,7 @@ impl Shared {
             ring: Mutex::new(Ring::new(options.ring_bytes, head)),
             pace: Pace::default(),
             scans: Mutex::default(),
-            usage: Mutex::new(Usage::new(options.max_age, (options.tenant_bytes, options.max_bytes), usage)),
+            usage: Mutex::new(Usage::new(options.max_age, (options.tenant_bytes, options.max_bytes), &[])),
             known: AtomicU64::new(head),
             room: Room::new(),
             first: AtomicU64::new(0),
@@ -194,10 +196,6 @@ impl Shared {
             trouble: Mutex::default(),
             options,
         }
-    }
-
-    pub(super) fn log(&self) -> Option<Arc<Log>> {
-        self.log.get()?.upgrade()
     }
 
     /// Takes a commit.
@@ -275,7 +273,7 @@ impl Shared {
 
     fn leave(&self, answers: Vec<Answer>) {
         let mut by_shard: BTreeMap<ShardIx, Vec<Event>> = BTreeMap::new();
-        let log = self.log();
+        let log = self.log.get().and_then(Weak::upgrade);
         for Answer { asker: asker @ Asker { shard, op, bytes, .. }, result, .. } in answers {
             self.release(bytes);
             if log.as_ref().is_some_and(|log| log.keys_stored(asker, &result)) {

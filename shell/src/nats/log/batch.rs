@@ -113,22 +113,17 @@ impl Put {
     }
 }
 
-/// A name that no other process uses.
-pub(super) fn unique_id(api: &Api) -> String {
-    api.client.new_inbox().rsplit('.').next().unwrap_or_default().to_owned()
-}
-
 /// Sends a batch once and returns the sequence of its last message.
 pub(super) async fn send(api: &Api, puts: &[Put]) -> Result<u64, ApiError> {
-    let id = unique_id(api);
+    let id = api.connection().unique_id();
     for (number, Put { subject, mut headers, body, .. }) in (1..).zip(puts.iter().cloned()) {
         if puts.len() > 1 {
             headers.insert("Nats-Batch-Id", id.as_str());
             headers.insert("Nats-Batch-Sequence", number.to_string());
         }
         if number < puts.len() {
-            let sent = api.client.publish_with_headers(api.address(subject), headers, body).await;
-            sent.map_err(|error| ApiError::Refused { code: 0, text: error.to_string() })?;
+            let sent = api.connection().send(api.address(subject), None, headers, body).await;
+            sent.map_err(ApiError::local)?;
             continue;
         }
         if puts.len() > 1 {
@@ -190,9 +185,11 @@ impl Fenced {
 
     /// Stores what is pending and returns the key's new revision.
     pub async fn flush(&mut self) -> Result<u64, ApiError> {
-        let marker =
-            Put::json(self.key.clone(), &json!({ "batch": unique_id(&self.api), "value": self.value }))
-                .after(self.revision);
+        let marker = Put::json(
+            self.key.clone(),
+            &json!({ "batch": self.api.connection().unique_id(), "value": self.value }),
+        )
+        .after(self.revision);
         let puts: Vec<Put> =
             std::mem::take(&mut self.pending).into_values().chain([marker.clone()]).collect();
         self.bytes = 0;

@@ -1,7 +1,6 @@
 //! Splits a commit between the state bucket and the log.
 
 use super::Log;
-use super::batch::unique_id;
 use super::writer::Item;
 use super::{pack, tenants};
 use crate::model::records::tenant_of;
@@ -29,7 +28,7 @@ pub(super) type Completion = (Reply, CommitResult);
 
 impl Log {
     /// Accepts a commit with at most one message. If it also has keys, the message goes through the [outbox](super::outbox).
-    pub(in crate::nats) fn commit(&self, asker: Asker, mut writes: Vec<Write>) -> Result<(), Refusal> {
+    pub(super) fn commit(&self, asker: Asker, mut writes: Vec<Write>) -> Result<(), Refusal> {
         let mut appends = writes.iter().enumerate().filter_map(|(at, write)| match write {
             Write::Append(append) => Some((at, append.clone())),
             _ => None,
@@ -41,7 +40,8 @@ impl Log {
             });
             writes.splice(
                 ..0,
-                deleted.map(|name| tenants::new_generation(&name, unique_id(&self.writes.state))),
+                deleted
+                    .map(|name| tenants::new_generation(&name, self.writes.state.connection().unique_id())),
             );
             return self.state.push(Request { asker, writes });
         };
@@ -87,7 +87,7 @@ impl Log {
         let headers = message.props().len().min(crate::nats::wire::HEADER_PROPS_MAX) / 3
             + 1024
             + 17 * spill.as_ref().map_or(0, |readers| readers.len());
-        named && message.size() + headers + pack::OVERHEAD <= self.state.api.client.max_payload()
+        named && message.size() + headers + pack::OVERHEAD <= self.state.api.connection().max_payload()
     }
 
     pub(super) fn complete(&self, completions: impl IntoIterator<Item = Completion>) {

@@ -166,7 +166,7 @@ impl Log {
 impl NatsClient {
     fn run<T>(&self, work: impl AsyncFnOnce(&Log) -> io::Result<T>) -> io::Result<T> {
         let log =
-            self.log().ok_or_else(|| io::Error::other("a store of format level 1 cannot be backed up"))?;
+            self.log().ok_or_else(|| io::Error::other("this store has no partitioned log to back up"))?;
         self.runtime.block_on(work(log))
     }
 }

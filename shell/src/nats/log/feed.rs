@@ -120,7 +120,7 @@ impl Progress {
 }
 
 impl Log {
-    pub(in crate::nats) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
+    pub(super) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
         let (token, progress) = (self.token(tenant).ok(), &mut *lock(&self.feeds.progress));
         if progress.interest.set(shard, tenant, token.as_deref(), shapes, &progress.announced) {
             self.feeds.change(progress);
@@ -132,7 +132,7 @@ impl Log {
     fn advertise(&self, interest: &Interest) {
         let (version, selection) = interest.current();
         let filters = selection.filters();
-        let fits = json!(filters).to_string().len() < self.state.api.client.max_payload() / 2;
+        let fits = json!(filters).to_string().len() < self.state.api.connection().max_payload() / 2;
         lock(&self.state.peers).set_own(version, if fits { filters } else { vec!["#".to_owned()] });
         self.state.notices_due.notify_one();
     }

@@ -50,7 +50,7 @@ impl Barriers {
         let (sender, passed) = oneshot::channel();
         lock(&self.waiting).push(sender);
         self.requested.notify_one();
-        passed.await.map_err(|_| ApiError::Nobody)
+        passed.await.map_err(|_| ApiError::closed())
     }
 }
 
@@ -173,7 +173,8 @@ impl Log {
         loop {
             let subject = self.names().control("layout");
             let stored = last_of(&self.reads.state, &subject).await?.unwrap_or_default();
-            let mut layout: Layout = parse(&stored).ok_or(ApiError::Nobody)?;
+            let mut layout: Layout =
+                parse(&stored).ok_or_else(|| ApiError::local("the layout record is unreadable"))?;
             let (current, first) = (layout.newest().count, layout.newest().first + layout.newest().count);
             match Partition::LAST.0 + 1 - first {
                 _ if count == current => break,

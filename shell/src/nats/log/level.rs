@@ -34,7 +34,7 @@ impl Log {
     /// Notes the level in the state bucket's configuration. Fails if this edge does not support it.
     pub(super) fn level_seen(&self, config: &Value) -> Result<(), ApiError> {
         let level = cluster_record::supported(config, self.settings.load().supported_level())
-            .map_err(|error| ApiError::Refused { code: 0, text: error.to_string() })?;
+            .map_err(|error| ApiError::local(error))?;
         self.level.store(level, Ordering::Relaxed);
         Ok(())
     }
@@ -59,7 +59,10 @@ impl Log {
 
     async fn store_level(&self, level: u64) -> Result<(), ApiError> {
         let api = &self.writes.state;
-        let mut config = retry(|| setup::info(api)).await?.ok_or(ApiError::Nobody)?["config"].take();
+        let mut config = retry(|| setup::info(api))
+            .await?
+            .ok_or_else(|| ApiError::local("the state bucket does not exist"))?["config"]
+            .take();
         cluster_record::set_level(&mut config["metadata"], level);
         retry(|| api.ask_stream("STREAM.UPDATE", &config)).await.map(drop)
     }

@@ -41,10 +41,6 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sequences that are reserved for writes in progress while the stream is sealed.
 const MARGIN: u64 = 1 << 20;
 
-fn failure(text: String) -> ApiError {
-    ApiError::Refused { code: 0, text }
-}
-
 pub(super) struct OldStream<'a> {
     api: Api,
     subjects: Subjects,
@@ -138,7 +134,8 @@ impl<'a> OldStream<'a> {
             return Ok(Some(state["config"]["first_seq"].as_u64().unwrap_or(1) - 1));
         }
         let sealed = setup::info(&self.api).await?.and_then(|info| info["state"]["last_seq"].as_u64());
-        Ok(Some(sealed.ok_or(ApiError::Nobody)? + MARGIN))
+        // Another edge may have completed the migration and deleted the stream. The next attempt notices that.
+        Ok(Some(sealed.ok_or_else(|| ApiError::retry("the stream of format 1 no longer exists"))? + MARGIN))
     }
 
     fn message(&self, stored: &Stored) -> Option<(String, CommittedEntry)> {
@@ -156,7 +153,7 @@ impl<'a> OldStream<'a> {
     fn convert(&self, stored: &Stored, copied: &mut Copied) -> Result<(Vec<Put>, Option<Put>), ApiError> {
         let (names, mut keys) = (&self.streams.names, Vec::new());
         let too_long = || {
-            failure(format!(
+            ApiError::local(format!(
                 "cannot migrate {}: it is too long for a KV key; delete it with the previous version",
                 stored.subject
             ))

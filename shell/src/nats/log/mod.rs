@@ -22,7 +22,6 @@ use mast_core::store::port::Restored;
 use mast_core::store::position::Partition;
 use mast_core::store::position::Position;
 use mast_core::store::position::Seq;
-use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -30,6 +29,7 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
+mod backend;
 mod backlog;
 mod batch;
 mod bound;
@@ -154,7 +154,7 @@ impl Log {
         });
         log.state.log.get_or_init(|| Arc::downgrade(&log));
         kept.iter().for_each(|stored| log.record_seen(stored));
-        log.set_tenants(&log.state.registry.load());
+        lock(&log.tenants).register(&log.state.registry.load());
         let revision = readers::register(&log).await?;
         let generation = generations::join(&log).await?;
         restored.pop();
@@ -196,12 +196,12 @@ impl Log {
     }
 
     fn token(&self, tenant: TenantId) -> Result<Arc<str>, ApiError> {
-        lock(&self.tenants).token(tenant).ok_or(ApiError::Nobody)
+        lock(&self.tenants).token(tenant).ok_or_else(ApiError::unknown_tenant)
     }
 
     /// Waits until this edge has read the whole state bucket, and returns its position.
     async fn state_barrier(&self) -> Result<u64, ApiError> {
-        self.state.barrier().await.ok_or(ApiError::Nobody)
+        self.state.barrier().await.ok_or_else(ApiError::closed)
     }
 
     /// The matching keys of the state bucket, including tombstones, as of revision `least` or later.
@@ -239,22 +239,19 @@ impl Log {
         }
     }
 
-    pub(super) fn set_tenants(&self, registry: &Registry) {
-        lock(&self.tenants).register(registry);
-    }
-
     /// Applies reloaded settings.
     pub(crate) fn configure(&self, settings: LogSettings) {
         self.settings.store(Arc::new(settings));
     }
 
     /// Deletes a tenant's retained messages and offline queues. Its log entries go with the next trim.
-    pub(super) async fn purge(&self, tenant: TenantId) -> Result<(), ApiError> {
+    async fn purge(&self, tenant: TenantId) -> Result<(), ApiError> {
         let token = self.token(tenant)?;
         self.barriers.wait().await?;
         retained::copy(self).await?;
+        let retained = self.names().retained(&token, ALL_TOPICS).ok_or_else(ApiError::subject_too_long)?;
         let purges = [
-            (&self.writes.retained, self.names().retained(&token, ALL_TOPICS).ok_or(ApiError::Nobody)?),
+            (&self.writes.retained, retained),
             (&self.writes.queues, self.names().in_queues(&format!("{token}.>"))),
         ];
         for (api, filter) in purges {

@@ -7,7 +7,7 @@
 
 use super::Log;
 use super::batch::Put;
-use super::batch::{self, MAX_PUTS, unique_id};
+use super::batch::{self, MAX_PUTS};
 use super::commit::Reply;
 use super::names::Names;
 use super::pack::{self, ANY_TENANT};
@@ -133,7 +133,7 @@ impl Log {
         let id = format!(
             "{}-{}{}",
             self.state.life,
-            unique_id(&self.writes.state),
+            self.writes.state.connection().unique_id(),
             if dependent { DEPENDENT } else { "" }
         );
         let key = Key::new(Space::Outbox, super::names::tenant_name(&item.token), &[client, id.as_bytes()]);
@@ -240,7 +240,7 @@ pub(super) async fn forward(log: &Log, mut keys: Vec<Stored>) -> Result<(), ApiE
         });
         waiting.push(done);
     }
-    try_join_all(waiting).await.map_err(|_| ApiError::Nobody)?;
+    try_join_all(waiting).await.map_err(|_| ApiError::closed())?;
     delete(log, keys.into_iter().map(|stored| stored.subject).collect()).await
 }
 

@@ -34,7 +34,7 @@ pub(super) const ANY_TENANT: TenantId = TenantId(u32::MAX);
 
 /// The size above which no further message joins a pack.
 pub(super) fn max_bytes(api: &Api) -> usize {
-    (api.client.max_payload() / 2).min(256 << 10)
+    (api.connection().max_payload() / 2).min(256 << 10)
 }
 
 /// Appends a message, with its sequence unless its place in the pack determines that.

@@ -24,8 +24,12 @@ use tokio::time::timeout;
 /// By this time the shard has given up.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+fn single_node_only() -> ApiError {
+    ApiError::local("only the store of a single node supports this read")
+}
+
 impl Log {
-    pub(in crate::nats) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read) {
+    pub(super) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read) {
         let result = timeout(TIMEOUT, self.respond(shard, read)).await.unwrap_or(Err(ApiError::Silence));
         if let Err(error @ ApiError::Refused { .. }) = &result {
             tracing::warn!(%error, "store: a read failed");
@@ -43,7 +47,7 @@ impl Log {
     }
 
     fn name_of(&self, tenant: TenantId) -> Result<String, ApiError> {
-        self.state.registry.load().name(tenant).map(str::to_owned).ok_or(ApiError::Nobody)
+        self.state.registry.load().name(tenant).map(str::to_owned).ok_or_else(ApiError::unknown_tenant)
     }
 
     async fn respond(&self, shard: ShardIx, read: Read) -> Result<ReadResult, ApiError> {
@@ -64,7 +68,7 @@ impl Log {
                 return lookup.and(caught_up).map(|()| records);
             }
             Read::Partitioned(query) => *query,
-            Read::Log(_) | Read::At { .. } | Read::Bound { .. } => return Err(ApiError::Nobody),
+            Read::Log(_) | Read::At { .. } | Read::Bound { .. } => return Err(single_node_only()),
         };
         // Backlogs must not delay CONNECT and SUBSCRIBE.
         let _permit = match query {
@@ -90,7 +94,7 @@ impl Log {
             }
             Query::Owned { node, after } => sessions::owned(self, node, after).await?,
             Query::Retained { tenant, filter, after } => retained::read(self, tenant, &filter, after).await?,
-            Query::Payloads { .. } => return Err(ApiError::Nobody),
+            Query::Payloads { .. } => return Err(single_node_only()),
             Query::LowWater { request, floors } => {
                 self.readers.low_water(shard, request, floors);
                 Response::LowWater

@@ -157,7 +157,7 @@ impl Log {
     }
 
     /// Reports the final usage, and lets the janitor continue without this edge.
-    pub(in crate::nats) async fn leave(&self) {
+    pub(super) async fn deregister(&self) {
         lock(&self.readers.own).stopped = true;
         if let Err(error) = self.own_report().store(&self.writes.state).await {
             tracing::debug!(%error, "store: failed to deregister this edge; its registration will expire");

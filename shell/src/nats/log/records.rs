@@ -168,7 +168,7 @@ pub(super) fn largest(amounts: &BTreeMap<String, Amount>, api: &Api) -> BTreeMap
     let mut all = Vec::from_iter(amounts);
     all.sort_by_key(|(_, amount)| std::cmp::Reverse(amount.bytes));
     all.into_iter()
-        .take((api.client.max_payload() / 512).min(2048))
+        .take((api.connection().max_payload() / 512).min(2048))
         .map(|(token, amount)| (token.clone(), *amount))
         .collect()
 }

@@ -203,7 +203,8 @@ pub(super) async fn totals(streams: &Streams, token: &str, now: Wall) -> Result<
         scale(sizes.iter().sum()),
     )
     .record();
-    let (subject, value) = streams.names.state.key(&record.key).zip(record.value).ok_or(ApiError::Nobody)?;
+    let (subject, value) =
+        streams.names.state.key(&record.key).zip(record.value).ok_or_else(ApiError::subject_too_long)?;
     Ok((value.clone(), Put::new(subject, value)))
 }
 

@@ -48,7 +48,7 @@ pub(super) async fn latest(
         let mut bytes = 0;
         let fitting = subjects.iter().take(500).take_while(|subject| {
             bytes += subject.len() + 3;
-            bytes < api.client.max_payload() / 2
+            bytes < api.connection().max_payload() / 2
         });
         let some;
         (some, subjects) = subjects.split_at(fitting.count().max(1));

@@ -70,7 +70,8 @@ fn settings(subjects: &str, replicas: &Value, bucket: bool) -> Value {
 
 /// Creates the partitions of a generation, with as many replicas as the state bucket.
 pub(super) async fn create_partitions(streams: &Streams, generation: Generation) -> Result<(), ApiError> {
-    let state = info(&streams.state).await?.ok_or(ApiError::Nobody)?;
+    let state =
+        info(&streams.state).await?.ok_or_else(|| ApiError::retry("the state bucket does not exist yet"))?;
     let quota = cluster_record::max_bytes(&state["config"]).unwrap_or(0) / 4 / u64::from(generation.count);
     // One at a time, because JetStream places a stream according to those that exist.
     for partition in generation.partitions() {
@@ -103,7 +104,7 @@ async fn create_buckets(
         None => info(&streams.state.for_stream(options.stream())).await?.filter(|_| migrated > 0),
     };
     let metadata = cluster_record::metadata(&previous.as_ref().unwrap_or_default()["config"], options, level)
-        .map_err(|error| ApiError::Refused { code: 0, text: error.to_string() })?;
+        .map_err(|error| ApiError::local(error))?;
     let replicas = json!(
         previous.and_then(|info| info["config"]["num_replicas"].as_u64()).max(Some(options.replicas.into()))
     );
@@ -135,7 +136,7 @@ async fn unless_complete<T>(
         loop {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             if let Ok(Some(_)) = layout(streams).await {
-                return Err(ApiError::Nobody);
+                return Err(ApiError::retry("another edge has completed the migration"));
             }
         }
     };

@@ -65,7 +65,7 @@ impl Log {
         self.layout.borrow().newest().count
     }
 
-    pub(in crate::nats) fn set_limits(&self, registry: &Registry, limits: &Limits) {
+    pub(super) fn set_limits(&self, registry: &Registry, limits: &Limits) {
         *lock(&self.space.limits) = registry
             .ids()
             .filter_map(|id| Some((registry.name(id)?.to_owned(), limits.of(id).get(Row::LogBytes)?)))
@@ -91,14 +91,14 @@ impl Log {
     }
 
     /// A tenant's bytes and messages.
-    pub(in crate::nats) fn amount_of(&self, tenant: TenantId) -> (u64, u64) {
+    pub(super) fn amount_of(&self, tenant: TenantId) -> (u64, u64) {
         let Ok(token) = self.token(tenant) else { return (0, 0) };
         let mut amount = self.readers.written_of(self.node(), &token);
         amount.add(self.trim.borrow().queued.get(&*token).copied().unwrap_or_default());
         (amount.bytes, amount.count)
     }
 
-    pub(in crate::nats) fn usage(&self) -> BTreeMap<String, LogUse> {
+    pub(super) fn usage(&self) -> BTreeMap<String, LogUse> {
         let mut usage: BTreeMap<String, LogUse> =
             lock(&self.space.limits).keys().map(|name| (name.clone(), LogUse::default())).collect();
         for (token, amount) in self.amounts() {
@@ -121,7 +121,9 @@ pub(super) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     let bytes = |info: &Value| info["state"]["bytes"].as_u64().unwrap_or(0);
     // Streams have limits of their own only if the NATS account requires that.
     let own_limit = |info: &Value| info["config"]["max_bytes"].as_u64().unwrap_or(u64::MAX);
-    let [state, retained, queues, partitions @ ..] = &infos[..] else { return Err(ApiError::Nobody) };
+    let [state, retained, queues, partitions @ ..] = &infos[..] else {
+        return Err(ApiError::local("a bucket is missing"));
+    };
     log.level_seen(&state["config"])?;
     let limit = cluster_record::max_bytes(&state["config"]).unwrap_or(log.state.options.max_bytes);
     let (percent, logged) = (limit / 100, partitions.iter().map(bytes).sum::<u64>());

@@ -4,7 +4,7 @@
 use super::Log;
 use super::LogSettings;
 use super::batch::Put;
-use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, is_conflict, is_transient, unique_id};
+use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, is_conflict, is_transient};
 use super::commit::{Completion, Reply};
 use super::names::tenant_name;
 use super::records::Epoch;
@@ -204,7 +204,7 @@ impl Writer {
         let (names, settings, max_pack) =
             (self.log.names(), self.log.settings.load(), pack::max_bytes(&self.api));
         let (mut batch, mut parts, mut bytes) =
-            (Batch { id: unique_id(&self.api), ..Batch::default() }, Vec::new(), 0);
+            (Batch { id: self.api.connection().unique_id(), ..Batch::default() }, Vec::new(), 0);
         let mut open: BTreeMap<(&str, &str), usize> = BTreeMap::new();
         // A conflict is resolved with one request that names all receipts.
         let max_receipts = (max_pack / 128).min(400);

@@ -5,7 +5,7 @@
 
 use super::reader::walk;
 use super::scan;
-use super::shared::{Shared, lock};
+use crate::nats::shared::{Shared, lock};
 use mast_core::store::port::{LogRead, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 

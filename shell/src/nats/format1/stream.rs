@@ -1,12 +1,12 @@
 //! The stream: made if there is none, repaired if its settings are not what the store relies on, and watched for space.
 
-use super::api::{Api, ApiError, Pause};
-use super::cluster_record;
-use super::error::NatsError;
-use super::options::NatsOptions;
-use super::shared::{Shared, lock};
-use super::subjects::Subjects;
 use super::usage;
+use crate::nats::api::{Api, ApiError, Pause};
+use crate::nats::cluster_record;
+use crate::nats::error::NatsError;
+use crate::nats::options::NatsOptions;
+use crate::nats::shared::{Shared, lock};
+use crate::nats::subjects::Subjects;
 use crate::timestamp::rfc3339;
 use async_nats::jetstream::stream::{Config, DiscardPolicy, RetentionPolicy};
 use serde_json::{Map, Value, json};
@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The oldest server whose replicated streams sync several messages at once, and whose batches are whole.
-const OLDEST: &str = "2.15.1";
+// Released path.
+pub use crate::nats::version::check_version;
+
 const NOT_FOUND: u64 = 10059;
 /// Another edge created the stream with other settings.
 const CREATED_MEANWHILE: u64 = 10058;
@@ -25,21 +26,6 @@ const MAX_BYTES_REQUIRED: u64 = 10113;
 const MARGIN: u64 = 10;
 /// How often free space is looked at.
 const BEAT: Duration = Duration::from_secs(2);
-
-/// Looks whether the server is new enough.
-///
-/// # Errors
-/// It is not.
-pub fn check_version(found: &str) -> Result<(), NatsError> {
-    let numbers = |version: &str| {
-        let plain = version.trim_start_matches('v').split(['-', '+']).next().unwrap_or_default().to_owned();
-        plain.split('.').map(|n| n.parse::<u32>().unwrap_or(0)).collect::<Vec<_>>()
-    };
-    if numbers(found) >= numbers(OLDEST) {
-        return Ok(());
-    }
-    Err(NatsError::Version { found: found.to_owned(), wanted: OLDEST })
-}
 
 /// The settings that the store relies on. They are merged as JSON, so that an update keeps all others.
 fn settings(options: &NatsOptions, subjects: &Subjects) -> Map<String, Value> {
@@ -206,12 +192,6 @@ async fn look_at_age(shared: &Shared) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn versions_are_compared_by_number() {
-        assert!(check_version("2.15.1").is_ok() && check_version("2.16.0-beta.1").is_ok());
-        assert!(check_version("2.9.20").is_err() && check_version("2.15.0").is_err());
-    }
 
     #[test]
     fn times_are_written_as_the_server_reads_them() {

@@ -4,10 +4,9 @@
 //! A tenant's messages are counted in spans: runs of the log of which the bytes are known, and the last number. They go by age,
 //! as the messages do, or because the tenant is over its limit, and then its messages up to there are removed.
 
-use super::api::{Api, ApiError};
-use super::plan::Part;
-use super::shared::{Shared, lock};
-use super::subjects::{Kind, Subjects};
+use crate::nats::api::{Api, ApiError};
+use crate::nats::shared::{Shared, lock};
+use crate::nats::subjects::{Kind, Subjects};
 use crate::store::LogUse;
 use async_nats::HeaderMap;
 use bytes::Bytes;
@@ -258,16 +257,6 @@ impl Usage {
             }
         }
         changed
-    }
-}
-
-/// Counts the messages of a stored batch.
-pub(super) fn written<'a>(shared: &Shared, parts: impl Iterator<Item = (u64, &'a Part)>) {
-    let (registry, now, mut usage) = (shared.registry.load(), (shared.options.clock)(), lock(&shared.usage));
-    for (seq, (tenant, size)) in parts.filter_map(|(seq, part)| Some((seq, part.logged?))) {
-        if let Some(tenant) = registry.name(tenant) {
-            usage.add(tenant, seq, size as u64, now);
-        }
     }
 }
 

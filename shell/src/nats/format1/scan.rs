@@ -5,11 +5,11 @@
 //! small ones. Any replica answers, and may be behind. So the end of a source counts only if a message
 //! at or above it was seen, or the leader says that there is none.
 
-use super::api::{ApiError, Pause};
-use super::ring::Held;
-use super::shared::Shared;
-use super::subjects::Kind;
-use super::wire::{self, Entry, Stored};
+use crate::nats::api::{ApiError, Pause};
+use crate::nats::ring::Held;
+use crate::nats::shared::Shared;
+use crate::nats::subjects::Kind;
+use crate::nats::wire::{self, Entry, Stored};
 use futures_util::future::join_all;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::store::port::{LogEntry, LogFilter, LogRead, Refusal};

@@ -1,9 +1,9 @@
 //! Answers reads: from the latest messages in memory if they reach back far enough, else from the stream.
 
 use super::bound::bound;
-use super::records;
 use super::scan::{Scan, entry_of, one};
-use super::shared::{Shared, lock};
+use crate::nats::records;
+use crate::nats::shared::{Shared, lock};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};

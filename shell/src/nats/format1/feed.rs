@@ -1,0 +1,79 @@
+//! The feed of format 1: one consumer delivers both the messages and the shared keys.
+
+use super::usage;
+use crate::model::records::tenant_of;
+use crate::nats::feed::{Announcer, Births, wait_for_change};
+use crate::nats::ordered::Ordered;
+use crate::nats::plan::LONG_TOMBSTONE;
+use crate::nats::ring::Held;
+use crate::nats::shared::{Shared, lock};
+use crate::nats::subjects::{Kind, Subjects};
+use crate::nats::wire::{Entry, read};
+use mast_core::store::port::CommittedEntry;
+use mast_core::store::position::Seq;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The subjects of all logged messages, shared keys and a node's fence.
+#[must_use]
+pub fn followed(subjects: &Subjects, node: &str) -> Vec<String> {
+    let kinds = ["log", "spill", "pub"].map(|kind| subjects.all_of(kind));
+    kinds.into_iter().chain([subjects.fence(node)]).collect()
+}
+
+/// Announces the stream from sequence `next` on, until the store closes.
+pub async fn run(shared: Arc<Shared>, next: u64, births: Births) {
+    let (mut announcer, reports) = (Announcer::new(&shared, births), shared.subjects.usage_reports());
+    let mut subjects = followed(&shared.subjects, &shared.options.node);
+    subjects.push(reports.clone());
+    let mut consumer = Ordered::new(shared.feed.clone(), subjects, next);
+    // Each unknown tenant is waited for once.
+    let mut unknown_tenants = BTreeSet::new();
+    loop {
+        for stored in announcer.receive(&mut consumer, shared.options.max_age.min(LONG_TOMBSTONE)).await {
+            if stored.subject == reports {
+                usage::reported(&shared, &stored.body);
+            }
+            if announcer.is_own_fence(&stored) {
+                continue;
+            }
+            let decode = || read(shared.subjects.read(&stored.subject), &stored, &shared.registry.load());
+            let mut entry = decode();
+            if let Entry::Stranger(tenant) = &entry
+                && unknown_tenants.insert(tenant.clone())
+            {
+                // The tenant's record may be among the pending ones.
+                announcer.announce(Seq(stored.seq - 1));
+                if !wait_for_change(&shared, tenant, None).await {
+                    tracing::info!(
+                        tenant,
+                        "store: skipping messages of a tenant that this node does not serve"
+                    );
+                }
+                entry = decode();
+            }
+            match entry {
+                Entry::Message(append, Kind::Log | Kind::Spill) => {
+                    if let Some(held) = Held::new(stored.seq, &append) {
+                        lock(&shared.ring).push(held);
+                    }
+                    announcer.pending.entries.push(CommittedEntry { seq: Seq(stored.seq), append });
+                }
+                Entry::Key(key, _) => {
+                    let tenant = tenant_of(&key).map(|name| (shared.registry.load().id(&name), name));
+                    announcer.add_record(key, &stored).await;
+                    if let Some((former, name)) = tenant {
+                        unknown_tenants.remove(&name);
+                        if stored.is_removal()
+                            || former.is_some() && shared.registry.load().id(&name) != former
+                        {
+                            lock(&shared.usage).forget(&name);
+                        }
+                    }
+                }
+                Entry::Message(..) | Entry::Stranger(_) | Entry::Nothing => {}
+            }
+        }
+        announcer.finish();
+    }
+}

@@ -1,0 +1,64 @@
+//! Connects the partitioned log to the shards' handle.
+
+use super::Log;
+use crate::nats::api::ApiError;
+use crate::nats::backend::Backend;
+use crate::nats::shared::{Asker, lock};
+use crate::store::LogUse;
+use futures_util::future::BoxFuture;
+use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::store::port::{Read, Refusal, Write};
+use mast_core::store::position::Seq;
+use mast_core::tenant::limits::Limits;
+use mast_core::tenant::registry::Registry;
+use mast_core::topic::Shapes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+impl Backend for Log {
+    fn commit(&self, asker: Asker, writes: Vec<Write>) -> Result<(), Refusal> {
+        Log::commit(self, asker, writes)
+    }
+
+    fn start_read(self: Arc<Self>, runtime: &Handle, shard: ShardIx, op: OpId, read: Read) {
+        runtime.spawn(self.read(shard, op, read));
+    }
+
+    fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
+        Log::set_interest(self, shard, tenant, shapes);
+    }
+
+    fn set_tenants(&self, registry: &Registry) {
+        lock(&self.tenants).register(registry);
+    }
+
+    fn set_limits(&self, registry: &Registry, limits: &Limits) {
+        Log::set_limits(self, registry, limits);
+    }
+
+    fn amount_of(&self, tenant: TenantId) -> (u64, u64) {
+        Log::amount_of(self, tenant)
+    }
+
+    fn usage(&self) -> BTreeMap<String, LogUse> {
+        Log::usage(self)
+    }
+
+    fn purge_messages<'a>(&'a self, tenant: &'a str, _: Seq) -> BoxFuture<'a, Result<(), ApiError>> {
+        // The name may already belong to the next tenant, whose messages must stay.
+        let deleted = |id: &TenantId| lock(&self.state.deletions).contains(*id);
+        match self.state.registry.load().id(tenant).filter(deleted) {
+            Some(id) => Box::pin(self.purge(id)),
+            None => Box::pin(std::future::ready(Ok(()))),
+        }
+    }
+
+    fn leave(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.deregister())
+    }
+
+    fn log(&self) -> Option<&Log> {
+        Some(self)
+    }
+}
