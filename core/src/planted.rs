@@ -81,3 +81,50 @@ pub(crate) fn is_planted(fault: Planted) -> bool {
 pub(crate) const fn is_planted(_: Planted) -> bool {
     false
 }
+
+/// A bug of the cluster that the joint simulation must find. Debug builds and the feature `planted` can inject one; other
+/// builds contain none of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub enum ClusterBug {
+    /// The janitor purges the log before it has copied the messages to the offline queues.
+    PurgeBeforeCopy = 1,
+    /// A trim does not keep messages that were sent to a client and are not acknowledged yet.
+    InFlightNotOwed,
+    /// A new tenant gets the subjects of a deleted tenant with the same name.
+    TenantTokenReused,
+    /// The SUBACK of a shared subscription does not wait until the group's start is stored.
+    GroupStartNotStored,
+    /// A commit queue's fault is cleared only by its next successful commit.
+    FaultOutlivesCommit,
+}
+
+const CAN_INJECT: bool = cfg!(any(debug_assertions, feature = "planted"));
+static INJECTED: core::sync::atomic::AtomicU8 = core::sync::atomic::AtomicU8::new(0);
+
+impl ClusterBug {
+    /// All of them.
+    pub const ALL: &[ClusterBug] = &[
+        ClusterBug::PurgeBeforeCopy,
+        ClusterBug::InFlightNotOwed,
+        ClusterBug::TenantTokenReused,
+        ClusterBug::GroupStartNotStored,
+        ClusterBug::FaultOutlivesCommit,
+    ];
+
+    /// Enables this bug for the whole process. Returns false if the build does not contain it.
+    #[must_use]
+    pub fn inject(self) -> bool {
+        INJECTED.store(self as u8, core::sync::atomic::Ordering::Relaxed);
+        CAN_INJECT
+    }
+
+    /// Whether this bug is enabled.
+    #[inline]
+    #[must_use]
+    pub fn is_injected(self) -> bool {
+        CAN_INJECT && INJECTED.load(core::sync::atomic::Ordering::Relaxed) == self as u8
+    }
+}

@@ -3,6 +3,7 @@
 use crate::identity::ClientType;
 use crate::ids::NodeId;
 use crate::message::QoS;
+use crate::planted::ClusterBug;
 use crate::session::record::{CursorRecord, FilterRecord, GroupRecord, SessionRecord};
 use crate::store::key::Space;
 use crate::store::partitioned::{OFFLINE, ONLINE, owner_key};
@@ -94,6 +95,9 @@ impl StoredSubscription<'_> {
         }
         let application = crate::session::client_type(&session.claims, self.client, applications)
             == ClientType::Application;
+        if ClusterBug::InFlightNotOwed.is_injected() {
+            inflight.clear();
+        }
         Some(Owed { floor, inflight, application })
     }
 }

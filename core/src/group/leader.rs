@@ -135,6 +135,7 @@ impl Groups {
         let is_member = group.members.iter().any(|m| m.at.uid == join.member.uid);
         let waits =
             join.start.is_none() && needs_cursor(cx, join.persistent, join.qos) && !group.start.is_stored();
+        let waits = waits && !crate::planted::ClusterBug::GroupStartNotStored.is_injected();
         let member = Member {
             at: join.member,
             qos: join.qos,

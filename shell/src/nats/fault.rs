@@ -1,6 +1,7 @@
 //! A fault in the store's health that cannot outlive the work that reports it.
 
 use super::shared::Shared;
+use mast_core::planted::ClusterBug;
 
 /// Held while an operation is retried. Dropping it clears the fault, however the operation ends: an idle edge has no later
 /// operation that could.
@@ -23,14 +24,20 @@ impl<'a> Fault<'a> {
 
     /// To be called before results are reported, so that their receiver sees a writable store.
     pub fn clear(&mut self) {
-        if std::mem::take(&mut self.raised) {
+        if std::mem::take(&mut self.raised) || self.outlives_commit() {
             self.shared.trouble(self.part, None);
         }
+    }
+
+    fn outlives_commit(&self) -> bool {
+        ClusterBug::FaultOutlivesCommit.is_injected() && self.part.starts_with("lane")
     }
 }
 
 impl Drop for Fault<'_> {
     fn drop(&mut self) {
-        self.clear();
+        if !self.outlives_commit() {
+            self.clear();
+        }
     }
 }

@@ -16,6 +16,7 @@ use super::{backlog, generations, outbox, placement, readers, retained, sessions
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
 use mast_core::cluster::records::Owed;
+use mast_core::planted::ClusterBug;
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::position::Partition;
 use mast_core::store::position::Position;
@@ -133,39 +134,48 @@ async fn purge(log: &Log, trimmed: &Position) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// One trim. The order of its steps matters, because another edge may take over after any of them.
 async fn trim(log: &Log) -> Result<(), ApiError> {
-    // Read before the trim record is replaced, so that the writer of the older record cannot fence that of the newer.
+    // The bucket's fence is read before the trim record is replaced, so the writer of the older record cannot fence that of
+    // the newer one.
     let mut bucket = Fenced::open(&log.writes.queues, log.names().queue_writer()).await?;
     let (sizes, ..) =
         tokio::try_join!(retry(|| space::measure(log)), log.state_barrier(), log.barriers.wait())?;
     let (mut trim, readers) = (log.trim.borrow().clone(), log.readers.all());
     let mut trimmed = position(&trim.trimmed);
     let ranges = choose(log, &trimmed, sizes.step);
+
+    // The ranges are chosen first, so every edge that acknowledges this revision has read past them. Its subscriptions that
+    // start inside them are stored by then, or reported as low-water marks.
     publish(log, &mut trim).await?;
+    // From here on, an earlier janitor's writes to the queues fail.
     bucket.flush().await?;
+
+    // Save what is still needed: retained updates go to their bucket, and undelivered messages to the offline queues.
     retained::copy(log).await?;
     let subscribers = find_subscribers(log).await?;
     let mut queues = Queues::open(&log.reads, bucket, &subscribers, &trimmed, log.now()).await?;
+    if ClusterBug::PurgeBeforeCopy.is_injected() {
+        purge(log, &ranges.iter().map(|(_, upto)| *upto).collect()).await?;
+    }
     for range in ranges {
         for (token, filters) in &subscribers {
+            // Limits delete whole chunks, so a chunk is a small share of its tenant's limit.
             let chunk_bytes =
                 (pack::max_bytes(&log.writes.queues) as u64).min(log.limit_of(token) / 20) as usize;
-            copy(
-                log,
-                &mut queues,
-                &Transfer { token, filters, range, chunk_bytes, budget: sizes.queue_budget },
-            )
-            .await?;
+            let transfer = Transfer { token, filters, range, chunk_bytes, budget: sizes.queue_budget };
+            copy(log, &mut queues, &transfer).await?;
         }
         trimmed.raise(range.1.partition(), range.1);
     }
-    for token in queues
-        .apply_limits(log.state.options.max_age, |token| log.limit_of(token), sizes.queue_budget)
-        .await?
-    {
+    let max_age = log.state.options.max_age;
+    for token in queues.apply_limits(max_age, |token| log.limit_of(token), sizes.queue_budget).await? {
         *trim.enforced.entry(token).or_default() += 1;
     }
     trim.enforced.retain(|token, _| lock(&log.tenants).is_current(token));
+
+    // The commit point. Once every edge has acknowledged it, all of them read the trimmed range from the queues, and only
+    // then may the log lose it.
     trim = Trim {
         trimmed: numbers(&trimmed),
         queues_revision: queues.flush().await?,
@@ -176,6 +186,8 @@ async fn trim(log: &Log) -> Result<(), ApiError> {
     publish(log, &mut trim).await?;
     purge(log, &trimmed).await?;
     retry(|| space::measure(log)).await?;
+
+    // A stopped edge stays registered until the messages that it counted are trimmed.
     for (node, seen) in readers {
         if seen.report.stopped {
             readers::remove(log, &node, seen.revision).await?;

@@ -2,6 +2,7 @@
 
 use super::names::tenant_name;
 use mast_core::ids::TenantId;
+use mast_core::planted::ClusterBug;
 use mast_core::store::key::Key;
 use mast_core::store::key::Space;
 use mast_core::store::port::Expect;
@@ -35,6 +36,7 @@ impl Tenants {
     pub fn record_seen(&mut self, key: &Key, value: &[u8]) {
         if let Some((Space::Watermark, OWN, rest)) = key.split()
             && let Some(name) = rest.strip_prefix(PREFIX)
+            && !ClusterBug::TenantTokenReused.is_injected()
         {
             self.generations
                 .insert(String::from_utf8_lossy(name).into(), String::from_utf8_lossy(value).into());
