@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Mutation tests: do the core's tests and the simulator notice when one thing in the core is wrong? docs/mutation.md has more.
+"""Mutation tests: do the core's tests and the simulator notice when one thing in the core is wrong? See docs/development.md.
 
     timeout 60m python3 tests/mutants.py [SEED]
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the release files: archives, deb and rpm packages, container images and their checksums. See docs/install.md.
+# Builds the release files: archives, deb and rpm packages, container images and their checksums. See docs/development.md.
 set -euo pipefail
 shopt -s inherit_errexit
 export LC_ALL=C

@@ -1,4 +1,4 @@
-//! The backup file: a header, and frames that end with a checksum of everything before it. See docs/backup.md.
+//! The backup file: a header, and frames that end with a checksum of everything before it. See docs/adr/0008.
 
 use crate::store::export::Logged;
 use aws_lc_rs::digest::{Context, SHA256};
