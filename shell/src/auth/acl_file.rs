@@ -1,5 +1,5 @@
-//! Access control lists in Mosquitto's format. The file is refused if a line is invalid, or if Mosquitto would give it
-//! another meaning than a reader does.
+//! Parses access control lists in Mosquitto's format. A file is refused if a line is invalid or misleading, for example
+//! if Mosquitto would take a trailing comment as part of the topic.
 
 use crate::user_file::invisible::{self, Invisible};
 use crate::user_file::{self, LineError};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use mast_core::authz::{Acl, Grant, Rule, Subject};
 
-/// Why a list is refused.
+/// Why an ACL file is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum AclFileError {
     #[error("{}", user_file::describe(path, source))]
@@ -48,7 +48,7 @@ pub(crate) enum Mistake {
 }
 
 impl Mistake {
-    /// The closest case of the public type.
+    /// Maps to the closest variant of the public [`AclProblem`].
     fn into_problem(self) -> AclProblem {
         match self {
             Mistake::Syntax(problem) => problem,
@@ -68,7 +68,7 @@ pub(crate) enum Statement<'a> {
     Pattern(Grant, &'a str),
 }
 
-/// Reads a list.
+/// Reads and parses an ACL file.
 pub fn read(path: &Path) -> Result<Acl, AclFileError> {
     let unusable = |source| AclFileError::Io { path: path.to_owned(), source };
     parse_lines(&user_file::read_text(path).map_err(unusable)?).map_err(|(line, mistake)| match mistake {
@@ -77,7 +77,7 @@ pub fn read(path: &Path) -> Result<Acl, AclFileError> {
     })
 }
 
-/// Parses a list; the error is the line's number and its problem.
+/// Parses the text of an ACL file. The error holds the line number and the problem.
 pub fn parse(text: &str) -> Result<Acl, (u32, AclProblem)> {
     parse_lines(text).map_err(|(line, mistake)| (line, mistake.into_problem()))
 }
@@ -181,7 +181,7 @@ fn check_value(value: &str) -> Result<(), Mistake> {
     Ok(())
 }
 
-/// Whether wildcards stand where they may.
+/// Whether `filter` is empty or a valid topic filter. Only the protocol's size limits apply.
 pub fn is_filter(filter: &str) -> bool {
     let limits = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
     filter.is_empty() || topic::check_filter(filter, &limits).is_ok()
@@ -211,7 +211,7 @@ pattern readwrite dev/%u/#
 ";
 
     #[test]
-    fn a_mosquitto_list_is_read_as_it_is() {
+    fn a_mosquitto_acl_file_parses_unchanged() {
         let acl = parse(LIST).unwrap_or_else(|e| panic!("{e:?}"));
         let roger = Subject::User("roger smith".into());
         let seen: Vec<_> =
@@ -238,7 +238,7 @@ pattern readwrite dev/%u/#
     }
 
     #[test]
-    fn what_is_not_understood_is_refused_with_its_line() {
+    fn an_invalid_line_is_refused_with_its_line_number() {
         let refused = |text: &str| parse(text).err();
         assert_eq!(refused("\nusr ann"), Some((2, AclProblem::UnknownWord("usr".into()))));
         assert_eq!(refused("user"), Some((1, AclProblem::Missing("user"))));

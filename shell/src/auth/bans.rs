@@ -1,9 +1,9 @@
-//! Who is not let in: client ids and patterns of them, users, addresses, each of one tenant or of all, until a time or
-//! for good.
+//! Client bans, by client id, client id pattern, user name or network. A ban applies to one tenant or to all, and may
+//! expire.
 //!
-//! Bans have sources, each of which replaces its own alone: the configuration, administration, and the broker itself
-//! (a client that comes and goes too often). They are looked at twice: before authentication with what is known then, so
-//! that a banned address costs no hash, and after it with the tenant and user that were proven.
+//! Bans come from three sources: the configuration, the admin API and flapping detection. Each source replaces only its
+//! own bans. Bans are checked twice: before authentication, so that a banned address costs no password hash, and after
+//! it, when the tenant and user are known.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,25 +21,25 @@ use mast_core::{authz::Network, time::Wall};
 use super::certificate::matches;
 use crate::obs::Metrics;
 
-/// Bans that the broker itself has set at a time. Anybody may bring one about, so one more ends the oldest.
+/// Maximum number of flapping bans. Any client can cause one, so at the limit a new ban evicts an old one.
 const MAX_FLAPPING: usize = 1000;
 
-/// Who is banned.
+/// The target of a ban.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Banned {
     /// A client id.
     Client(String),
-    /// Client ids; `*` stands for any text.
+    /// A client id pattern; `*` matches any text.
     Pattern(String),
     User(String),
     Address(Network),
 }
 
 impl Banned {
-    /// From its fields, of which one is given. A client id with `*` is a pattern.
+    /// Builds the target from exactly one of the three fields. A client id that contains `*` is a pattern.
     ///
     /// # Errors
-    /// The name of a field, and what is wrong with it.
+    /// Returns the name of the invalid field and a description of the problem.
     pub fn named(
         client_id: Option<&str>,
         user: Option<&str>,
@@ -60,18 +60,18 @@ impl Banned {
 /// One ban.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ban {
-    /// Its name; no other one in force has it.
+    /// Unique among the active bans.
     pub id: String,
     /// `None`: all tenants.
     pub tenant: Option<String>,
     pub who: Banned,
-    /// When it ends; `None`: never.
+    /// Expiry time; `None` for a permanent ban.
     pub until: Option<Wall>,
-    /// Why, for people.
+    /// Free text for operators.
     pub reason: String,
 }
 
-/// Of what a ban is, for the metric's label `kind`.
+/// The type of a ban's target; the `kind` label of `mast_banned_total`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BanKind {
     Client,
@@ -83,7 +83,7 @@ pub enum BanKind {
 impl BanKind {
     const ALL: [BanKind; 4] = [BanKind::Client, BanKind::Pattern, BanKind::User, BanKind::Address];
 
-    /// The word for it.
+    /// The metric label value.
     pub const fn as_str(self) -> &'static str {
         match self {
             BanKind::Client => "client_id",
@@ -94,19 +94,19 @@ impl BanKind {
     }
 }
 
-/// Who set a ban.
+/// Where a ban comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BanSource {
     Configuration,
     Administration,
-    /// The broker itself.
+    /// Set automatically because the client reconnected too often.
     Flapping,
 }
 
-/// A client, as far as it is known.
+/// The client to check against the bans, with as much of its identity as is known.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Suspect<'a> {
-    /// `None`: not known yet, so that only bans of all tenants count.
+    /// `None` if the tenant is not known yet; then only bans for all tenants apply.
     pub tenant: Option<&'a str>,
     pub client_id: &'a str,
     pub user: Option<&'a str>,
@@ -115,7 +115,7 @@ pub struct Suspect<'a> {
 }
 
 impl Ban {
-    /// Whether it is about a client now.
+    /// Whether this ban is active at `now` and matches the client.
     pub fn holds(&self, suspect: &Suspect<'_>, now: Wall) -> bool {
         self.in_force(now)
             && self.tenant.as_deref().is_none_or(|t| suspect.tenant == Some(t))
@@ -127,12 +127,12 @@ impl Ban {
             }
     }
 
-    /// Whether it has not ended.
+    /// Whether the ban has not expired.
     pub fn in_force(&self, now: Wall) -> bool {
         self.until.is_none_or(|until| now < until)
     }
 
-    /// Of what kind it is.
+    /// The type of the ban's target.
     pub fn kind(&self) -> BanKind {
         match &self.who {
             Banned::Client(_) => BanKind::Client,
@@ -142,20 +142,20 @@ impl Ban {
         }
     }
 
-    /// Whether both are about the same.
+    /// Whether both bans have the same tenant and target.
     pub fn same(&self, other: &Ban) -> bool {
         self.tenant == other.tenant && self.who == other.who
     }
 }
 
-/// All bans, by what is looked up. Names have at most one entry per source and tenant, so the lists are short.
+/// All bans, indexed for lookup. A client id or user has at most one ban per source and tenant, so the lists are short.
 #[derive(Default)]
 struct Index {
     clients: HashMap<String, Vec<Arc<Ban>>>,
     users: HashMap<String, Vec<Arc<Ban>>>,
-    /// Looked through one by one: networks and patterns, by tenant, so that those of one cost the logins of others
-    /// nothing. Those of all tenants are under the empty name, which no tenant has.
-    others: HashMap<String, Vec<Arc<Ban>>>,
+    /// Network and pattern bans, which need a linear scan. They are grouped by tenant, so that one tenant's bans do not
+    /// slow down another's logins. Bans for all tenants use the empty string, which is not a valid tenant name.
+    scanned: HashMap<String, Vec<Arc<Ban>>>,
 }
 
 impl Index {
@@ -167,7 +167,7 @@ impl Index {
                 Banned::Client(id) => index.clients.entry(id.clone()).or_default(),
                 Banned::User(user) => index.users.entry(user.clone()).or_default(),
                 Banned::Pattern(_) | Banned::Address(_) => {
-                    index.others.entry(ban.tenant.clone().unwrap_or_default()).or_default()
+                    index.scanned.entry(ban.tenant.clone().unwrap_or_default()).or_default()
                 }
             };
             list.push(ban);
@@ -178,20 +178,20 @@ impl Index {
     fn find(&self, suspect: &Suspect<'_>, now: Wall) -> Option<&Arc<Ban>> {
         let by_client = self.clients.get(suspect.client_id).into_iter().flatten();
         let by_user = suspect.user.and_then(|user| self.users.get(user)).into_iter().flatten();
-        let others =
-            ["", suspect.tenant.unwrap_or_default()].into_iter().filter_map(|of| self.others.get(of));
-        others.flatten().chain(by_client).chain(by_user).find(|ban| ban.holds(suspect, now))
+        let scanned =
+            ["", suspect.tenant.unwrap_or_default()].into_iter().filter_map(|of| self.scanned.get(of));
+        scanned.flatten().chain(by_client).chain(by_user).find(|ban| ban.holds(suspect, now))
     }
 }
 
-/// See the module.
+/// The bans from all sources. Lookups take no lock; each change rebuilds the index.
 #[derive(Default)]
 pub struct Bans {
     lists: Mutex<BTreeMap<BanSource, Vec<Ban>>>,
     index: ArcSwap<Index>,
     refused: [AtomicU64; BanKind::ALL.len()],
-    /// Counts the bans of the broker itself, for their names.
-    flapped: AtomicU64,
+    /// Number of flapping bans issued so far, used to generate their ids.
+    flapping_ban_count: AtomicU64,
 }
 
 impl Bans {
@@ -199,23 +199,23 @@ impl Bans {
         self.lists.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change(&self, what: impl FnOnce(&mut BTreeMap<BanSource, Vec<Ban>>)) {
+    fn update(&self, edit: impl FnOnce(&mut BTreeMap<BanSource, Vec<Ban>>)) {
         let mut lists = self.lists();
-        what(&mut lists);
+        edit(&mut lists);
         self.index.store(Arc::new(Index::new(lists.values().flatten())));
     }
 
-    /// Puts all bans of a source in place of those that it had.
+    /// Replaces all bans from `source`.
     pub fn replace(&self, source: BanSource, bans: Vec<Ban>) {
-        self.change(|lists| {
+        self.update(|lists| {
             lists.insert(source, bans);
         });
     }
 
-    /// Adds a ban that the broker sets by itself, in place of one about the same. What has ended goes.
+    /// Adds a flapping ban, replacing any with the same tenant and target. Also removes expired flapping bans.
     pub fn flapping(&self, mut ban: Ban, now: Wall) {
-        ban.id = format!("flapping.{}", self.flapped.fetch_add(1, Ordering::Relaxed) + 1);
-        self.change(|lists| {
+        ban.id = format!("flapping.{}", self.flapping_ban_count.fetch_add(1, Ordering::Relaxed) + 1);
+        self.update(|lists| {
             let list = lists.entry(BanSource::Flapping).or_default();
             list.retain(|old| old.in_force(now) && !old.same(&ban));
             if list.len() >= MAX_FLAPPING {
@@ -230,37 +230,37 @@ impl Bans {
         });
     }
 
-    /// Lifts bans that the broker set by itself.
+    /// Removes the flapping bans for which `which` returns true.
     pub fn lift(&self, which: impl Fn(&Ban) -> bool) {
-        self.change(|lists| lists.entry(BanSource::Flapping).or_default().retain(|ban| !which(ban)));
+        self.update(|lists| lists.entry(BanSource::Flapping).or_default().retain(|ban| !which(ban)));
     }
 
-    /// The bans in force, with their sources.
+    /// The active bans, with their sources.
     pub fn list(&self, now: Wall) -> Vec<(BanSource, Ban)> {
         let lists = self.lists();
         let all = lists.iter().flat_map(|(source, bans)| bans.iter().map(|ban| (*source, ban.clone())));
         all.filter(|(_, ban)| ban.in_force(now)).collect()
     }
 
-    /// Whether there is none at all, so that nobody need be looked at.
+    /// Whether there are no bans, in which case callers can skip the lookup.
     pub fn is_empty(&self) -> bool {
         let index = self.index.load();
-        index.clients.is_empty() && index.users.is_empty() && index.others.is_empty()
+        index.clients.is_empty() && index.users.is_empty() && index.scanned.is_empty()
     }
 
-    /// A ban that is about a client.
+    /// Returns an active ban that matches the client.
     pub fn find(&self, suspect: &Suspect<'_>, now: Wall) -> Option<Arc<Ban>> {
         self.index.load().find(suspect, now).cloned()
     }
 
-    /// The same for a client that asks to be let in: it is counted.
+    /// Like [`Bans::find`], for a connecting client: a match is counted in `mast_banned_total`.
     pub fn refuses(&self, suspect: &Suspect<'_>, now: Wall) -> Option<Arc<Ban>> {
         let ban = self.find(suspect, now)?;
         self.refused[ban.kind() as usize].fetch_add(1, Ordering::Relaxed);
         Some(ban)
     }
 
-    /// Registers the counts.
+    /// Registers the `mast_banned_total` metric.
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
         let bans = Arc::clone(self);
         metrics.register(move |out| {
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_bans_whom_it_is_about_and_nobody_else() {
+    fn each_kind_of_ban_matches_only_its_target() {
         let find = |who: Banned, suspect: Suspect<'_>| {
             bans(vec![ban(None, who, None)]).find(&suspect, NOW).is_some()
         };
@@ -305,7 +305,7 @@ mod tests {
         );
         assert!(
             !find(id("dev*"), client(None, "dev12", None)),
-            "whoever is called so must not take others along"
+            "a literal `*` in a banned client id must not match other clients"
         );
         let like = |text: &str| Banned::Pattern(text.to_owned());
         assert!(
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ban_of_one_tenant_is_none_of_another_and_none_before_the_tenant_is_known() {
+    fn a_tenant_ban_applies_only_once_the_client_is_known_to_be_in_that_tenant() {
         let bans = bans(vec![ban(Some("acme"), Banned::Client("c".into()), None)]);
         assert!(bans.find(&client(Some("acme"), "c", None), NOW).is_some());
         assert!(bans.find(&client(Some("globex"), "c", None), NOW).is_none());
@@ -334,18 +334,18 @@ mod tests {
     }
 
     #[test]
-    fn a_ban_ends_at_its_time_and_is_replaced_or_removed_by_its_own_source_alone() {
+    fn a_ban_expires_and_only_its_own_source_replaces_or_removes_it() {
         let who = || Banned::Client("c".to_owned());
         let bans = bans(vec![ban(None, who(), Some(1001))]);
         let found = |at| bans.find(&client(None, "c", None), Wall(at)).is_some();
         assert!(found(1000) && !found(1001));
         bans.flapping(ban(None, who(), None), NOW);
         bans.flapping(ban(None, who(), Some(2000)), NOW);
-        assert!(found(1999) && !found(2000), "the later one replaced the earlier one");
+        assert!(found(1999) && !found(2000), "the second ban replaced the first");
         assert_eq!(bans.list(NOW).len(), 2);
         bans.replace(BanSource::Administration, Vec::new());
         bans.lift(|ban| ban.id == "flapping.1");
-        assert!(found(1999), "that one was replaced");
+        assert!(found(1999), "the lifted ban had already been replaced");
         bans.lift(|ban| ban.id == "flapping.2");
         assert!(!found(1001) && found(1000));
         bans.replace(BanSource::Configuration, Vec::new());
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn the_broker_itself_keeps_a_bounded_number_of_bans() {
+    fn the_number_of_flapping_bans_is_bounded() {
         let bans = Bans::default();
         for n in 0..=MAX_FLAPPING {
             bans.flapping(ban(None, Banned::Client(n.to_string()), None), NOW);

@@ -1,15 +1,15 @@
-//! From a verified client certificate to a user: the names in it, and the ordered rules that read them.
+//! Maps a verified client certificate to a user: extracts its names and evaluates the `[[certificate]]` rules in order.
 
 use mast_core::identity::{Claims, ClientType};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
-use super::gate::{Denial, User};
+use super::chain::{Denial, User};
 use crate::config::{CertificateKeys, UsernameFrom};
 
 pub use mast_core::authz::glob_matches as matches;
 
-/// Parts of a subject that a rule may name, with their object identifiers.
-const PARTS: [(&str, &str); 10] = [
+/// Subject attributes that a rule can match, with their object identifiers.
+const SUBJECT_ATTRIBUTES: [(&str, &str); 10] = [
     ("CN", "2.5.4.3"),
     ("O", "2.5.4.10"),
     ("OU", "2.5.4.11"),
@@ -22,8 +22,8 @@ const PARTS: [(&str, &str); 10] = [
     ("emailAddress", "1.2.840.113549.1.9.1"),
 ];
 
-/// Longest user name or client id pattern that a certificate may lead to, bytes.
-const MAX_NAME: usize = 256;
+/// Maximum length of a user name or client id pattern derived from a certificate.
+const MAX_NAME_BYTES: usize = 256;
 
 /// Why a client certificate gives no user name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum CertificateNameError {
 pub struct CertificateNames {
     /// Alternative names: DNS, e-mail, URI.
     pub sans: Vec<String>,
-    /// Parts of the subject by the words of [`PARTS`]; `None` where one is no text.
+    /// Subject attributes, keyed by short name such as `CN`. The value is `None` if it is not a string.
     pub subject: Vec<(&'static str, Option<String>)>,
 }
 
@@ -55,7 +55,7 @@ impl CertificateNames {
         let mut names = Self::default();
         for part in parsed.subject().iter_attributes() {
             let oid = part.attr_type().to_id_string();
-            if let Some((word, _)) = PARTS.iter().find(|(_, id)| *id == oid) {
+            if let Some((word, _)) = SUBJECT_ATTRIBUTES.iter().find(|(_, id)| *id == oid) {
                 names.subject.push((word, part.as_str().ok().map(str::to_owned)));
             }
         }
@@ -87,21 +87,21 @@ impl CertificateNames {
         }
     }
 
-    /// The user name that the certificate stands for by itself; `None` where certificates give none.
+    /// The user name taken directly from the certificate, without rules. `None` for [`UsernameFrom::None`].
     pub fn user_name(&self, from: UsernameFrom) -> Result<Option<String>, CertificateNameError> {
         let name = match from {
             UsernameFrom::None => return Ok(None),
             UsernameFrom::Cn => self.cn()?,
             UsernameFrom::San => self.sans.first().ok_or(CertificateNameError::Missing)?,
         };
-        if name.is_empty() || name.len() > MAX_NAME || name.chars().any(char::is_control) {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
             return Err(CertificateNameError::BadText);
         }
         Ok(Some(name.to_owned()))
     }
 }
 
-/// One rule, checked.
+/// A validated `[[certificate]]` rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateRule {
     cn: Option<String>,
@@ -113,15 +113,16 @@ pub struct CertificateRule {
     client_type: Option<ClientType>,
 }
 
-/// Checks the keys of a rule; the error is a key and what is wrong with it.
+/// Validates a rule's settings. The error holds the invalid key and a description of the problem.
 pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, String)> {
     let mut subject = Vec::new();
     for text in &keys.subject {
         let part = text.split_once('=').and_then(|(word, pattern)| {
-            let known = PARTS.iter().find(|(known, _)| known.eq_ignore_ascii_case(word.trim()))?;
+            let known =
+                SUBJECT_ATTRIBUTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(word.trim()))?;
             Some((known.0, pattern.trim().to_owned()))
         });
-        let words = || PARTS.map(|(word, _)| word).join(", ");
+        let words = || SUBJECT_ATTRIBUTES.map(|(word, _)| word).join(", ");
         let problem = || {
             (
                 "subject",
@@ -159,21 +160,21 @@ pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, St
 }
 
 impl CertificateRule {
-    /// Whether every certificate that has a common name satisfies it.
+    /// Whether the rule matches every certificate that has a common name.
     pub fn matches_all(&self) -> bool {
         self.cn.as_deref() == Some("*") && self.san.is_none() && self.subject.is_empty()
     }
 
-    fn holds(&self, names: &CertificateNames) -> bool {
+    fn is_match(&self, names: &CertificateNames) -> bool {
         self.cn.as_ref().is_none_or(|p| names.cn().is_ok_and(|cn| matches(p, cn)))
             && self.san.as_ref().is_none_or(|p| names.sans.iter().any(|san| matches(p, san)))
             && self.subject.iter().all(|(word, pattern)| {
-                let holds = |value: &Option<String>| value.as_ref().is_some_and(|v| matches(pattern, v));
-                names.subject.iter().any(|(have, value)| have == word && holds(value))
+                let is_match = |value: &Option<String>| value.as_ref().is_some_and(|v| matches(pattern, v));
+                names.subject.iter().any(|(have, value)| have == word && is_match(value))
             })
     }
 
-    /// The user it makes of a certificate that it holds for.
+    /// Builds the user for a certificate that this rule matches. `None` if a placeholder cannot be filled.
     fn user(&self, names: &CertificateNames) -> Option<User> {
         let san = match &self.san {
             Some(pattern) => names.sans.iter().find(|san| matches(pattern, san)),
@@ -198,16 +199,18 @@ impl CertificateRule {
     }
 }
 
-/// What the rules say: a user, a refusal, or nothing (`Ok(None)`) where no rule holds.
+/// Applies the first matching rule. Returns `Ok(None)` if no rule matches.
 pub fn map(rules: &[CertificateRule], names: &CertificateNames) -> Result<Option<User>, Denial> {
-    match rules.iter().find(|rule| rule.holds(names)) {
+    match rules.iter().find(|rule| rule.is_match(names)) {
         None => Ok(None),
-        // A rule was meant for it, and its names don't give what the rule needs: no other rule may take it.
+        // If the matching rule needs a name that the certificate lacks, refuse the client instead of trying later
+        // rules.
         Some(rule) => rule.user(names).map(Some).ok_or(Denial::NotAuthorized),
     }
 }
 
-/// Puts values in. `None` where one is missing or could act as a pattern or hide in a log.
+/// Replaces the placeholders in `template`. Returns `None` if a value is missing or contains a wildcard, `%` or a
+/// control character, or if the result is empty or too long.
 fn fill(template: &str, values: &[(&str, Option<&str>)]) -> Option<String> {
     let mut out = String::new();
     let mut rest = template;
@@ -229,7 +232,7 @@ fn fill(template: &str, values: &[(&str, Option<&str>)]) -> Option<String> {
         }
     }
     out.push_str(rest);
-    (!out.is_empty() && out.len() <= MAX_NAME).then_some(out)
+    (!out.is_empty() && out.len() <= MAX_NAME_BYTES).then_some(out)
 }
 
 #[cfg(test)]
@@ -256,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_text() {
+    fn a_star_matches_any_text() {
         for (pattern, text, yes) in [
             ("*", "", true),
             ("dev-*", "dev-1", true),
@@ -272,12 +275,13 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_holds_decides() {
-        let made = |k: &CertificateKeys| rule(k).unwrap_or_else(|e| panic!("{e:?}"));
-        let rules = [made(&keys("admin-*", &["O=acme"], "root", "")), made(&keys("*", &[], "u-%cn", "%u-*"))];
+    fn the_first_matching_rule_decides() {
+        let build = |k: &CertificateKeys| rule(k).unwrap_or_else(|e| panic!("{e:?}"));
+        let rules =
+            [build(&keys("admin-*", &["O=acme"], "root", "")), build(&keys("*", &[], "u-%cn", "%u-*"))];
         let user = |n: &CertificateNames| map(&rules, n).unwrap_or_else(|e| panic!("{e:?}")).map(|u| u.name);
         assert_eq!(user(&names("admin-1", &["acme"])).as_deref(), Some("root"));
-        // The organisation is a part of its own: a name that only looks like one does not count.
+        // The organisation is a separate attribute: "O=acme" inside another value does not match.
         assert_eq!(user(&names("admin-1, O=acme", &["x, O=acme"])).as_deref(), Some("u-admin-1, O=acme"));
         let second = map(&rules, &names("d1", &[])).unwrap_or_default().unwrap_or_else(|| panic!("a user"));
         assert_eq!((second.client_id.as_deref(), second.tenant.as_deref()), (Some("u-d1-*"), Some("acme")));
@@ -293,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_without_a_condition_or_with_an_unknown_part_is_no_rule() {
+    fn a_rule_needs_a_condition_known_subject_attributes_and_a_user() {
         assert_eq!(rule(&keys("", &[], "%cn", "")).map_err(|e| e.0), Err("cn"));
         assert_eq!(rule(&keys("", &["XX=1"], "%cn", "")).map_err(|e| e.0), Err("subject"));
         assert_eq!(rule(&keys("*", &[], "", "")).map_err(|e| e.0), Err("user"));

@@ -27,13 +27,13 @@ struct Rule {
     topic: Option<String>,
     #[serde(default)]
     topics: Vec<String>,
-    qos: Option<Levels>,
+    qos: Option<QosLevels>,
     retain: Option<bool>,
 }
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Levels {
+enum QosLevels {
     One(u8),
     Several(Vec<u8>),
 }
@@ -61,15 +61,15 @@ pub(crate) fn parse(acl: Option<&Value>) -> Result<Vec<CredentialRule>, AclError
             for (action, topics) in
                 [(Action::Publish, lists.r#pub), (Action::Subscribe, lists.sub), (Action::All, lists.all)]
             {
-                rules.extend(on_topics(&everywhere(Effect::Allow, action), &topics)?);
+                rules.extend(for_topics(&for_all_topics(Effect::Allow, action), &topics)?);
             }
-            rules.push(everywhere(Effect::Deny, Action::All));
+            rules.push(for_all_topics(Effect::Deny, Action::All));
         }
     }
     if rules.len() > MAX_RULES { Err(AclError::TooLong(rules.len())) } else { Ok(rules) }
 }
 
-const fn everywhere(effect: Effect, action: Action) -> CredentialRule {
+const fn for_all_topics(effect: Effect, action: Action) -> CredentialRule {
     CredentialRule { effect, action, topic: String::new(), exact: false, qos: QosSet::ANY, retain: None }
 }
 
@@ -87,8 +87,8 @@ fn convert(mut rule: Rule) -> Result<Vec<CredentialRule>, AclError> {
     };
     let levels = match rule.qos {
         None => vec![0, 1, 2],
-        Some(Levels::One(level)) => vec![level],
-        Some(Levels::Several(levels)) => levels,
+        Some(QosLevels::One(level)) => vec![level],
+        Some(QosLevels::Several(levels)) => levels,
     };
     let level = |n: u8| QoS::from_bits(n).ok_or_else(|| AclError::Unsupported("QoS", n.to_string()));
     let qos = QosSet::of(&levels.into_iter().map(level).collect::<Result<Vec<_>, _>>()?);
@@ -99,8 +99,8 @@ fn convert(mut rule: Rule) -> Result<Vec<CredentialRule>, AclError> {
     let mut rules = Vec::new();
     for (half, retain) in [(Action::Publish, rule.retain), (Action::Subscribe, None)] {
         if action == half || action == Action::All {
-            rules.extend(on_topics(
-                &CredentialRule { qos, retain, ..everywhere(effect, half) },
+            rules.extend(for_topics(
+                &CredentialRule { qos, retain, ..for_all_topics(effect, half) },
                 &rule.topics,
             )?);
         }
@@ -108,21 +108,21 @@ fn convert(mut rule: Rule) -> Result<Vec<CredentialRule>, AclError> {
     Ok(rules)
 }
 
-fn on_topics(rule: &CredentialRule, topics: &[String]) -> Result<Vec<CredentialRule>, AclError> {
-    let on_topic = |text: &String| {
+fn for_topics(rule: &CredentialRule, topics: &[String]) -> Result<Vec<CredentialRule>, AclError> {
+    let for_topic = |text: &String| {
         let literal = text.strip_prefix("eq ");
         let mut topic = literal.unwrap_or(text).replace('%', "%%");
         let mut attributes = 0;
         if literal.is_none() {
             attributes =
                 topic.matches("${client_attrs.").count() - topic.matches("${client_attrs.tenant}").count();
-            for (theirs, ours) in [
+            for (emqx_placeholder, mast_placeholder) in [
                 ("${clientid}", "%c"),
                 ("${username}", "%u"),
                 ("${client_attrs.tenant}", "%t"),
                 ("${client_attrs.", "${"),
             ] {
-                topic = topic.replace(theirs, ours);
+                topic = topic.replace(emqx_placeholder, mast_placeholder);
             }
         }
         let is_filter =
@@ -132,5 +132,5 @@ fn on_topics(rule: &CredentialRule, topics: &[String]) -> Result<Vec<CredentialR
         }
         Ok(CredentialRule { exact: literal.is_some() && topic.contains(['+', '#']), topic, ..rule.clone() })
     };
-    topics.iter().map(on_topic).collect()
+    topics.iter().map(for_topic).collect()
 }

@@ -1,4 +1,5 @@
-//! Password hashes: mosquitto's `$6$`, `$7$` and `$argon2id$`, and bcrypt. Passwords are bytes of full length.
+//! Password hashes: Mosquitto's `$6$`, `$7$` and `$argon2id$`, bcrypt and SCRAM verifiers. Passwords are arbitrary
+//! bytes and are never truncated.
 
 use std::num::NonZeroU32;
 
@@ -17,16 +18,16 @@ const NEW_MEMORY_KIB: u32 = 47_104;
 const NEW_PASSES: u32 = 1;
 const NEW_LANES: u32 = 1;
 
-/// Bounds on the cost that a file may ask for, so that one line cannot stop the broker.
+/// Upper bounds on a hash's cost parameters, so that one line in a password file cannot stall the broker.
 const MAX_MEMORY_KIB: u32 = 1 << 20;
 const MAX_PASSES: u32 = 64;
 const MAX_LANES: u32 = 16;
 const MAX_ITERATIONS: u32 = 10_000_000;
 const MAX_BCRYPT_COST: u32 = 16;
-/// How many new hashes a check of a tenant's own hash may cost. What other programs make by default has room: argon2id
-/// with 64 MiB and 3 passes, bcrypt of cost 12, 600,000 rounds of `$7$`.
-const FAIR_COST: u64 = 6;
-/// bcrypt looks at no more of a password than this.
+/// Maximum cost of a tenant-supplied hash, as a multiple of the cost of a new hash. This admits common defaults:
+/// argon2id with 64 MiB and 3 passes, bcrypt with cost 12, and 600,000 rounds of `$7$`.
+const MAX_TENANT_COST_FACTOR: u64 = 6;
+/// bcrypt ignores password bytes beyond this length.
 const BCRYPT_MAX_PASSWORD: usize = 72;
 
 /// A stored password hash.
@@ -44,7 +45,7 @@ pub enum StoredHash {
     Scram(ScramKeys),
 }
 
-/// Why a text is no usable hash. It never holds the text itself.
+/// Why a string is not a usable hash. Never contains the string, which could be a password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HashProblem {
     #[error("not a password hash (a plain text password?); expected $6$, $7$, $argon2id$ or bcrypt")]
@@ -58,7 +59,7 @@ pub enum HashProblem {
 }
 
 impl StoredHash {
-    /// Parses the part of a password file's line behind the colon.
+    /// Parses the part of a password file line after the colon.
     pub fn parse(text: &str) -> Result<Self, HashProblem> {
         if let Some(rest) = text.strip_prefix("$6$") {
             parse_sha512(rest)
@@ -93,7 +94,7 @@ impl StoredHash {
         ScramKeys::create(password).map(Self::Scram)
     }
 
-    /// Whether `password` is the right one. Takes the scheme's full time in either case; not for I/O threads.
+    /// Whether `password` is correct. Takes the scheme's full time either way, so do not call it on an I/O thread.
     pub fn verify(&self, password: &[u8]) -> bool {
         #[cfg(test)]
         VERIFIED.with(|count| count.set(count.get() + 1));
@@ -117,16 +118,16 @@ impl StoredHash {
             }
             Self::Scram(keys) => keys.verify(password),
             Self::Bcrypt { text, .. } => {
-                // A longer password would be accepted by its first 72 bytes alone.
-                // It also repeats the password with NUL in between, so `a\0a` would match `a`.
-                let whole = password.len() <= BCRYPT_MAX_PASSWORD && !password.contains(&0);
+                // bcrypt would accept a longer password on its first 72 bytes alone. It also repeats the password with
+                // NUL in between, so `a\0a` would match `a`.
+                let is_representable = password.len() <= BCRYPT_MAX_PASSWORD && !password.contains(&0);
                 let head = &password[..password.len().min(BCRYPT_MAX_PASSWORD)];
-                bcrypt::verify(head, text).unwrap_or(false) & whole
+                bcrypt::verify(head, text).unwrap_or(false) & is_representable
             }
         }
     }
 
-    /// CPU time of a check in microseconds, roughly: to find the dearest hash of a file.
+    /// Estimated CPU time of a check, in microseconds. Used to find the most expensive hash in a file.
     pub fn cost_us(&self) -> u64 {
         match self {
             Self::Sha512 { .. } => 1,
@@ -137,18 +138,18 @@ impl StoredHash {
         }
     }
 
-    /// Whether checks of it would hold up the logins of others who have no say in it.
+    /// Whether the hash is too expensive for a tenant to set, because checking it would delay other tenants' logins.
     pub fn is_dear(&self) -> bool {
-        self.cost_us() > FAIR_COST * u64::from(NEW_MEMORY_KIB) * u64::from(NEW_PASSES)
+        self.cost_us() > MAX_TENANT_COST_FACTOR * u64::from(NEW_MEMORY_KIB) * u64::from(NEW_PASSES)
     }
 
-    /// Whether a new password should rather be stored differently.
+    /// Whether the scheme is outdated, so that the password should be set again.
     pub fn is_weak(&self) -> bool {
         matches!(self, Self::Sha512 { .. })
     }
 }
 
-/// As it stands in a password file.
+/// Formats the hash as it appears in a password file.
 impl std::fmt::Display for StoredHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -174,7 +175,7 @@ impl std::fmt::Display for StoredHash {
     }
 }
 
-/// Hashes never get into logs by accident.
+/// Redacted, so that hashes cannot end up in logs by accident.
 impl std::fmt::Debug for StoredHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("StoredHash(..)")
@@ -266,7 +267,7 @@ fn parse_bcrypt(text: &str) -> Result<StoredHash, HashProblem> {
 
 #[cfg(test)]
 thread_local! {
-    /// Checks of this thread's test, so that a test counts work instead of time.
+    /// Number of hash checks on this thread, so that tests can count work instead of measuring time.
     pub static VERIFIED: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
 }
 
@@ -280,7 +281,7 @@ mod tests {
         "$argon2id$v=19$m=1024,t=1,p=1$AQIDBAUGBwgJCgsMYWJjZA$AtOBncSFYxkBIWnJSbTPbX7LGmfABdxAdrvhJrp+0HU";
     const BCRYPT: &str = "$2b$04$w5S5CusUKxJwYtSZPdAd1O7GG2Du.SglucOQoCEMNzJLvTaVi3kuG";
 
-    fn right(text: &str, password: &[u8]) -> bool {
+    fn accepts(text: &str, password: &[u8]) -> bool {
         StoredHash::parse(text).unwrap_or_else(|e| panic!("{text}: {e}")).verify(password)
     }
 
@@ -288,46 +289,47 @@ mod tests {
     fn every_scheme_accepts_its_password_and_no_other() {
         // The constants were made with Python (hashlib, argon2-cffi, bcrypt) for the password "secret".
         for text in [SHA512, PBKDF2, ARGON2ID, BCRYPT] {
-            assert!(right(text, b"secret"), "{text}");
-            assert!(!right(text, b"secre"), "{text}");
-            // HMAC fills a short key up with zeros, so PBKDF2 cannot tell a zero at the end.
-            assert!(!right(text, b"secret\0") || text == PBKDF2, "{text}");
-            assert!(!right(text, b"secret\0x"), "{text}");
-            assert!(!right(text, b""), "{text}");
+            assert!(accepts(text, b"secret"), "{text}");
+            assert!(!accepts(text, b"secre"), "{text}");
+            // HMAC pads a short key with zeros, so PBKDF2 itself cannot detect a trailing NUL.
+            assert!(!accepts(text, b"secret\0") || text == PBKDF2, "{text}");
+            assert!(!accepts(text, b"secret\0x"), "{text}");
+            assert!(!accepts(text, b""), "{text}");
             assert_eq!(StoredHash::parse(text).map(|h| h.to_string()).as_deref(), Ok(text));
         }
     }
 
     #[test]
     fn a_new_hash_reads_back_and_verifies() {
-        let made = StoredHash::create(b"p\0q").map(|h| h.to_string()).unwrap_or_default();
-        assert!(made.starts_with("$argon2id$v=19$m=47104,t=1,p=1$"), "{made}");
-        assert!(right(&made, b"p\0q"));
-        assert!(!right(&made, b"p"));
+        let created = StoredHash::create(b"p\0q").map(|h| h.to_string()).unwrap_or_default();
+        assert!(created.starts_with("$argon2id$v=19$m=47104,t=1,p=1$"), "{created}");
+        assert!(accepts(&created, b"p\0q"));
+        assert!(!accepts(&created, b"p"));
     }
 
     #[test]
-    fn usual_hashes_are_fair_and_ruinous_ones_are_dear() {
+    fn common_hash_costs_are_acceptable_and_excessive_ones_are_not() {
         let argon = |cost: &str| ARGON2ID.replace("m=1024,t=1", cost);
-        let dear = |text: &str| StoredHash::parse(text).unwrap_or_else(|e| panic!("{text}: {e}")).is_dear();
-        for fair in [argon("m=47104,t=1"), argon("m=65536,t=3"), BCRYPT.replace("$04$", "$12$")] {
-            assert!(!dear(&fair), "{fair}");
+        let is_expensive =
+            |text: &str| StoredHash::parse(text).unwrap_or_else(|e| panic!("{text}: {e}")).is_dear();
+        for common in [argon("m=47104,t=1"), argon("m=65536,t=3"), BCRYPT.replace("$04$", "$12$")] {
+            assert!(!is_expensive(&common), "{common}");
         }
-        for ruinous in [argon("m=1048576,t=1"), argon("m=65536,t=64"), BCRYPT.replace("$04$", "$16$")] {
-            assert!(dear(&ruinous), "{ruinous}");
+        for excessive in [argon("m=1048576,t=1"), argon("m=65536,t=64"), BCRYPT.replace("$04$", "$16$")] {
+            assert!(is_expensive(&excessive), "{excessive}");
         }
     }
 
     #[test]
-    fn bcrypt_refuses_what_it_would_cut_off() {
+    fn bcrypt_refuses_a_password_longer_than_72_bytes() {
         let long = [b'x'; 73];
         let text = bcrypt::hash(&long[..72], 4).unwrap_or_default();
-        assert!(right(&text, &long[..72]));
-        assert!(!right(&text, &long));
+        assert!(accepts(&text, &long[..72]));
+        assert!(!accepts(&text, &long));
     }
 
     #[test]
-    fn malformed_unknown_and_ruinous_hashes_are_refused() {
+    fn malformed_unknown_and_too_expensive_hashes_are_refused() {
         use HashProblem::{Cost, Malformed, UnknownScheme};
         for (text, problem) in [
             ("secret", UnknownScheme),

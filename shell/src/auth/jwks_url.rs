@@ -1,6 +1,6 @@
-//! A set of keys that is fetched from a server: at the start, at intervals, and where a token names a key that is not
-//! there, but not more often than a pause allows, however many such tokens come. A set that cannot be fetched or used
-//! leaves the keys as they were.
+//! A JSON Web Key Set (JWKS) fetched from a URL: at startup, periodically, and when a token refers to an unknown key.
+//! Unknown keys cause at most one fetch per `jwt.jwks_pause`. If a fetch fails or the set is invalid, the previous keys
+//! stay in use.
 
 use std::{
     sync::{
@@ -18,50 +18,51 @@ use tokio::{sync::Mutex, time::Instant};
 
 use super::{
     http::client::{HttpClient, HttpSetupError},
-    jwt_keys::{Key, MAX_SET, parse_set},
+    jwt_keys::{Key, MAX_JWKS_BYTES, parse_set},
 };
 use crate::config::Jwt;
 
-/// How long the server may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// See the module.
-pub struct UrlSet {
+// Released path.
+pub use RemoteJwks as UrlSet;
+
+/// The keys from one JWKS URL, and the state of fetching them.
+pub struct RemoteJwks {
     url: String,
     client: HttpClient,
     keys: ArcSwap<Vec<Key>>,
-    /// When it was last tried, and whether it then came; held while it is fetched.
-    last: Mutex<Option<(Instant, bool)>>,
-    refresh: Duration,
-    pause: Duration,
+    /// The time of the last fetch and whether it succeeded. The lock is held during a fetch.
+    last_fetch: Mutex<Option<(Instant, bool)>>,
+    refresh_interval: Duration,
+    min_interval: Duration,
     /// The last fetch failed. Only the first failure in a row is logged.
     failing: AtomicBool,
 }
 
-impl UrlSet {
-    /// Empty, until it is fetched. `None` if the configuration names no address.
+impl RemoteJwks {
+    /// Creates a key set that is empty until the first fetch. Returns `None` if no URL is configured.
     pub fn new(settings: &Jwt) -> Result<Option<Self>, HttpSetupError> {
         let Some(url) = settings.jwks_url.clone() else { return Ok(None) };
-        let max = usize::try_from(MAX_SET).unwrap_or(usize::MAX);
+        let max = usize::try_from(MAX_JWKS_BYTES).unwrap_or(usize::MAX);
         Ok(Some(Self {
-            client: HttpClient::new(&url, settings.jwks_ca_file.as_deref(), PATIENCE, max)?,
+            client: HttpClient::new(&url, settings.jwks_ca_file.as_deref(), FETCH_TIMEOUT, max)?,
             url,
             keys: ArcSwap::default(),
-            last: Mutex::new(None),
-            refresh: settings.jwks_refresh,
-            pause: settings.jwks_pause,
+            last_fetch: Mutex::new(None),
+            refresh_interval: settings.jwks_refresh,
+            min_interval: settings.jwks_pause,
             failing: AtomicBool::new(false),
         }))
     }
 
-    /// Takes over what a predecessor of the same address had.
-    pub fn adopt(&self, before: &UrlSet) {
-        if before.url == self.url {
-            self.keys.store(before.keys.load_full());
+    /// Copies the keys of the instance that this one replaces, if the URL is the same.
+    pub fn adopt(&self, previous: &RemoteJwks) {
+        if previous.url == self.url {
+            self.keys.store(previous.keys.load_full());
         }
     }
 
-    /// The keys as they are now.
     pub(super) fn current(&self) -> Arc<Vec<Key>> {
         self.keys.load_full()
     }
@@ -71,27 +72,27 @@ impl UrlSet {
         self.failing.load(Ordering::Relaxed)
     }
 
-    /// Fetches the set if it is time to.
+    /// Fetches the set if a refresh or retry is due.
     pub async fn keep_fresh(&self) {
-        let mut last = self.last.lock().await;
-        let wait = match *last {
+        let mut last_fetch = self.last_fetch.lock().await;
+        let wait = match *last_fetch {
             None => Duration::ZERO,
-            Some((_, true)) => self.refresh,
-            Some((_, false)) => self.pause.min(self.refresh),
+            Some((_, true)) => self.refresh_interval,
+            Some((_, false)) => self.min_interval.min(self.refresh_interval),
         };
-        if last.is_none_or(|(at, _)| at.elapsed() >= wait) {
-            let came = self.fetch().await;
-            *last = Some((Instant::now(), came));
+        if last_fetch.is_none_or(|(at, _)| at.elapsed() >= wait) {
+            let succeeded = self.fetch().await;
+            *last_fetch = Some((Instant::now(), succeeded));
         }
     }
 
-    /// A token names a key that is not there: fetches the set, unless that was done just now. The caller then looks
-    /// again, because somebody else may have fetched it while it waited.
+    /// Fetches the set for a token with an unknown key, unless the last fetch was too recent. The caller should repeat
+    /// its lookup either way, because another task may have fetched the set in the meantime.
     pub async fn look_again(&self) {
-        let mut last = self.last.lock().await;
-        if last.is_none_or(|(at, _)| at.elapsed() >= self.pause) {
-            let came = self.fetch().await;
-            *last = Some((Instant::now(), came));
+        let mut last_fetch = self.last_fetch.lock().await;
+        if last_fetch.is_none_or(|(at, _)| at.elapsed() >= self.min_interval) {
+            let succeeded = self.fetch().await;
+            *last_fetch = Some((Instant::now(), succeeded));
         }
     }
 

@@ -1,8 +1,8 @@
-//! JSON web tokens in the password field: signature by an allowed algorithm and a known key, then the claims.
+//! Verifies JSON web tokens sent in the password field: first the algorithm and signature, then the claims.
 //!
-//! The library checks the signature alone. What the claims must be is decided here, by the time that is handed in, so
-//! that no default of a library opens a door: an algorithm that is not on the list, a claim twice, a tenant that is
-//! not one text are all refused.
+//! The library checks only the signature. The claims are validated here, against the time that the caller passes, so
+//! that no library default can weaken the checks. An unlisted algorithm, a duplicate claim and a tenant claim that is
+//! not a single string are all refused.
 
 use super::refused::Owner;
 use mast_core::identity::ClientType;
@@ -15,16 +15,16 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde_json::Value;
 
 use super::{
-    gate::User,
+    chain::User,
     http::wire,
     jwt_keys::{JwtKeys, JwtKeysError},
 };
 use crate::config::Jwt;
 
-/// Longest user name that a token may carry, bytes.
-const MAX_USER: usize = 256;
+/// Maximum length of the user name in a token.
+const MAX_USER_BYTES: usize = 256;
 
-/// Why a token was refused that no key is for.
+/// The refusal reason when no key matches the token's algorithm and `kid`.
 const NO_KEY: &str = "no key has its algorithm and kid";
 const BAD_SIGNATURE: &str = "its signature or format is invalid";
 
@@ -35,25 +35,25 @@ pub struct JwtVerifier {
     keys: JwtKeys,
 }
 
-/// The answer to a password.
+/// The result of checking a password as a JWT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Token {
-    /// It is no token at all.
+    /// The password is not a JWT.
     NotMine,
-    /// A token, but not a good one; for the log.
+    /// The token is invalid. Holds the reason, for the log.
     Refused(&'static str),
-    /// It names a key that is not known. Keys of a server may have changed.
+    /// The token refers to an unknown key. The keys at the JWKS URL may have changed.
     UnknownKey,
     Accepted(User),
 }
 
-/// The claims, each once.
+/// A token's claims. Deserialization fails if a claim appears twice.
 struct Claims(BTreeMap<String, Value>);
 
 impl<'de> Deserialize<'de> for Claims {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Once;
-        impl<'de> Visitor<'de> for Once {
+        struct UniqueClaims;
+        impl<'de> Visitor<'de> for UniqueClaims {
             type Value = BTreeMap<String, Value>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object with unique member names")
@@ -62,14 +62,14 @@ impl<'de> Deserialize<'de> for Claims {
                 let mut claims = BTreeMap::new();
                 while let Some((name, value)) = map.next_entry::<String, Value>()? {
                     if claims.insert(name, value).is_some() {
-                        // Which of two tenants did the issuer mean?
+                        // Duplicates are ambiguous: with two tenant claims, either could be the intended one.
                         return Err(A::Error::custom("duplicate claim"));
                     }
                 }
                 Ok(claims)
             }
         }
-        deserializer.deserialize_map(Once).map(Claims)
+        deserializer.deserialize_map(UniqueClaims).map(Claims)
     }
 }
 
@@ -90,7 +90,7 @@ impl JwtVerifier {
         }
     }
 
-    /// The same, where keys of a server that are not known yet are fetched.
+    /// Like [`JwtVerifier::verify`], but fetches the JWKS URL and retries if the key is unknown.
     pub async fn verify_fetching(&self, password: &[u8], now: Wall) -> Token {
         match (self.verify(password, now), self.keys.url()) {
             (Token::UnknownKey, Some(set)) => {
@@ -111,16 +111,16 @@ impl JwtVerifier {
         })
     }
 
-    /// Fetches the keys of a server if it is time to.
+    /// Fetches the keys from the JWKS URL if a refresh is due.
     pub async fn keep_fresh(&self) {
         if let Some(set) = self.keys.url() {
             set.keep_fresh().await;
         }
     }
 
-    /// Takes over the keys that a predecessor had fetched from the same server.
-    pub fn adopt(&self, before: &JwtVerifier) {
-        if let (Some(set), Some(old)) = (self.keys.url(), before.keys.url()) {
+    /// Copies the fetched keys of the verifier that this one replaces, if the JWKS URL is the same.
+    pub fn adopt(&self, previous: &JwtVerifier) {
+        if let (Some(set), Some(old)) = (self.keys.url(), previous.keys.url()) {
             set.adopt(old);
         }
     }
@@ -156,11 +156,11 @@ impl JwtVerifier {
             Some(Value::String(kid)) => Some(kid.as_str()),
             Some(_) => return Err("its kid is not a string"),
         };
-        self.verified(algorithm, kid, token)
+        self.verify_signature(algorithm, kid, token)
     }
 
-    /// The claims, if one of the keys signed them.
-    fn verified(
+    /// Returns the claims if one of the keys verifies the signature.
+    fn verify_signature(
         &self,
         algorithm: Algorithm,
         kid: Option<&str>,
@@ -195,13 +195,14 @@ impl JwtVerifier {
         {
             return Err("it is from another issuer");
         }
-        if !settings.audience.is_empty() && !self.is_for_us(claims.get("aud")) {
+        if !settings.audience.is_empty() && !self.accepts_audience(claims.get("aud")) {
             return Err("it is for another audience");
         }
         let text = |claim: &str| claims.get(claim).and_then(Value::as_str);
-        let good =
-            |name: &&str| !name.is_empty() && name.len() <= MAX_USER && !name.chars().any(char::is_control);
-        let name = text(&settings.user_claim).filter(good).ok_or("its user is missing or malformed")?;
+        let is_valid = |name: &&str| {
+            !name.is_empty() && name.len() <= MAX_USER_BYTES && !name.chars().any(char::is_control)
+        };
+        let name = text(&settings.user_claim).filter(is_valid).ok_or("its user is missing or malformed")?;
         let tenant = text(&settings.tenant_claim).filter(|t| check_name(t).is_ok());
         let tenant = if settings.tenant_claim.is_empty() {
             None
@@ -234,7 +235,7 @@ impl JwtVerifier {
         })
     }
 
-    fn is_for_us(&self, audience: Option<&Value>) -> bool {
+    fn accepts_audience(&self, audience: Option<&Value>) -> bool {
         let one =
             |value: &Value| value.as_str().is_some_and(|a| self.settings.audience.iter().any(|w| w == a));
         match audience {
@@ -245,7 +246,7 @@ impl JwtVerifier {
     }
 }
 
-/// The header, if this has the form of a signed token: three parts, of which the first is an object with `alg`.
+/// Returns the header if `password` looks like a signed JWT: three parts, the first a JSON object with `alg`.
 fn header(password: &[u8]) -> Option<Value> {
     let mut parts = password.split(|b| *b == b'.');
     let (first, _, _, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next()) else {
@@ -255,7 +256,7 @@ fn header(password: &[u8]) -> Option<Value> {
     header.get("alg").is_some().then_some(header)
 }
 
-/// A time of a claim in milliseconds since 1970: a positive number of seconds, with or without a fraction.
+/// Converts a time claim (non-negative Unix seconds, possibly fractional) to milliseconds.
 fn millis(value: &Value) -> Option<u64> {
     match value.as_u64() {
         Some(seconds) => Some(seconds.saturating_mul(1000)),

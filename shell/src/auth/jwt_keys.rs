@@ -1,5 +1,5 @@
-//! Keys of tokens: a secret, a public key, a set of keys that is read again when its file changes, and one that is
-//! fetched from a server.
+//! The keys that verify JWTs: a shared secret, a public key, a JWKS file that is reloaded when it changes, and a JWKS
+//! URL.
 
 use crate::user_file::{self, Limit, pki::Pem};
 use std::{
@@ -15,15 +15,15 @@ use jsonwebtoken::{
 };
 use zeroize::Zeroizing;
 
-use super::jwks_url::UrlSet;
+use super::jwks_url::RemoteJwks;
 use crate::config::Jwt;
 
-/// Shortest secret: what HS256 itself has (RFC 7518, 3.2).
-const MIN_SECRET: usize = 32;
-/// Largest set that is read, bytes.
-pub(super) const MAX_SET: u64 = 1 << 20;
+/// Minimum secret length: the output size of HS256 (RFC 7518, 3.2).
+const MIN_SECRET_BYTES: usize = 32;
+/// Maximum size of a key set.
+pub(super) const MAX_JWKS_BYTES: u64 = 1 << 20;
 
-/// Why keys cannot be used. Never holds their text.
+/// Why keys cannot be loaded. Never contains key material.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {problem}", path.display())]
 pub struct JwtKeysError {
@@ -31,10 +31,10 @@ pub struct JwtKeysError {
     problem: String,
 }
 
-/// A key, and what it is for.
+/// A verification key, with its optional id and algorithm.
 pub(super) struct Key {
     pub(super) kid: Option<String>,
-    /// The one algorithm it is for; `None`: all of its family.
+    /// The only algorithm that the key may be used with; `None` allows all in its family.
     algorithm: Option<Algorithm>,
     key: DecodingKey,
 }
@@ -43,31 +43,31 @@ impl Key {
     fn is_for(&self, algorithm: Algorithm, kid: Option<&str>) -> bool {
         self.key.family() == algorithm.family()
             && self.algorithm.is_none_or(|a| a == algorithm)
-            // A key without a name may have signed any token; a token without a name may be of any key.
+            // The `kid` must match only if both the key and the token have one.
             && (self.kid.is_none() || kid.is_none() || self.kid.as_deref() == kid)
     }
 }
 
-/// What tells one state of a file from another: inode, size, time of change.
-type Stamp = (u64, u64, i64, i64);
+/// Detects changes to a file: its inode, size and modification time (seconds, nanoseconds).
+type FileStamp = (u64, u64, i64, i64);
 
-/// A set of keys in a file.
-struct SetFile {
+/// A key set loaded from a file.
+struct JwksFile {
     path: PathBuf,
-    stamp: Mutex<Option<Stamp>>,
+    stamp: Mutex<Option<FileStamp>>,
     keys: ArcSwap<Vec<Key>>,
 }
 
-/// All keys.
+/// The keys from all configured sources.
 pub struct JwtKeys {
     fixed: Vec<Key>,
-    set: Option<SetFile>,
-    url: Option<UrlSet>,
+    set: Option<JwksFile>,
+    url: Option<RemoteJwks>,
     remarks: Vec<String>,
 }
 
 impl JwtKeys {
-    /// Reads what the configuration names.
+    /// Reads the configured key files.
     pub fn read(settings: &Jwt) -> Result<Self, JwtKeysError> {
         let (mut fixed, mut remarks) = (Vec::new(), Vec::new());
         if let Some(path) = &settings.secret_file {
@@ -81,10 +81,10 @@ impl JwtKeys {
             Some(path) => {
                 let stamp = stamp(path)?;
                 let keys = ArcSwap::from_pointee(read_set(path)?);
-                Some(SetFile { path: path.clone(), stamp: Mutex::new(Some(stamp)), keys })
+                Some(JwksFile { path: path.clone(), stamp: Mutex::new(Some(stamp)), keys })
             }
         };
-        let url = UrlSet::new(settings).map_err(|e| {
+        let url = RemoteJwks::new(settings).map_err(|e| {
             let path = settings.jwks_ca_file.clone().unwrap_or_else(|| "jwt.jwks_url".into());
             problem(&path, e)
         })?;
@@ -93,7 +93,7 @@ impl JwtKeys {
 
     /// The keys that may have signed a token.
     pub fn candidates(&self, algorithm: Algorithm, kid: Option<&str>) -> Vec<DecodingKey> {
-        let sets = [self.set.as_ref().map(SetFile::current), self.url.as_ref().map(UrlSet::current)];
+        let sets = [self.set.as_ref().map(JwksFile::current), self.url.as_ref().map(RemoteJwks::current)];
         let all = self.fixed.iter().chain(sets.iter().flatten().flat_map(|keys| keys.iter()));
         all.filter(|key| key.is_for(algorithm, kid)).map(|key| key.key.clone()).collect()
     }
@@ -105,15 +105,16 @@ impl JwtKeys {
         &self.remarks
     }
 
-    /// The set that is fetched, if there is one.
-    pub fn url(&self) -> Option<&UrlSet> {
+    /// The key set from the JWKS URL, if one is configured.
+    pub fn url(&self) -> Option<&RemoteJwks> {
         self.url.as_ref()
     }
 }
 
-impl SetFile {
-    /// The keys as the file has them now. It is asked at every token (one system call), so that a key that was taken out
-    /// is out at once. A file that cannot be used leaves the keys as they were, and is reported once for each change.
+impl JwksFile {
+    /// Returns the keys, reloading the file if it has changed. This runs for every token, at the cost of one system
+    /// call, so that removing a key takes effect immediately. If the file is invalid, the previous keys stay in use and
+    /// the error is logged once per change.
     fn current(&self) -> Arc<Vec<Key>> {
         let now = stamp(&self.path).ok();
         let mut seen = self.stamp.lock().unwrap_or_else(PoisonError::into_inner);
@@ -137,28 +138,29 @@ fn problem(path: &Path, problem: impl ToString) -> JwtKeysError {
     JwtKeysError { path: path.to_owned(), problem: problem.to_string() }
 }
 
-fn stamp(path: &Path) -> Result<Stamp, JwtKeysError> {
+fn stamp(path: &Path) -> Result<FileStamp, JwtKeysError> {
     let found = std::fs::metadata(path).map_err(|e| problem(path, e))?;
-    if found.len() > MAX_SET {
+    if found.len() > MAX_JWKS_BYTES {
         return Err(problem(path, "a key set must be at most 1 MiB"));
     }
     Ok((found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
 }
 
-/// The file's bytes without one line ending. If an editor seems to have added more, the clean text is a second key.
+/// Reads the secret: the file's bytes without one trailing line ending. If an editor seems to have added a byte order
+/// mark, UTF-16 encoding or white space, the cleaned text is accepted as a second key.
 fn secret(path: &Path, remarks: &mut Vec<String>) -> Result<Vec<Key>, JwtKeysError> {
     let text = Limit::SMALL.read(path).map_err(|e| problem(path, e))?;
     let secret = text.strip_suffix(b"\n").unwrap_or(&text);
     let secret = secret.strip_suffix(b"\r").unwrap_or(secret);
-    if secret.len() < MIN_SECRET {
+    if secret.len() < MIN_SECRET_BYTES {
         return Err(problem(
             path,
-            format!("a secret of {} bytes; at least {MIN_SECRET} are needed", secret.len()),
+            format!("a secret of {} bytes; at least {MIN_SECRET_BYTES} are needed", secret.len()),
         ));
     }
     let decoded = user_file::decode(&text).ok().map(Zeroizing::new);
     let clean = decoded.as_ref().map(|text| text.trim().as_bytes()).filter(|clean| *clean != secret);
-    let usable = clean.filter(|clean| clean.len() >= MIN_SECRET);
+    let usable = clean.filter(|clean| clean.len() >= MIN_SECRET_BYTES);
     if clean.is_some() {
         let accepted = if usable.is_some() {
             "both the raw bytes and the clean text are"
@@ -200,22 +202,22 @@ struct KeySet {
     keys: Vec<serde_json::Value>,
 }
 
-/// The keys of a set that can verify tokens.
+/// Parses a JWKS and returns the keys that can verify signatures.
 pub(super) fn parse_set(text: &[u8]) -> Result<Vec<Key>, String> {
     let text = user_file::normalize(text).map_err(|e| e.to_string())?;
     let set: KeySet = serde_json::from_slice(&text)
-        // The library's message may quote the text.
+        // Report only the line: the parser's message could quote key material.
         .map_err(|e| format!("line {}: invalid key set (JWKS)", e.line()))?;
     let keys: Vec<Key> =
-        set.keys.into_iter().filter_map(|key| set_key(&serde_json::from_value(key).ok()?)).collect();
+        set.keys.into_iter().filter_map(|key| key_from_jwk(&serde_json::from_value(key).ok()?)).collect();
     if keys.is_empty() {
         tracing::warn!("the JWKS has no usable key; tokens signed by its earlier keys are refused");
     }
     Ok(keys)
 }
 
-/// A key of a set; `None` for those of other uses or kinds.
-fn set_key(jwk: &Jwk) -> Option<Key> {
+/// Converts a JWK. Returns `None` if it is not for signatures, is of an unsupported type, or is too short a secret.
+fn key_from_jwk(jwk: &Jwk) -> Option<Key> {
     let common = &jwk.common;
     if matches!(common.public_key_use, Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_))) {
         return None;
@@ -225,7 +227,7 @@ fn set_key(jwk: &Jwk) -> Option<Key> {
         None => None,
     };
     let key = DecodingKey::from_jwk(jwk).ok()?;
-    if key.family() == AlgorithmFamily::Hmac && key.try_get_as_bytes().ok()?.len() < MIN_SECRET {
+    if key.family() == AlgorithmFamily::Hmac && key.try_get_as_bytes().ok()?.len() < MIN_SECRET_BYTES {
         return None;
     }
     Some(Key { kid: common.key_id.clone(), algorithm, key })

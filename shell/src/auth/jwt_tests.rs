@@ -1,4 +1,4 @@
-//! Tokens made here, by the names of what is wrong with them.
+//! Tests of JWT verification, with valid and invalid tokens generated here.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use super::*;
 use crate::config::{Config, Place, Sources};
 
 const SECRET: &[u8; 32] = b"0123456789abcdef0123456789abcdef";
-/// 2030, in seconds.
+/// A time in 2030, in Unix seconds.
 const NOW: u64 = 1_900_000_000;
 
 fn at(seconds: u64) -> Wall {
@@ -39,39 +39,39 @@ fn setup(section: &str, files: &[(&str, &[u8])]) -> Setup {
     Setup { dir, verifier }
 }
 
-fn by_secret(more: &str) -> Setup {
+fn setup_with_secret(more: &str) -> Setup {
     let section = format!("algorithms = [\"HS256\"]\nsecret_file = \"{{dir}}/secret\"\n{more}");
     setup(&section, &[("secret", &[SECRET.as_slice(), b"\n"].concat())])
 }
 
-fn by(secret: &[u8]) -> EncodingKey {
+fn hmac_key(secret: &[u8]) -> EncodingKey {
     EncodingKey::from_secret(secret).expect("a secret")
 }
 
 fn signed(claims: &Value) -> String {
-    encode(&Header::new(Algorithm::HS256), claims, &by(SECRET)).expect("a token")
+    encode(&Header::new(Algorithm::HS256), claims, &hmac_key(SECRET)).expect("a token")
 }
 
-/// Signs any bytes as header and claims.
+/// Signs arbitrary text as header and claims.
 fn signed_raw(header: &str, claims: &str) -> String {
     let text = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
-    let key = by(SECRET);
+    let key = hmac_key(SECRET);
     let signature = jsonwebtoken::crypto::sign(text.as_bytes(), &key, Algorithm::HS256).expect("a signature");
     format!("{text}.{signature}")
 }
 
-fn good() -> Value {
+fn valid_claims() -> Value {
     json!({ "sub": "ann", "tenant": "acme", "exp": NOW + 60 })
 }
 
 fn with(name: &str, value: Value) -> Value {
-    let mut claims = good();
+    let mut claims = valid_claims();
     claims[name] = value;
     claims
 }
 
 fn without(name: &str) -> Value {
-    let mut claims = good();
+    let mut claims = valid_claims();
     claims.as_object_mut().expect("an object").remove(name);
     claims
 }
@@ -99,8 +99,8 @@ impl Setup {
 }
 
 #[test]
-fn a_good_token_names_user_tenant_and_end() {
-    let s = by_secret("user_claim = \"name\"\ntenant_claim = \"org\"");
+fn a_valid_token_sets_user_tenant_and_expiry() {
+    let s = setup_with_secret("user_claim = \"name\"\ntenant_claim = \"org\"");
     let token = signed(&json!({ "name": "ann", "org": "acme", "exp": NOW + 60, "sub": "x", "tenant": "y" }));
     let user = User {
         name: "ann".into(),
@@ -113,16 +113,16 @@ fn a_good_token_names_user_tenant_and_end() {
 }
 
 #[test]
-fn what_is_no_token_is_handed_on() {
-    let s = by_secret("");
+fn a_password_that_is_not_a_token_is_left_to_the_next_authenticator() {
+    let s = setup_with_secret("");
     for password in ["", "secret", "a.b.c", "..", "eyJhbGciOiJIUzI1NiJ9.x", "e30.e30.x"] {
         assert_eq!(s.verify(password), Token::NotMine, "{password}");
     }
 }
 
 #[test]
-fn claims_that_are_missing_or_malformed_refuse() {
-    let s = by_secret("issuer = \"us\"\naudience = [\"mast\", \"mqtt\"]");
+fn a_token_with_missing_or_malformed_claims_is_refused() {
+    let s = setup_with_secret("issuer = \"us\"\naudience = [\"mast\", \"mqtt\"]");
     let full = |name: &str, value: Value| {
         let mut claims =
             json!({ "sub": "ann", "tenant": "acme", "exp": NOW + 60, "iss": "us", "aud": "mast" });
@@ -154,7 +154,7 @@ fn claims_that_are_missing_or_malformed_refuse() {
     ] {
         s.refused(&full(name, bad.clone()));
     }
-    let s = by_secret("");
+    let s = setup_with_secret("");
     for name in ["exp", "sub", "tenant"] {
         s.refused(&signed(&without(name)));
     }
@@ -166,15 +166,15 @@ fn claims_that_are_missing_or_malformed_refuse() {
 
 #[test]
 fn a_token_with_two_tenants_is_refused() {
-    let s = by_secret("");
+    let s = setup_with_secret("");
     let twice = format!(r#"{{"sub":"ann","tenant":"acme","tenant":"globex","exp":{}}}"#, NOW + 60);
     s.refused(&signed_raw(r#"{"alg":"HS256"}"#, &twice));
-    assert!(s.accepts(&signed_raw(r#"{"alg":"HS256"}"#, &good().to_string())));
+    assert!(s.accepts(&signed_raw(r#"{"alg":"HS256"}"#, &valid_claims().to_string())));
 }
 
 #[test]
-fn leeway_moves_both_ends_and_the_end_of_the_connection() {
-    let s = by_secret("leeway = \"10s\"");
+fn leeway_applies_to_exp_nbf_and_the_connection_expiry() {
+    let s = setup_with_secret("leeway = \"10s\"");
     let old = signed(&with("exp", json!(NOW - 9)));
     let Token::Accepted(user) = s.verify(&old) else { panic!("refused") };
     assert_eq!(user.expires, Some(at(NOW + 1)));
@@ -184,37 +184,37 @@ fn leeway_moves_both_ends_and_the_end_of_the_connection() {
 }
 
 #[test]
-fn only_listed_algorithms_count_and_none_never() {
-    let s = by_secret("");
-    let claims = URL_SAFE_NO_PAD.encode(good().to_string());
+fn only_listed_algorithms_are_accepted_and_unsigned_tokens_never() {
+    let s = setup_with_secret("");
+    let claims = URL_SAFE_NO_PAD.encode(valid_claims().to_string());
     for alg in ["none", "None", "NONE", "", "HS257", "RS256"] {
         let head = URL_SAFE_NO_PAD.encode(json!({ "alg": alg }).to_string());
         assert_eq!(s.refused(&format!("{head}.{claims}.")), "its algorithm is not accepted");
     }
-    let hs384 = encode(&Header::new(Algorithm::HS384), &good(), &by(SECRET)).expect("a token");
+    let hs384 = encode(&Header::new(Algorithm::HS384), &valid_claims(), &hmac_key(SECRET)).expect("a token");
     assert_eq!(s.refused(&hs384), "its algorithm is not accepted");
     assert_eq!(
-        s.refused(&signed_raw(r#"{"alg":"HS256","crit":["b64"]}"#, &good().to_string())),
+        s.refused(&signed_raw(r#"{"alg":"HS256","crit":["b64"]}"#, &valid_claims().to_string())),
         "it has extensions that must be understood"
     );
-    let mut tampered = signed(&good());
+    let mut tampered = signed(&valid_claims());
     tampered.pop();
     s.refused(&tampered);
-    let other = encode(&Header::default(), &good(), &by(&[b'x'; 32])).expect("a token");
+    let other = encode(&Header::default(), &valid_claims(), &hmac_key(&[b'x'; 32])).expect("a token");
     s.refused(&other);
 }
 
 #[test]
-fn a_public_key_is_never_a_secret() {
+fn a_public_key_cannot_be_used_as_an_hmac_secret() {
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
     let pem = pair.public_key_pem();
-    // Both kinds are allowed, and yet the published key must not work as a secret.
+    // Both algorithm families are allowed, but the public key must still not work as a secret.
     let section = "algorithms = [\"ES256\", \"HS256\"]\nkey_file = \"{dir}/key\"";
     let s = setup(section, &[("key", pem.as_bytes())]);
     let key = EncodingKey::from_ec_pem(pair.serialize_pem().as_bytes()).expect("a key");
-    assert!(s.accepts(&encode(&Header::new(Algorithm::ES256), &good(), &key).expect("a token")));
+    assert!(s.accepts(&encode(&Header::new(Algorithm::ES256), &valid_claims(), &key).expect("a token")));
     for secret in [pem.as_bytes(), pem.trim().as_bytes(), pair.der_bytes()] {
-        let forged = encode(&Header::default(), &good(), &by(secret)).expect("a token");
+        let forged = encode(&Header::default(), &valid_claims(), &hmac_key(secret)).expect("a token");
         assert_eq!(s.refused(&forged), "no key has its algorithm and kid");
     }
 }
@@ -225,7 +225,7 @@ fn ed25519_keys_work_and_private_keys_or_short_secrets_are_refused() {
     let section = "algorithms = [\"EdDSA\"]\nkey_file = \"{dir}/key\"";
     let s = setup(section, &[("key", pair.public_key_pem().as_bytes())]);
     let key = EncodingKey::from_ed_pem(pair.serialize_pem().as_bytes()).expect("a key");
-    assert!(s.accepts(&encode(&Header::new(Algorithm::EdDSA), &good(), &key).expect("a token")));
+    assert!(s.accepts(&encode(&Header::new(Algorithm::EdDSA), &valid_claims(), &key).expect("a token")));
     std::fs::write(s.path("key"), pair.serialize_pem()).expect("write");
     let error =
         JwtVerifier::new(&load(s.dir.path(), section).jwt).err().map(|e| e.to_string()).unwrap_or_default();
@@ -247,37 +247,39 @@ fn set_of(keys: &[(&str, &KeyPair)]) -> String {
 }
 
 #[test]
-fn a_set_of_keys_is_read_again_when_it_changes_and_a_broken_one_is_not_used() {
+fn a_jwks_file_is_reloaded_when_it_changes_unless_it_is_invalid() {
     let [one, two] = [(); 2].map(|()| KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key"));
     let token = |kid: &str, pair: &KeyPair| {
         let mut header = Header::new(Algorithm::ES256);
         header.kid = Some(kid.to_owned());
         let key = EncodingKey::from_ec_pem(pair.serialize_pem().as_bytes()).expect("a key");
-        encode(&header, &good(), &key).expect("a token")
+        encode(&header, &valid_claims(), &key).expect("a token")
     };
     let section = "algorithms = [\"ES256\"]\njwks_file = \"{dir}/set\"";
     let s = setup(section, &[("set", set_of(&[("1", &one)]).as_bytes())]);
-    // A new file in the place of the old, as careful writers do it.
-    let put = |text: &str| {
+    // Replace the file atomically.
+    let replace_file = |text: &str| {
         std::fs::write(s.path("new"), text).expect("write");
         std::fs::rename(s.path("new"), s.path("set")).expect("rename");
     };
     assert!(s.accepts(&token("1", &one)));
     assert_eq!(s.refused(&token("2", &two)), "no key has its algorithm and kid");
-    // Another's name does not help.
+    // Using the `kid` of another key does not help.
     s.refused(&token("1", &two));
-    put(&set_of(&[("1", &one), ("2", &two)]));
+    replace_file(&set_of(&[("1", &one), ("2", &two)]));
     assert!(s.accepts(&token("1", &one)) && s.accepts(&token("2", &two)));
-    put("{\"keys\": [");
+    replace_file("{\"keys\": [");
     assert!(s.accepts(&token("1", &one)) && s.accepts(&token("2", &two)));
-    put(&set_of(&[("2", &two)]));
+    replace_file(&set_of(&[("2", &two)]));
     s.refused(&token("1", &one));
     assert!(s.accepts(&token("2", &two)));
 }
 
 #[test]
-fn a_token_may_carry_what_rules_ask_for() {
-    let s = by_secret("superuser_claim = \"root\"\nattributes_claim = \"attrs\"\ngroups_claim = \"groups\"");
+fn a_token_can_carry_superuser_attribute_and_group_claims() {
+    let s = setup_with_secret(
+        "superuser_claim = \"root\"\nattributes_claim = \"attrs\"\ngroups_claim = \"groups\"",
+    );
     let claims = |more: Value| {
         let mut all = json!({ "sub": "u", "tenant": "acme", "exp": NOW + 60 });
         if let (Some(all), Value::Object(more)) = (all.as_object_mut(), more) {
@@ -294,8 +296,8 @@ fn a_token_may_carry_what_rules_ask_for() {
     for bad in [json!({ "root": "true" }), json!({ "attrs": ["x"] }), json!({ "groups": "ops" })] {
         assert!(matches!(s.verify(&claims(bad)), Token::Refused(_)));
     }
-    // Claims that nobody configured mean nothing.
-    let plain = by_secret("");
+    // Claims that are not configured are ignored.
+    let plain = setup_with_secret("");
     let Token::Accepted(user) = plain.verify(&token) else { panic!("refused") };
     assert!(!user.claims.says_something());
 }

@@ -1,4 +1,4 @@
-//! How often somebody may guess: logins by source address and by user name.
+//! Limits the rate of failed logins per source address and per user name.
 //!
 //! A login takes a permit just before its check and returns it on success, so only failures count. Retries for a name
 //! that has just failed at an address have their own budget, so one misconfigured device does not lock out the others
@@ -17,17 +17,17 @@ use mast_core::time::Now;
 use super::KeyedRate;
 use crate::{config::Limits, listen::admission::source_of};
 
-/// Sources and users remembered for rates.
+/// Maximum number of sources, and of users, that are tracked.
 const MAX_KEYS: usize = 65_536;
 /// For this long after a failure, logins with the same name and address are retries.
 const RETRY_WINDOW: Duration = Duration::from_secs(60);
 
-/// The rates. One for the process.
+/// The login rate limiters. There is one instance per process.
 pub struct LoginRates {
     buckets: Mutex<Buckets>,
-    /// Users are known by a hash: whoever says a name of 64 KiB must not have it kept. Seeded, so that nobody finds a name
-    /// that counts for another one.
-    names: RandomState,
+    /// Hashes user names and sources, so that a 64 KiB name is never stored. It is randomly seeded, so that an attacker
+    /// cannot find a name that collides with another user's.
+    hasher: RandomState,
 }
 
 struct Buckets {
@@ -40,7 +40,7 @@ struct Buckets {
 
 impl Buckets {
     fn new(limits: &Limits) -> Self {
-        // A burst of ten seconds: there is always room for the checks that wait at a time.
+        // Allow a burst of ten seconds' worth, which leaves room for concurrent checks.
         let rate = |n: u32| (n, n.saturating_mul(10));
         let (source, user) = (rate(limits.login_rate_per_source), rate(limits.login_rate_per_user));
         Self {
@@ -53,15 +53,16 @@ impl Buckets {
 
 impl LoginRates {
     pub fn new(limits: &Limits) -> Self {
-        Self { buckets: Mutex::new(Buckets::new(limits)), names: RandomState::new() }
+        Self { buckets: Mutex::new(Buckets::new(limits)), hasher: RandomState::new() }
     }
 
-    /// Puts new rates in force.
+    /// Applies new limits and resets all buckets.
     pub fn reconfigure(&self, limits: &Limits) {
         *self.buckets() = Buckets::new(limits);
     }
 
-    /// For one login; nothing is taken yet. `source` = `None`: a unix socket; `user` = `None`: only the source counts.
+    /// Creates the permit for one login; call [`Permit::take`] to take it. `source` is `None` for a unix socket. If
+    /// `user` is `None`, only the source is limited.
     pub fn permit(&self, source: Option<IpAddr>, user: Option<&str>, now: Now) -> Permit<'_> {
         self.scoped_permit(source.map(|ip| (None, ip)), user.map(|name| (None, name)), now)
     }
@@ -75,8 +76,8 @@ impl LoginRates {
     ) -> Permit<'_> {
         Permit {
             rates: self,
-            source: source.map(|(tenant, ip)| (self.names.hash_one((tenant, source_of(ip))), false)),
-            user: user.map(|user| self.names.hash_one(user)),
+            source: source.map(|(tenant, ip)| (self.hasher.hash_one((tenant, source_of(ip))), false)),
+            user: user.map(|user| self.hasher.hash_one(user)),
             now: Duration::from_micros(now.mono.0),
             created: tokio::time::Instant::now(),
             taken: false,
@@ -88,7 +89,7 @@ impl LoginRates {
     }
 }
 
-/// The permit of one login, however many of the chain need it.
+/// The rate limit permit of one login. It is taken at most once, however many authenticators need it.
 pub struct Permit<'a> {
     rates: &'a LoginRates,
     source: Option<(u64, bool)>,
@@ -99,13 +100,13 @@ pub struct Permit<'a> {
 }
 
 impl Permit<'_> {
-    /// Takes it, if that was not done before. False: there is none.
+    /// Takes the permit unless it is already taken. Returns false if a rate limit is reached.
     pub fn take(&mut self) -> bool {
         if self.taken {
             return true;
         }
         let mut buckets = self.rates.buckets();
-        let now = self.present();
+        let now = self.current_time();
         if let Some((source, retry)) = &mut self.source {
             *retry = buckets.failed.get(&(*source, self.user)).is_some_and(|at| now < *at + RETRY_WINDOW);
         }
@@ -114,14 +115,15 @@ impl Permit<'_> {
         }
         self.taken = self.user.is_none_or(|user| buckets.users.take(user, now));
         if let (false, Some(source)) = (self.taken, &self.source) {
-            // A name that is being guessed at costs the others behind its address nothing.
+            // The user's limit refused the login. Refund the source, so that other clients at that address are
+            // unaffected.
             buckets.sources.give_back(source);
         }
         self.taken
     }
 
     /// The time of the CONNECT plus the whole seconds that the login has waited.
-    fn present(&self) -> Duration {
+    fn current_time(&self) -> Duration {
         self.now + Duration::from_secs(self.created.elapsed().as_secs())
     }
 
@@ -132,10 +134,10 @@ impl Permit<'_> {
         if failed.len() >= MAX_KEYS {
             failed.clear();
         }
-        failed.insert((source, self.user), self.present());
+        failed.insert((source, self.user), self.current_time());
     }
 
-    /// It was no guess.
+    /// Returns the permit, so that the login does not count as a failure.
     pub fn give_back(self) {
         if !self.taken {
             return;

@@ -1,4 +1,4 @@
-//! All password files together: the node's own and those of tenants, and which of them a login is for.
+//! Combines the node's password file with those of the tenants, and selects the file that applies to a login.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -10,16 +10,17 @@ use super::{hash::StoredHash, password_file::PasswordFile};
 /// The password files in use.
 #[derive(Debug, Default)]
 pub struct Logins {
-    /// Users of no tenant of their own.
+    /// The node's password file, whose users belong to no particular tenant.
     shared: Option<Arc<PasswordFile>>,
     tenants: BTreeMap<Arc<str>, Arc<PasswordFile>>,
-    /// Whose a name is, where only one file has it.
+    /// The file that contains each user name. Empty if no tenant has a file.
     owners: HashMap<String, Owner>,
-    /// The dearest one of all files.
+    /// The most expensive hash of all files. Passwords of unknown users are checked against it, to hide timing
+    /// differences.
     decoy: Option<Arc<StoredHash>>,
 }
 
-/// In which files a name stands.
+/// Which file contains a user name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Owner {
     Shared,
@@ -27,19 +28,19 @@ enum Owner {
     Several,
 }
 
-/// What the password of a login is checked against.
+/// The hash that a login's password is checked against.
 #[derive(Debug, Clone, Default)]
 pub struct Credential {
-    /// The tenant of the user's file; `None`: the file has none.
+    /// The tenant whose file contains the user; `None` for the node's file or an unknown user.
     pub owner: Option<Arc<str>>,
-    /// `None`: nobody could log in here.
+    /// `None` if there is no applicable file, or it has no hash to use as a decoy.
     pub hash: Option<Arc<StoredHash>>,
-    /// Whether there is such a user. If not, the hash is there for the time that it takes.
+    /// Whether the user exists. If not, `hash` is a decoy that makes the check take as long as a real one.
     pub known: bool,
 }
 
 impl Credential {
-    /// Whether the password is right. Blocks for the time of a hash.
+    /// Whether the password is correct. Blocks while it is hashed.
     pub fn verify(&self, password: &[u8]) -> bool {
         let right = self.hash.as_ref().is_some_and(|hash| hash.verify(password));
         std::hint::black_box(right) & self.known
@@ -49,15 +50,15 @@ impl Credential {
 impl Logins {
     pub fn new(shared: Option<PasswordFile>, tenants: BTreeMap<Arc<str>, PasswordFile>) -> Self {
         let tenants = tenants.into_iter().map(|(tenant, file)| (tenant, Arc::new(file))).collect();
-        Self::of(shared.map(Arc::new), tenants)
+        Self::from_files(shared.map(Arc::new), tenants)
     }
 
-    fn of(shared: Option<Arc<PasswordFile>>, tenants: BTreeMap<Arc<str>, Arc<PasswordFile>>) -> Self {
+    fn from_files(shared: Option<Arc<PasswordFile>>, tenants: BTreeMap<Arc<str>, Arc<PasswordFile>>) -> Self {
         let mut owners: HashMap<String, Owner> = HashMap::new();
         let mut add = |user: &str, owner: Owner| {
             owners.entry(user.to_owned()).and_modify(|o| *o = Owner::Several).or_insert(owner);
         };
-        // Without files of tenants there is nothing to decide.
+        // The name index is needed only if tenants have their own files.
         if !tenants.is_empty() {
             shared.iter().flat_map(|file| file.users()).for_each(|user| add(user, Owner::Shared));
             for (tenant, file) in &tenants {
@@ -69,15 +70,15 @@ impl Logins {
         Self { shared, tenants, owners, decoy }
     }
 
-    /// The node's own file alone.
+    /// Uses only the node's password file.
     pub fn shared(file: PasswordFile) -> Self {
         Self::new(Some(file), BTreeMap::new())
     }
 
-    /// What counts for a login at a door of `tenant` (`None`: a door of no fixed tenant).
+    /// Looks up a user on a listener of `tenant`, which is `None` if the listener has no fixed tenant.
     ///
-    /// At a tenant's door its own file counts, or, where it has none, the node's. At another door the name tells the
-    /// file; a name of several files is unknown there, as nothing tells whose it is.
+    /// A tenant's listener uses that tenant's file, or the node's file if the tenant has none. Other listeners use the
+    /// file that contains the name. There, a name that appears in several files is ambiguous and treated as unknown.
     pub fn find(&self, tenant: Option<&str>, user: &str) -> Credential {
         let (file, owner) = match tenant.and_then(|t| self.tenants.get_key_value(t)) {
             Some((tenant, file)) => (Some(file), Some(Arc::clone(tenant))),
@@ -97,14 +98,15 @@ impl Logins {
         }
     }
 
-    /// These and the users of tenants that are kept in the store; a tenant with a file of its own keeps that.
+    /// Returns a copy with the stored users added. For a tenant that has a password file, the file takes precedence.
     pub fn with(&self, stored: &BTreeMap<Arc<str>, Arc<PasswordFile>>) -> Self {
         let mut tenants = stored.clone();
         tenants.extend(self.tenants.clone());
-        Self::of(self.shared.clone(), tenants)
+        Self::from_files(self.shared.clone(), tenants)
     }
 
-    /// Like [`Logins::with`], but a stored user never takes a name from a file, or from its tenant in `holders`.
+    /// Like [`Logins::with`], but resolves names that several tenants share. A bare name refers to the user in a
+    /// password file if there is one, or else to the tenant given in `holders`.
     pub(crate) fn with_holders(
         &self,
         stored: &BTreeMap<Arc<str>, Arc<PasswordFile>>,
@@ -127,7 +129,7 @@ impl Logins {
         name: &'a str,
     ) -> (Option<&'a str>, &'a str) {
         let has = |tenant: &str, user| self.tenants.get(tenant).is_some_and(|file| file.find(user).is_some());
-        // The operator's file, or the listener's own tenant, may have a user with this very name.
+        // The node's file, or the listener's own tenant, may have a user whose name contains the colon.
         let literal = self.find(listener_tenant, name);
         let is_literal = literal.known && (literal.owner.is_none() || listener_tenant.is_some());
         match name.split_once(':') {
@@ -145,7 +147,7 @@ impl Logins {
         self.shared.is_some() || tenant.is_none_or(|tenant| self.tenants.contains_key(tenant))
     }
 
-    /// Names that stand in several files, in order.
+    /// The user names that appear in several files, sorted.
     pub fn ambiguous(&self) -> Vec<&str> {
         let several = self.owners.iter().filter(|(_, owner)| **owner == Owner::Several);
         let mut names: Vec<&str> = several.map(|(name, _)| name.as_str()).collect();
@@ -171,7 +173,7 @@ mod tests {
         PasswordFile::parse(&users.iter().map(line).collect::<String>()).unwrap_or_default()
     }
 
-    /// The tenant of the user's file, and whether the password is right; `None`: there is no such user.
+    /// Returns the tenant of the user's file and whether the password is correct, or `None` for an unknown user.
     fn verify(
         logins: &Logins,
         tenant: Option<&str>,
@@ -184,35 +186,35 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_of_the_tenant_whose_file_has_it() {
+    fn a_user_belongs_to_the_tenant_whose_file_contains_the_name() {
         let tenants = [
             (Arc::from("acme"), file(&[("ann", "a1"), ("bob", "b1"), ("root", "r1")])),
             (Arc::from("globex"), file(&[("ann", "a2"), ("eve", "e2")])),
         ];
         let logins = Logins::new(Some(file(&[("root", "r0"), ("sue", "s0")])), tenants.into());
         let verify = |tenant, user, password| verify(&logins, tenant, user, password);
-        let of = |tenant: &str, right| Some((Some(Arc::from(tenant)), right));
-        assert_eq!(verify(None, "bob", "b1"), of("acme", true));
+        let in_tenant = |tenant: &str, right| Some((Some(Arc::from(tenant)), right));
+        assert_eq!(verify(None, "bob", "b1"), in_tenant("acme", true));
         assert_eq!(verify(None, "sue", "s0"), Some((None, true)));
-        assert_eq!(verify(None, "eve", "b1"), of("globex", false));
-        // Nothing tells which ann, or which root: nobody gets in, and no password tells either.
+        assert_eq!(verify(None, "eve", "b1"), in_tenant("globex", false));
+        // "ann" and "root" are ambiguous, so they are refused whichever password is used.
         assert_eq!(logins.ambiguous(), ["ann", "root"]);
         for password in ["a1", "a2", "r0", "r1"] {
             assert_eq!(verify(None, "ann", password), None);
             assert_eq!(verify(None, "root", password), None);
         }
-        // At a tenant's own door its file alone counts.
-        assert_eq!(verify(Some("acme"), "ann", "a1"), of("acme", true));
-        assert_eq!(verify(Some("acme"), "ann", "a2"), of("acme", false));
+        // A tenant's listener uses only that tenant's file.
+        assert_eq!(verify(Some("acme"), "ann", "a1"), in_tenant("acme", true));
+        assert_eq!(verify(Some("acme"), "ann", "a2"), in_tenant("acme", false));
         assert_eq!(verify(Some("acme"), "eve", "e2"), None);
         assert_eq!(verify(Some("acme"), "sue", "s0"), None);
-        // A tenant without a file has the node's users.
+        // A tenant without a file uses the node's file.
         assert_eq!(verify(Some("initech"), "sue", "s0"), Some((None, true)));
         assert_eq!(verify(Some("initech"), "eve", "e2"), None);
     }
 
     #[test]
-    fn finding_out_that_there_is_no_such_user_takes_as_many_hashes_as_a_wrong_password() {
+    fn an_unknown_user_costs_as_many_hashes_as_a_wrong_password() {
         use crate::auth::hash::VERIFIED;
         let tenants = [("acme", &[("ann", "a1"), ("bob", "b1")][..]), ("globex", &[("ann", "a2")][..])];
         let tenants = tenants.map(|(tenant, users)| (Arc::from(tenant), file(users)));

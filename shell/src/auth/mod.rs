@@ -1,12 +1,12 @@
-//! Authentication and the rules files: the chain of authenticators (client certificate, token, password), password
-//! files and their verifier off the I/O threads, access control lists.
+//! Authentication and the loading of authorization rules: the authenticator chain (client certificate, JWT, password,
+//! HTTP), password files and hashing, login rate limits, bans and access control lists.
 
 pub mod acl_file;
 pub mod bans;
 pub mod certificate;
+pub mod chain;
 mod credential_acl;
 pub mod flapping;
-pub mod gate;
 pub mod hash;
 mod hash_queue;
 pub mod http;
@@ -16,22 +16,29 @@ pub mod jwt_keys;
 pub mod login_rate;
 pub mod logins;
 pub mod password_file;
+pub mod permissions;
 pub mod rate;
 pub mod refused;
-pub mod rights;
 pub(crate) mod scram;
 pub mod state;
-pub mod successes;
+pub mod success_cache;
 pub mod verifier;
 
 pub use acl_file::{AclFileError, is_filter};
 pub use bans::{Ban, BanSource, Banned, Bans, Suspect};
 pub use certificate::{CertificateNameError, CertificateNames, CertificateRule};
+pub use chain::{Circumstances, Credentials, Denial, Identity, LoginGate, User};
 pub use flapping::FlapDetector;
-pub use gate::{Circumstances, Credentials, Denial, Identity, LoginGate, User};
 pub use logins::Logins;
 pub use password_file::{PasswordFile, PasswordFileError};
 pub use rate::KeyedRate;
 pub use refused::{Attempt, Attempts, Owner, RefusedLogins, Trail};
 pub use state::{AuthError, AuthState, Checked, StoredUser};
 pub use verifier::{Login, PasswordVerifier, VerifierLimits};
+
+// Released path.
+pub use chain as gate;
+// Released path.
+pub use permissions as rights;
+// Released path.
+pub use success_cache as successes;

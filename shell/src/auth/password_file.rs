@@ -16,9 +16,9 @@ use crate::user_file::{self, LineError};
 #[derive(Debug, Default)]
 pub struct PasswordFile {
     users: HashMap<String, Arc<StoredHash>>,
-    /// What an unknown user's password is checked against: as dear as the dearest real hash.
+    /// The most expensive hash in the file. Passwords of unknown users are checked against it.
     decoy: Option<Arc<StoredHash>>,
-    /// Names whose hashes should be renewed.
+    /// Number of users with an outdated hash scheme.
     weak: usize,
     warnings: Vec<String>,
 }
@@ -32,7 +32,7 @@ pub enum PasswordFileError {
     Line { path: PathBuf, line: usize, problem: LineProblem },
 }
 
-/// What is wrong with one line. Never holds its text.
+/// What is wrong with one line. Never contains the line's text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LineProblem {
     #[error("expected user:hash")]
@@ -45,7 +45,7 @@ pub enum LineProblem {
     Hash(#[from] HashProblem),
 }
 
-/// An invalid or misleading line. Never holds its text.
+/// An invalid or misleading line. Never contains the line's text.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Mistake {
     #[error(transparent)]
@@ -68,7 +68,7 @@ fn split_line(line: &str) -> Result<Option<(&str, &str)>, LineProblem> {
     }
 }
 
-/// Checks that a user name in a file is what it appears to be.
+/// Rejects a user name that contains invisible characters or looks like a comment.
 pub(crate) fn check_name(user: &str) -> Result<(), Mistake> {
     invisible::check(user)?;
     if user.starts_with(';') || user.starts_with("//") { Err(Mistake::FalseComment) } else { Ok(()) }
@@ -89,7 +89,7 @@ pub(crate) fn parse_line(line: &str) -> Result<Option<(&str, StoredHash)>, Mista
 }
 
 impl PasswordFile {
-    /// Reads `path`; an empty file is one that lets nobody in.
+    /// Reads and parses a password file. An empty file is valid and accepts no user.
     pub fn read(path: &Path) -> Result<Self, PasswordFileError> {
         let unusable = |source| PasswordFileError::Io { path: path.to_owned(), source };
         let text = user_file::read_text(path).map_err(unusable)?;
@@ -112,7 +112,7 @@ impl PasswordFile {
         })
     }
 
-    /// Parses a whole file; the error is the line's number and its problem.
+    /// Parses a whole file. The error holds the line number and the problem.
     pub fn parse(text: &str) -> Result<Self, (usize, LineProblem)> {
         Self::parse_with(text, |line, mistake| match mistake {
             Mistake::Syntax(problem) => Err((line, problem)),
@@ -134,7 +134,7 @@ impl PasswordFile {
                 continue;
             };
             let hash = Arc::new(hash);
-            // As dear as the operator chose.
+            // The operator controls this file, so the decoy's cost is not capped.
             file.offer_decoy(&hash);
             if file.add(user.to_owned(), hash).is_some() {
                 report(number, LineProblem::Twice.into())?;
@@ -143,8 +143,8 @@ impl PasswordFile {
         Ok(file)
     }
 
-    /// Of users that their tenants keep elsewhere. Of two of one name the last counts. An unknown name never costs more
-    /// than is fair: it may be checked for anybody's login.
+    /// Builds a password file from tenants' stored users. If a name is repeated, the last entry applies. Hashes that
+    /// are too expensive are not used as the decoy, because any tenant's login may be checked against it.
     pub fn of(users: impl IntoIterator<Item = (String, StoredHash)>) -> Self {
         let mut file = Self::default();
         for (user, hash) in users {
@@ -173,13 +173,13 @@ impl PasswordFile {
         self.users.get(user)
     }
 
-    /// What the password of an unknown user is to be checked against, so that finding out that there is none takes as
-    /// long as a refusal. It is a real user's hash: the answer must not count.
+    /// The hash to check an unknown user's password against, so that an unknown user takes as long as a wrong password.
+    /// It belongs to a real user, so the caller must ignore the result.
     pub fn decoy(&self) -> Option<&Arc<StoredHash>> {
         self.decoy.as_ref()
     }
 
-    /// The names in it, in no order.
+    /// The user names, in arbitrary order.
     pub fn users(&self) -> impl Iterator<Item = &str> {
         self.users.keys().map(String::as_str)
     }
@@ -233,9 +233,9 @@ pub fn edit_text(text: &str, edit: &Edit<'_>) -> Result<(String, Edited), (usize
     let mut out = String::with_capacity(text.len() + 160);
     let mut found = false;
     for line in text.lines() {
-        let is_it = matches!(split_line(line), Ok(Some((name, _))) if name == user);
-        let kept = if is_it { new_line.as_deref().filter(|_| !found) } else { Some(line) };
-        found |= is_it;
+        let is_target = matches!(split_line(line), Ok(Some((name, _))) if name == user);
+        let kept = if is_target { new_line.as_deref().filter(|_| !found) } else { Some(line) };
+        found |= is_target;
         if let Some(kept) = kept {
             out.push_str(kept);
             out.push('\n');
@@ -254,11 +254,11 @@ pub fn edit_text(text: &str, edit: &Edit<'_>) -> Result<(String, Edited), (usize
     Ok((out, edited))
 }
 
-/// Replaces `path` by a file with `text`, all or nothing. Owner and rights stay: root may edit the broker's file. A new one is
-/// readable by its owner alone.
+/// Atomically replaces the contents of `path` with `text`. The owner and mode are preserved, so that root can edit the
+/// broker's file. A new file is readable only by its owner.
 pub fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
     use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
-    // A symbolic link (as in Kubernetes secrets) stays one: its target is replaced.
+    // Replace the target of a symbolic link (as in Kubernetes secrets), not the link itself.
     let target = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let old = std::fs::metadata(&target).ok();
     let mode = old.as_ref().map_or(0o600, |m| m.permissions().mode() & 0o777);
@@ -280,7 +280,7 @@ pub fn replace_file(path: &Path, text: &str) -> std::io::Result<()> {
         std::fs::File::open(directory)?.sync_all()
     })();
     if written.is_err() {
-        // The first error is the one to report; that the leftover could not be removed adds nothing.
+        // Report the original error even if the cleanup fails too.
         std::fs::remove_file(&temporary).ok();
     }
     written
@@ -304,13 +304,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_file_lets_nobody_in() {
+    fn an_empty_file_accepts_no_user() {
         let file = PasswordFile::parse("# nobody\n").unwrap_or_default();
         assert!(file.is_empty() && file.find("ann").is_none() && file.find("").is_none());
     }
 
     #[test]
-    fn the_decoy_is_as_dear_as_the_dearest_hash_but_for_tenants_it_is_fair() {
+    fn the_decoy_is_the_most_expensive_hash_but_is_capped_for_stored_users() {
         let hash = |cost: u32| HASH.replace("$101$", &format!("${cost}$"));
         let costs = [101, 5000, 10_000_000];
         let cost = |file: &PasswordFile| file.decoy().map(|hash| hash.cost_us());
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_not_understood_refuses_the_file_with_its_number() {
+    fn an_invalid_line_refuses_the_file_with_its_line_number() {
         let refused = |text: &str| PasswordFile::parse(text).err();
         assert_eq!(refused(&format!("ann:{HASH}\nbob")), Some((2, LineProblem::NoColon)));
         assert_eq!(refused(&format!(":{HASH}")), Some((1, LineProblem::NoUser)));
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_whole_and_private() {
+    fn a_file_is_replaced_atomically_and_readable_only_by_its_owner() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("passwd");

@@ -1,6 +1,5 @@
-//! Logins that were refused, for those who have to find out why: which client, from where, and what each authenticator
-//! of the chain said. In memory and bounded; a repeated one is counted, not kept again. Passwords and tokens never come
-//! here.
+//! A bounded in-memory history of refused logins, for troubleshooting: the client, its address and each authenticator's
+//! reason. Repeats of the same login are counted in one entry. Passwords and tokens are never recorded.
 
 use mast_core::codec::Reason;
 use std::{
@@ -11,17 +10,17 @@ use std::{
 
 use mast_core::time::Wall;
 
-/// Refused logins that are kept of one tenant.
-const KEPT: usize = 100;
-/// Tenants that have any. One more pushes out the one whose last refusal is longest ago.
-const TENANTS: usize = 500;
-/// Bytes that are kept of a client id and of a user name.
-const TEXT: usize = 128;
+/// Maximum number of entries per tenant.
+const MAX_ENTRIES_PER_TENANT: usize = 100;
+/// Maximum number of tenants with entries. At the limit, the tenant whose last refusal is oldest is evicted.
+const MAX_TENANTS: usize = 500;
+/// Client ids and user names are truncated to this length.
+const MAX_TEXT_BYTES: usize = 128;
 
-/// What one authenticator, or another check, said.
+/// The reason why one authenticator, or another check, did not accept a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Said {
-    /// The name of the authenticator, or what was checked.
+    /// The name of the authenticator or check.
     pub by: &'static str,
     pub why: &'static str,
 }
@@ -46,23 +45,25 @@ impl Said {
     }
 }
 
-/// What is found out about a login on its way through the checks.
+/// Diagnostics collected while a login passes through the checks.
 #[derive(Debug, Default)]
 pub struct Trail {
+    /// The reason from each check, in order.
     pub said: Vec<Said>,
-    /// Whose client it is, where that came out.
+    /// The client's tenant, if it could be determined.
     pub owner: Option<Owner>,
 }
 
-/// Whose client somebody is.
+/// The tenant that a refused client belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Owner {
     Tenant(String),
-    /// A user of no tenant of its own: the default one's.
+    /// The user has no tenant of its own, and so belongs to the default tenant.
     Default,
 }
 
 impl Trail {
+    /// Records that the check `by` did not accept the login, and why.
     pub fn say(&mut self, by: &'static str, why: &'static str) {
         self.said.push(Said { by, why });
     }
@@ -72,22 +73,23 @@ impl Trail {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
     pub client_id: String,
-    /// As the client says it.
+    /// The user name as the client sent it, unverified.
     pub user: Option<String>,
     /// `None`: a unix socket.
     pub address: Option<IpAddr>,
+    /// The reason from each check, in order.
     pub said: Vec<Said>,
 }
 
 impl Attempt {
-    /// Takes the beginnings of the texts.
+    /// Creates an attempt, truncating the client id and user name.
     pub fn new(client_id: &str, user: Option<&str>, address: Option<IpAddr>, said: Vec<Said>) -> Attempt {
-        let short = |text: &str| text[..text.floor_char_boundary(TEXT)].to_owned();
-        Attempt { client_id: short(client_id), user: user.map(short), address, said }
+        let truncate = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
+        Attempt { client_id: truncate(client_id), user: user.map(truncate), address, said }
     }
 }
 
-/// The same login, once or more often.
+/// A refused login with its number of repeats and the times of the first and last.
 #[derive(Debug, Clone)]
 pub struct Attempts {
     pub attempt: Attempt,
@@ -96,16 +98,16 @@ pub struct Attempts {
     pub last: Wall,
 }
 
-/// See the module. Those for which no tenant was found are under the empty name.
+/// Refused logins by tenant. Those with an unknown tenant are stored under the empty string.
 #[derive(Default)]
 pub struct RefusedLogins(Mutex<HashMap<String, VecDeque<Attempts>>>);
 
 impl RefusedLogins {
-    /// Takes one in.
+    /// Records a refused login.
     pub fn add(&self, tenant: Option<&str>, attempt: Attempt, now: Wall) {
         let tenant = tenant.unwrap_or_default();
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !all.contains_key(tenant) && all.len() >= TENANTS {
+        if !all.contains_key(tenant) && all.len() >= MAX_TENANTS {
             let named = all.iter().filter(|(name, _)| !name.is_empty());
             let oldest =
                 named.min_by_key(|(_, list)| list.back().map(|a| a.last)).map(|(name, _)| name.clone());
@@ -115,12 +117,12 @@ impl RefusedLogins {
         let known = list.iter().position(|a| a.attempt == attempt).and_then(|at| list.remove(at));
         let (count, first) = known.map_or((0, now), |a| (a.count, a.first));
         list.push_back(Attempts { attempt, count: count + 1, first, last: now });
-        if list.len() > KEPT {
+        if list.len() > MAX_ENTRIES_PER_TENANT {
             list.pop_front();
         }
     }
 
-    /// Those of a tenant, or those for which none was found; the last one first.
+    /// The refused logins of a tenant, or with `None` those whose tenant is unknown. The most recent comes first.
     pub fn list(&self, tenant: Option<&str>) -> Vec<Attempts> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(tenant.unwrap_or_default())
@@ -128,7 +130,7 @@ impl RefusedLogins {
             .unwrap_or_default()
     }
 
-    /// Nothing is known of a tenant any more.
+    /// Removes all entries of a tenant.
     pub fn forget(&self, tenant: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(tenant);
     }
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_ones_are_counted_and_memory_is_bounded() {
+    fn repeated_refusals_are_counted_and_memory_is_bounded() {
         let refused = RefusedLogins::default();
         for at in 0..3 {
             refused.add(Some("acme"), attempt("a"), Wall(at));
@@ -159,10 +161,10 @@ mod tests {
             refused.add(None, attempt(&format!("{n}{}", "ü".repeat(1000))), Wall(n));
             refused.add(Some(&format!("t{n}")), attempt("a"), Wall(n));
         }
-        assert_eq!(refused.list(None).len(), KEPT);
-        assert!(refused.list(None).iter().all(|a| a.attempt.client_id.len() <= TEXT));
-        assert!(refused.0.lock().unwrap_or_else(PoisonError::into_inner).len() <= TENANTS);
-        assert!(refused.list(Some("acme")).is_empty(), "pushed out");
+        assert_eq!(refused.list(None).len(), MAX_ENTRIES_PER_TENANT);
+        assert!(refused.list(None).iter().all(|a| a.attempt.client_id.len() <= MAX_TEXT_BYTES));
+        assert!(refused.0.lock().unwrap_or_else(PoisonError::into_inner).len() <= MAX_TENANTS);
+        assert!(refused.list(Some("acme")).is_empty(), "the oldest tenant was evicted");
         assert_eq!(refused.list(Some("t999")).len(), 1);
         refused.forget("t999");
         assert!(refused.list(Some("t999")).is_empty());

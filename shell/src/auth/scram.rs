@@ -16,7 +16,8 @@ use std::sync::{Arc, LazyLock};
 use subtle::ConstantTimeEq;
 
 pub(crate) const METHOD: &str = "SCRAM-SHA-256";
-/// The client computes these, so a higher number would slow down small devices. It is also PostgreSQL's and Kafka's.
+/// The client computes the iterations, so a higher number would slow down small devices. PostgreSQL and Kafka use the
+/// same default.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 const MAX_ITERATIONS: u32 = 10_000_000;
 const SALT_BYTES: usize = 16;

@@ -1,4 +1,5 @@
-//! Password files, keys of tokens and access control lists in use, with a reload that changes all or nothing.
+//! The active authentication state: password files, JWT keys, the HTTP authenticator, bans and authorization rules. A
+//! reload validates every file first, so it applies completely or not at all.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -14,16 +15,16 @@ use mast_core::{
 use super::{
     acl_file::AclFileError,
     bans::{Ban, BanSource, Bans},
+    chain::User,
     flapping::FlapDetector,
-    gate::User,
     hash::StoredHash,
     http::{HttpAuthError, HttpAuthenticator, HttpCounts},
     jwt::JwtVerifier,
     jwt_keys::JwtKeysError,
     logins::Logins,
     password_file::{PasswordFile, PasswordFileError},
+    permissions::Rights,
     refused::RefusedLogins,
-    rights::Rights,
     verifier::{NoRandom, PasswordVerifier, VerifierLimits},
 };
 use crate::config::{Authenticator, Config, Listener};
@@ -43,31 +44,31 @@ pub enum AuthError {
     Random(#[from] NoRandom),
 }
 
-/// A user that is kept in the store.
+/// A user created through the admin API and held in the store.
 #[derive(Debug, Clone)]
 pub struct StoredUser {
     pub tenant: Arc<str>,
     pub name: String,
     pub hash: StoredHash,
-    /// What its client id must match, with `*` for any text and `%u` for its name.
+    /// Pattern that the client id must match; `*` matches any text and `%u` is the user name.
     pub client_id: Option<String>,
     /// For the placeholders and conditions of rules.
     pub attributes: BTreeMap<String, String>,
-    /// Rules of its tenant don't bind it.
+    /// Whether the user is exempt from its tenant's rules.
     pub superuser: bool,
     pub groups: Vec<String>,
 }
 
-/// What a user that is kept in the store is bound to.
+/// The client id restriction and claims of a stored user.
 #[derive(Debug, Clone, Default)]
 pub struct Profile {
-    /// What its client id must match, with `*` for any text.
+    /// Pattern that the client id must match; `*` matches any text.
     pub client_id: Option<String>,
-    /// What rules may ask about.
+    /// The claims that authorization rules can refer to.
     pub claims: Claims,
 }
 
-/// Users from both sources.
+/// Users from password files and from the store.
 #[derive(Default)]
 struct Sources {
     /// `None`: no file is configured.
@@ -77,10 +78,11 @@ struct Sources {
     holders: HashMap<String, Arc<str>>,
 }
 
-/// What is in use now. Listeners and shards share it.
+/// The active authentication state, shared by listeners and shards.
 pub struct AuthState {
     passwords: ArcSwapOption<PasswordVerifier>,
-    /// Checks all passwords, so that its bounds hold for the process. `passwords` is empty or this.
+    /// Checks all passwords, so that its limits apply to the whole process. `passwords` is either empty or this same
+    /// verifier.
     verifier: Arc<PasswordVerifier>,
     /// The users of the listeners that have their own password file.
     listener_logins: ArcSwap<BTreeMap<String, Arc<Logins>>>,
@@ -89,27 +91,28 @@ pub struct AuthState {
     tokens: ArcSwapOption<JwtVerifier>,
     http: ArcSwapOption<HttpAuthenticator>,
     http_counts: Arc<HttpCounts>,
-    /// What administration set where the configuration sets nothing.
-    made: Made,
+    /// Settings from the admin API.
+    from_admin: AdminSettings,
     rights: ArcSwap<Rights>,
-    /// Who is not let in.
+    /// The active client bans.
     pub bans: Arc<Bans>,
-    /// Who was not let in, and why.
+    /// Recently refused logins and their reasons.
     pub refused: RefusedLogins,
-    /// Who comes too often.
+    /// Detects clients that reconnect too often.
     pub flapping: FlapDetector,
 }
 
-/// Authenticators that administration set, and the chains of listeners.
+/// Authenticators and listener chains set through the admin API. An authenticator in the configuration takes precedence
+/// over the one here.
 #[derive(Default)]
-struct Made {
+struct AdminSettings {
     tokens: ArcSwapOption<JwtVerifier>,
     http: ArcSwapOption<HttpAuthenticator>,
-    /// By the names of listeners.
+    /// Authenticator chains by listener name.
     chains: ArcSwap<BTreeMap<String, Vec<Authenticator>>>,
 }
 
-/// Files that were read and checked, not yet in use.
+/// Authentication files that have been read and validated, but not yet applied.
 pub struct Checked {
     passwords: Option<Logins>,
     listener_logins: BTreeMap<String, Arc<Logins>>,
@@ -117,13 +120,13 @@ pub struct Checked {
     http: Option<HttpAuthenticator>,
     rights: Rights,
     bans: Vec<Ban>,
-    /// Listeners that take passwords of every tenant.
-    common_doors: Vec<String>,
+    /// Names of the listeners that accept passwords and have no fixed tenant.
+    multi_tenant_listeners: Vec<String>,
     limits: VerifierLimits,
 }
 
 impl Checked {
-    /// Reads what the configuration names. Nothing named: no passwords, everything allowed.
+    /// Reads the files named in the configuration. Without any, there are no users and all access is allowed.
     pub fn read(config: &Config) -> Result<Self, AuthError> {
         let auth = &config.auth;
         let shared = auth.password_file.as_deref().map(PasswordFile::read).transpose()?;
@@ -143,7 +146,8 @@ impl Checked {
         let rights = Rights::read(config)?;
         let passwords = (shared.is_some() || !files.is_empty()).then(|| Logins::new(shared, files));
         let tokens = if config.jwt.is_configured() { Some(JwtVerifier::new(&config.jwt)?) } else { None };
-        let asks = |l: &&Listener| l.tenant.is_none() && l.authenticators.contains(&Authenticator::Password);
+        let is_multi_tenant =
+            |l: &&Listener| l.tenant.is_none() && l.authenticators.contains(&Authenticator::Password);
         Ok(Self {
             passwords,
             listener_logins,
@@ -151,30 +155,36 @@ impl Checked {
             http: HttpAuthenticator::new(&config.http_auth)?,
             rights,
             bans: config.bans.clone(),
-            common_doors: config.listeners.iter().filter(asks).map(|l| l.name.clone()).collect(),
+            multi_tenant_listeners: config
+                .listeners
+                .iter()
+                .filter(is_multi_tenant)
+                .map(|l| l.name.clone())
+                .collect(),
             limits: VerifierLimits::from_config(auth),
         })
     }
 
-    /// Remarks for the log, such as outdated hashes.
+    /// Warnings for the log, such as outdated hashes.
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks = Vec::new();
         if let Some(logins) = &self.passwords {
             for (tenant, file) in logins.files() {
-                remark_passwords(&of(tenant), file, &mut remarks);
+                warn_about_password_file(&tenant_suffix(tenant), file, &mut remarks);
             }
-            if let (Some(user), false) = (logins.ambiguous().first(), self.common_doors.is_empty()) {
+            if let (Some(user), false) = (logins.ambiguous().first(), self.multi_tenant_listeners.is_empty())
+            {
                 let n = logins.ambiguous().len();
-                let doors = self.common_doors.join(", ");
+                let listeners = self.multi_tenant_listeners.join(", ");
                 remarks.push(format!(
                     "{n} user names appear in several password files, such as \"{user}\": they must \
-                     log in as tenant:user at {doors}"
+                     log in as tenant:user at {listeners}"
                 ));
             }
         }
         for (listener, logins) in &self.listener_logins {
             logins.files().for_each(|(_, file)| {
-                remark_passwords(&format!(" of listener {listener}"), file, &mut remarks)
+                warn_about_password_file(&format!(" of listener {listener}"), file, &mut remarks)
             });
         }
         self.rights.remarks(&mut remarks);
@@ -183,19 +193,20 @@ impl Checked {
     }
 }
 
-/// Of whom a file is, for remarks.
-pub(super) fn of(tenant: Option<&str>) -> String {
+/// Returns " of tenant NAME" for use in a warning, or an empty string for the node's file.
+pub(super) fn tenant_suffix(tenant: Option<&str>) -> String {
     tenant.map(|t| format!(" of tenant {t}")).unwrap_or_default()
 }
 
-fn remark_passwords(of: &str, file: &PasswordFile, remarks: &mut Vec<String>) {
+fn warn_about_password_file(owner_suffix: &str, file: &PasswordFile, remarks: &mut Vec<String>) {
     remarks.extend_from_slice(file.warnings());
     if file.is_empty() {
-        remarks.push(format!("the password file{of} has no users: nobody can log in with a password"));
+        remarks
+            .push(format!("the password file{owner_suffix} has no users: nobody can log in with a password"));
     }
     if file.weak_hashes() > 0 {
         let n = file.weak_hashes();
-        remarks.push(format!("{n} users{of} have $6$ hashes, which are cheap to guess: set their passwords again with mast passwd"));
+        remarks.push(format!("{n} users{owner_suffix} have $6$ hashes, which are cheap to guess: set their passwords again with mast passwd"));
     }
 }
 
@@ -216,13 +227,13 @@ impl AuthState {
             tokens: ArcSwapOption::from_pointee(checked.tokens),
             http: ArcSwapOption::from_pointee(checked.http),
             http_counts,
-            made: Made::default(),
+            from_admin: AdminSettings::default(),
             rights: ArcSwap::from_pointee(checked.rights),
             bans,
             refused: RefusedLogins::default(),
             flapping: FlapDetector::default(),
         };
-        state.renew(&state.sources());
+        state.apply_users(&state.sources());
         Ok(state)
     }
 
@@ -230,8 +241,8 @@ impl AuthState {
         self.sources.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts the users of both sources in use.
-    fn renew(&self, sources: &Sources) {
+    /// Merges the users from files and from the store, and passes them to the verifier.
+    fn apply_users(&self, sources: &Sources) {
         if sources.files.is_none() && sources.stored.is_empty() {
             return self.passwords.store(None);
         }
@@ -241,8 +252,8 @@ impl AuthState {
         self.passwords.store(Some(Arc::clone(&self.verifier)));
     }
 
-    /// Puts the users that are kept in the store in place of the former ones. If tenants share a name, the
-    /// first in `users` may use it without `tenant:`.
+    /// Replaces the stored users. If several tenants have a user with the same name, the first in `users` may log in
+    /// without the `tenant:` prefix.
     pub fn set_stored(&self, users: Vec<StoredUser>) -> Result<(), AuthError> {
         let holders = users.iter().rev().map(|user| (user.name.clone(), Arc::clone(&user.tenant))).collect();
         self.set_stored_with_holders(users, holders)
@@ -278,11 +289,11 @@ impl AuthState {
         sources.stored = stored.collect();
         sources.holders = holders;
         self.profiles.store(Arc::new(profiles));
-        self.renew(&sources);
+        self.apply_users(&sources);
         Ok(())
     }
 
-    /// What a user of a tenant is bound to, if it is kept in the store and bound to anything.
+    /// The profile of a stored user. `None` if there is no such user, or it has no client id pattern and no claims.
     pub fn profile(&self, tenant: &str, user: &str) -> Option<Profile> {
         let profiles = self.profiles.load();
         if profiles.is_empty() {
@@ -291,11 +302,11 @@ impl AuthState {
         profiles.get(&(tenant.to_owned(), user.to_owned())).cloned()
     }
 
-    /// Puts newly read files in use. A verifier keeps its bounds until a restart.
+    /// Applies reloaded files. The password verifier keeps its limits until a restart.
     pub fn replace(&self, mut checked: Checked) -> Result<(), AuthError> {
         let mut sources = self.sources();
         sources.files = checked.passwords;
-        self.renew(&sources);
+        self.apply_users(&sources);
         self.listener_logins.store(Arc::new(checked.listener_logins));
         drop(sources);
         if let (Some(new), Some(old)) = (&checked.tokens, self.tokens.load_full()) {
@@ -311,7 +322,7 @@ impl AuthState {
         Ok(())
     }
 
-    /// The verifier of passwords; `None`: no password file is configured.
+    /// The password verifier; `None` if there are no node or tenant password files and no stored users.
     pub fn passwords(&self) -> Option<Arc<PasswordVerifier>> {
         self.passwords.load_full()
     }
@@ -330,7 +341,7 @@ impl AuthState {
         self.passwords().is_some() || !self.listener_logins.load().is_empty()
     }
 
-    /// The user that a password has proven.
+    /// Builds the [`User`] for a successful password login.
     pub(crate) fn user(&self, tenant: Option<&str>, name: &str) -> User {
         let Profile { client_id, claims } =
             tenant.and_then(|tenant| self.profile(tenant, name)).unwrap_or_default();
@@ -343,70 +354,70 @@ impl AuthState {
         }
     }
 
-    /// The verifier of tokens; `None`: no keys are configured.
+    /// The JWT verifier; `None` if no keys are configured.
     pub fn tokens(&self) -> Option<Arc<JwtVerifier>> {
-        self.tokens.load_full().or_else(|| self.made.tokens.load_full())
+        self.tokens.load_full().or_else(|| self.from_admin.tokens.load_full())
     }
 
-    /// Who asks an HTTP server; `None`: none is configured.
+    /// The HTTP authenticator; `None` if none is configured.
     pub fn http(&self) -> Option<Arc<HttpAuthenticator>> {
-        self.http.load_full().or_else(|| self.made.http.load_full())
+        self.http.load_full().or_else(|| self.from_admin.http.load_full())
     }
 
-    /// Puts a verifier of tokens in use where the configuration has none.
+    /// Sets the JWT verifier from the admin API. It is used only if the configuration has none.
     pub fn set_tokens(&self, tokens: Option<JwtVerifier>) {
-        if let (Some(new), Some(old)) = (&tokens, self.made.tokens.load_full()) {
+        if let (Some(new), Some(old)) = (&tokens, self.from_admin.tokens.load_full()) {
             new.adopt(&old);
         }
         tokens.iter().flat_map(JwtVerifier::remarks).for_each(|remark| tracing::warn!("{remark}"));
-        self.made.tokens.store(tokens.map(Arc::new));
+        self.from_admin.tokens.store(tokens.map(Arc::new));
     }
 
-    /// Puts an HTTP server in use where the configuration has none.
+    /// Sets the HTTP authenticator from the admin API. It is used only if the configuration has none.
     pub fn set_http(&self, mut http: Option<HttpAuthenticator>) {
         if let Some(http) = &mut http {
             http.counts = Arc::clone(&self.http_counts);
         }
-        self.made.http.store(http.map(Arc::new));
+        self.from_admin.http.store(http.map(Arc::new));
     }
 
-    /// Puts chains of listeners in place of those of the configuration.
+    /// Sets authenticator chains by listener name. They override the chains in the configuration.
     pub fn set_chains(&self, chains: BTreeMap<String, Vec<Authenticator>>) {
-        self.made.chains.store(Arc::new(chains));
+        self.from_admin.chains.store(Arc::new(chains));
     }
 
-    /// Who is asked at a listener now, in order: those that are there of those that were chosen for it.
+    /// The listener's current chain: the authenticators selected for it that are available, in order.
     pub fn chain(&self, listener: &Listener) -> Vec<Authenticator> {
-        let chosen = self.made.chains.load();
+        let chosen = self.from_admin.chains.load();
         let chain = match chosen.get(&listener.name) {
             Some(chain) => chain.as_slice(),
             None if listener.automatic => &Authenticator::ALL,
             None => &listener.authenticators,
         };
-        let is_there = |authenticator: &Authenticator| match authenticator {
+        let is_available = |authenticator: &Authenticator| match authenticator {
             Authenticator::Certificate => {
                 listener.proxy_identity || listener.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some())
             }
             Authenticator::Jwt => self.tokens().is_some(),
             Authenticator::Http => self.http().is_some(),
-            // Users may come at any time.
+            // Always available, because users can be added at any time.
             Authenticator::Password => true,
         };
-        chain.iter().copied().filter(is_there).collect()
+        chain.iter().copied().filter(is_available).collect()
     }
 
-    /// What HTTP servers answered so far.
+    /// Counters of HTTP authentication results.
     pub fn http_counts(&self) -> &HttpCounts {
         &self.http_counts
     }
 
-    /// Fetches keys of tokens from their server, at the start and at intervals. Runs for ever.
+    /// Fetches the keys from the JWKS URL at startup and then periodically. Never returns.
     pub async fn keep_keys_fresh(self: Arc<Self>) {
         loop {
             if let Some(tokens) = self.tokens() {
                 tokens.keep_fresh().await;
             }
-            // Whether it is time, and whether a reload brought others, is looked at so often.
+            // Poll, because a reload may replace the verifier and its refresh interval.
             tokio::time::sleep(std::time::Duration::from_millis(500)).await;
         }
     }
@@ -416,7 +427,7 @@ impl AuthState {
         self.rights.load_full()
     }
 
-    /// The rules in use. Those of a tenant that the node does not have (yet) are nobody's.
+    /// The active rules, in the form that shards use. Rules of tenants that are not in `registry` are skipped.
     pub fn rules(&self, registry: &Registry) -> Rules {
         self.rights.load().rules(registry)
     }
@@ -437,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_file_refuses_the_reload_and_the_old_rules_stay() {
+    fn an_invalid_file_fails_the_reload_and_the_old_rules_stay_active() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let config = config(dir.path());
         let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("write");

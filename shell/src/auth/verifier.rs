@@ -1,11 +1,11 @@
-//! Password checks off the I/O threads: bounded in parallel and in the queue, with a cache of successes.
+//! Checks passwords off the I/O threads, with bounded concurrency, a bounded queue and a cache of successes.
 //!
-//! A check of an argon2id password takes about 50 ms of CPU and 46 MiB. So few run at a time, a bounded number
-//! waits, and the rest is told that the broker is busy rather than being let pile up. Who asks what is being checked
-//! already waits for the same answer: a fleet that shares its credentials needs one hash, also after a restart.
+//! An argon2id check takes about 50 ms of CPU and 46 MiB. Only a few run at a time, and when the queue is full, further
+//! clients are told that the broker is busy. Concurrent logins with identical credentials share one check, so a fleet
+//! with shared credentials needs only one hash, even after a restart.
 //!
-//! What is remembered is known by the stored hash too. So a change of users need not empty the cache: a changed password
-//! and a deleted user miss it by themselves.
+//! The cache key includes the stored hash. The cache therefore need not be cleared when users change: a changed
+//! password or a deleted user simply misses it.
 
 use std::{
     collections::HashMap,
@@ -22,41 +22,41 @@ use tokio::{sync::watch, time::Instant};
 use zeroize::Zeroizing;
 
 use super::{
-    hash_queue::{HashQueue, Place},
+    hash_queue::{HashQueue, QueueEntry},
     logins::{Credential, Logins},
-    successes::{Digest, Successes},
+    success_cache::{Digest, SuccessCache},
 };
 
-/// The answer to a login.
+/// The result of a password login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Login {
-    /// With the tenant of the user's file, if it has one.
+    /// The password is correct. Holds the tenant of the user's file, if it has one.
     Accepted(Option<Arc<str>>),
-    /// The password is wrong; with the same tenant.
+    /// The password is wrong. Holds the tenant of the user's file, if it has one.
     Refused(Option<Arc<str>>),
-    /// There is no such user. Finding it out took as long as a refusal.
+    /// There is no such user. The check took as long as for a wrong password.
     Unknown,
-    /// Too many checks wait already. The client should come again later.
+    /// The queue is full. The client should retry later.
     Busy,
-    /// It needs a check, and the caller permitted none.
+    /// The password was not checked, because the login rate limit was reached.
     NotPermitted,
 }
 
-/// Bounds of a [`PasswordVerifier`].
+/// Limits of a [`PasswordVerifier`].
 #[derive(Debug, Clone, Copy)]
 pub struct VerifierLimits {
-    /// Checks at the same time.
+    /// Maximum concurrent checks.
     pub parallel: NonZeroUsize,
-    /// Checks that wait.
+    /// Maximum queued checks.
     pub queue: usize,
-    /// How long a success is remembered; zero: never.
+    /// How long a success is cached; zero disables the cache.
     pub cache_ttl: Duration,
-    /// How many successes are remembered.
+    /// Maximum number of cached successes.
     pub cache_entries: usize,
 }
 
 impl VerifierLimits {
-    /// From the configuration; `auth.hash_parallel` 0 is one less than there are cores.
+    /// Takes the limits from the configuration. An `auth.hash_parallel` of 0 means the number of CPU cores minus one.
     pub fn from_config(auth: &crate::config::Auth) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let automatic = NonZeroUsize::new(cores.saturating_sub(1)).unwrap_or(NonZeroUsize::MIN);
@@ -87,22 +87,22 @@ pub struct PasswordVerifier {
 }
 
 struct Checks {
-    successes: Successes<()>,
-    /// Those that run or wait for their turn. They tell whether the password is right.
-    under_way: HashMap<Digest, watch::Sender<Option<bool>>>,
+    successes: SuccessCache<()>,
+    /// Running and queued checks. Each channel reports whether the password is correct.
+    in_progress: HashMap<Digest, watch::Sender<Option<bool>>>,
 }
 
-/// Random bytes were not to be had.
+/// The operating system's random number generator failed.
 #[derive(Debug, thiserror::Error)]
 #[error("the operating system gave no random bytes")]
 pub struct NoRandom;
 
-/// How a login gets its answer.
-enum Way {
-    Known,
-    /// By a check of its own.
-    Checked(Check),
-    /// By that of another one who said the same.
+/// Where the result of a login comes from.
+enum Lookup {
+    Cached,
+    /// The login must run this new check.
+    Started(Check),
+    /// The login waits for a check in progress with identical credentials.
     Shared(watch::Receiver<Option<bool>>),
     Busy,
 }
@@ -112,62 +112,64 @@ struct Check {
     verifier: Arc<PasswordVerifier>,
     digest: Digest,
     tenant: String,
-    place: Place,
+    queue_entry: QueueEntry,
     result: watch::Sender<Option<bool>>,
 }
 
 impl Check {
-    /// Waits for its turn and hashes. Returns `None` if `permitted` refuses. It is called only then, so that waiting
-    /// logins with correct passwords do not use up the budget for guesses.
+    /// Waits for its turn, then hashes the password. Returns `None` if `permitted` returns false. `permitted` is called
+    /// only after the wait, so that queued logins with correct passwords do not use up the rate limit.
     async fn run(
         self,
         credential: Credential,
         password: &[u8],
         permitted: impl FnOnce() -> bool,
     ) -> Option<bool> {
-        let turn = self.place.turn().await;
-        // A password that was correct before is not a guess, so guessing at a name does not lock out its owner.
+        let turn = self.queue_entry.turn().await;
+        // A password that was correct before bypasses the rate limit, so that an attack on a user name does not lock
+        // out the real user.
         let was_correct = self.verifier.checks().successes.had(&self.digest);
         if !was_correct && !permitted() {
             return None;
         }
         let password = Zeroizing::new(password.to_vec());
-        // The turn is held until this login resumes, and with it returns its permit.
+        // Hold the turn until this task resumes, so that it can return its rate limit permit before the next check
+        // starts.
         let hashed = tokio::task::spawn_blocking(move || (credential.verify(&password), turn)).await;
-        let right = matches!(hashed, Ok((true, _)));
-        if right {
+        let correct = matches!(hashed, Ok((true, _)));
+        if correct {
             self.verifier.checks().successes.put_for(&self.tenant, self.digest, (), Instant::now(), None);
         }
-        self.result.send_replace(Some(right));
-        Some(right)
+        self.result.send_replace(Some(correct));
+        Some(correct)
     }
 }
 
 impl Drop for Check {
     fn drop(&mut self) {
-        self.verifier.checks().under_way.remove(&self.digest);
+        self.verifier.checks().in_progress.remove(&self.digest);
     }
 }
 
 impl PasswordVerifier {
     pub fn new(logins: Logins, limits: VerifierLimits) -> Result<Self, NoRandom> {
-        let successes = Successes::new(limits.cache_ttl, limits.cache_entries)?;
+        let successes = SuccessCache::new(limits.cache_ttl, limits.cache_entries)?;
         Ok(Self {
             logins: ArcSwap::from_pointee(logins),
             queue: HashQueue::new(limits.parallel.get(), limits.queue),
-            checks: Mutex::new(Checks { successes, under_way: HashMap::new() }),
+            checks: Mutex::new(Checks { successes, in_progress: HashMap::new() }),
             counts: VerifierCounts::default(),
         })
     }
 
-    /// Puts other password files in place.
+    /// Replaces the users.
     pub fn replace(&self, logins: Logins) {
         self.logins.store(Arc::new(logins));
     }
 
-    /// Checks a login at a door of `tenant`, see [`Logins::find`]. Await it from any runtime; the hash itself runs on a
-    /// blocking thread. `permitted` is asked before a check that may be a guess: not where the answer is known, on its
-    /// way, or was a yes before.
+    /// Checks a login on a listener of `tenant`; see [`Logins::find`]. It can be awaited on any runtime, and hashes on
+    /// a blocking thread. `permitted` checks the rate limit. It is not called if the result is cached, an identical
+    /// check is in progress, or the password was correct before.
     pub async fn verify(
         self: &Arc<Self>,
         tenant: Option<&str>,
@@ -178,7 +180,7 @@ impl PasswordVerifier {
         self.verify_among(&self.logins(), tenant, user, password, permitted).await
     }
 
-    /// Like [`PasswordVerifier::verify`], with other users than its own.
+    /// Like [`PasswordVerifier::verify`], but looks the user up in `logins`.
     pub(crate) async fn verify_among(
         self: &Arc<Self>,
         logins: &Logins,
@@ -188,25 +190,25 @@ impl PasswordVerifier {
         permitted: impl FnOnce() -> bool,
     ) -> Login {
         let credential = logins.find(tenant, user);
-        let (right, shared) = loop {
+        let (correct, shared) = loop {
             match self.begin(tenant, &credential, user, password) {
-                Way::Known => break (true, true),
-                Way::Shared(mut result) => {
-                    if let Ok(right) = result.wait_for(Option::is_some).await {
-                        break (*right == Some(true), true);
+                Lookup::Cached => break (true, true),
+                Lookup::Shared(mut result) => {
+                    if let Ok(correct) = result.wait_for(Option::is_some).await {
+                        break (*correct == Some(true), true);
                     }
                 }
-                Way::Checked(check) => match check.run(credential.clone(), password, permitted).await {
-                    Some(right) => break (right, false),
+                Lookup::Started(check) => match check.run(credential.clone(), password, permitted).await {
+                    Some(correct) => break (correct, false),
                     None => return Login::NotPermitted,
                 },
-                Way::Busy => {
+                Lookup::Busy => {
                     self.counts.busy.fetch_add(1, Ordering::Relaxed);
                     return Login::Busy;
                 }
             }
         };
-        if !right {
+        if !correct {
             self.counts.refused.fetch_add(1, Ordering::Relaxed);
             return if credential.known { Login::Refused(credential.owner) } else { Login::Unknown };
         }
@@ -215,33 +217,34 @@ impl PasswordVerifier {
         Login::Accepted(credential.owner)
     }
 
-    /// Looks whether the answer is known or on its way, and begins a check otherwise.
+    /// Looks for a cached result or an identical check in progress, and otherwise queues a new check.
     fn begin(
         self: &Arc<Self>,
         tenant: Option<&str>,
         credential: &Credential,
         user: &str,
         password: &[u8],
-    ) -> Way {
+    ) -> Lookup {
         let hash = credential.hash.as_ref().map(|hash| hash.to_string()).unwrap_or_default();
-        // No tenant's name is empty.
+        // The empty string is not a valid tenant name, so it cannot collide with one.
         let owner = credential.owner.as_deref().unwrap_or_default();
-        // Where a name is unknown its password is checked against a hash that may be its own at another door.
+        // The key includes whether the user is known. An unknown user's decoy hash may be that same user's real hash on
+        // another listener, and a success cached there must not apply here.
         let known = [u8::from(credential.known)];
         let mut checks = self.checks();
         let parts = [&known[..], owner.as_bytes(), hash.as_bytes(), user.as_bytes(), password];
         let digest = checks.successes.digest(parts);
         if checks.successes.get(&digest, Instant::now()).is_some() {
-            return Way::Known;
+            return Lookup::Cached;
         }
-        if let Some(answer) = checks.under_way.get(&digest) {
-            return Way::Shared(answer.subscribe());
+        if let Some(answer) = checks.in_progress.get(&digest) {
+            return Lookup::Shared(answer.subscribe());
         }
         let tenant = tenant.unwrap_or(owner).to_owned();
-        let Some(place) = self.queue.join(&tenant) else { return Way::Busy };
+        let Some(queue_entry) = self.queue.join(&tenant) else { return Lookup::Busy };
         let result = watch::Sender::new(None);
-        checks.under_way.insert(digest, result.clone());
-        Way::Checked(Check { verifier: Arc::clone(self), digest, tenant, place, result })
+        checks.in_progress.insert(digest, result.clone());
+        Lookup::Started(Check { verifier: Arc::clone(self), digest, tenant, queue_entry, result })
     }
 
     /// The current users.
@@ -250,7 +253,7 @@ impl PasswordVerifier {
     }
 
     fn checks(&self) -> MutexGuard<'_, Checks> {
-        // Every state of it is a valid one.
+        // The state stays consistent even if a holder of the lock panicked.
         self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -282,8 +285,8 @@ mod tests {
         v.counts.cache_hits.load(Ordering::Relaxed)
     }
 
-    fn under_way(v: &PasswordVerifier) -> usize {
-        v.checks().under_way.len()
+    fn in_progress(v: &PasswordVerifier) -> usize {
+        v.checks().in_progress.len()
     }
 
     async fn login(v: &Arc<PasswordVerifier>, user: &str, password: &[u8]) -> Login {
@@ -291,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_success_is_remembered_and_a_failure_is_not() {
+    async fn a_success_is_cached_and_a_failure_is_not() {
         let v = verifier(1, 8, 10);
         assert_eq!(login(&v, "ann", b"wrong").await, Login::Refused(None));
         assert_eq!(login(&v, "ann", b"wrong").await, Login::Refused(None));
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_remembered_expires() {
+    async fn a_cached_success_expires() {
         let v = verifier(1, 8, 10);
         assert_eq!(login(&v, "ann", b"secret").await, Login::Accepted(None));
         tokio::time::advance(Duration::from_secs(299)).await;
@@ -311,11 +314,11 @@ mod tests {
         assert_eq!(hits(&v), 1);
         tokio::time::advance(Duration::from_secs(2)).await;
         assert_eq!(login(&v, "ann", b"secret").await, Login::Accepted(None));
-        assert_eq!(hits(&v), 1, "the use did not prolong it");
+        assert_eq!(hits(&v), 1, "a cache hit does not extend the entry");
     }
 
     #[tokio::test]
-    async fn a_change_of_users_costs_others_nothing_and_a_changed_password_holds_at_once() {
+    async fn changing_other_users_keeps_the_cache_and_a_new_password_applies_immediately() {
         let v = verifier(1, 8, 10);
         assert_eq!(login(&v, "ann", b"secret").await, Login::Accepted(None));
         let same = v.logins.load_full();
@@ -331,20 +334,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_is_unknown_at_a_door_stays_so_when_it_was_let_in_at_another() {
+    async fn a_success_cached_on_one_listener_does_not_apply_where_the_user_is_unknown() {
         let v = verifier(1, 8, 10);
-        // The name stands in two files, and the decoy of the common door is the node's hash of it.
+        // The name appears in two files, so a listener without a tenant checks it against the decoy: the node's hash
+        // for this user.
         let weak = StoredHash::Sha512 { salt: vec![1], hash: vec![2; 64] };
         let acme = PasswordFile::of([("ann".to_owned(), weak)]);
         v.replace(v.logins.load().with(&BTreeMap::from([(Arc::from("acme"), Arc::new(acme))])));
-        let verify = async |door| v.verify(door, "ann", b"secret", || true).await;
+        let verify = async |listener_tenant| v.verify(listener_tenant, "ann", b"secret", || true).await;
         assert_eq!(verify(Some("initech")).await, Login::Accepted(None));
         assert_eq!(verify(None).await, Login::Unknown);
         assert_eq!(verify(Some("acme")).await, Login::Refused(Some(Arc::from("acme"))));
     }
 
     #[tokio::test]
-    async fn beyond_the_queue_the_answer_is_busy_and_waiters_get_their_turn() {
+    async fn a_full_queue_returns_busy_and_queued_checks_still_complete() {
         let v = verifier(1, 1, 0);
         let held = v.queue.block().await;
         let begin = |password: &'static [u8]| {
@@ -352,7 +356,7 @@ mod tests {
             tokio::spawn(async move { login(&v, "ann", password).await })
         };
         let waiters = [begin(b"secret"), begin(b"wrong")];
-        while under_way(&v) < 2 {
+        while in_progress(&v) < 2 {
             tokio::task::yield_now().await;
         }
         assert_eq!(login(&v, "ann", b"third").await, Login::Busy);
@@ -361,16 +365,16 @@ mod tests {
         for (waiter, answer) in waiters.into_iter().zip(answers) {
             assert_eq!(waiter.await.expect("no panic"), answer);
         }
-        assert_eq!(under_way(&v), 0);
+        assert_eq!(in_progress(&v), 0);
     }
 
     #[tokio::test]
-    async fn a_check_that_nobody_waits_for_any_more_frees_its_place() {
+    async fn a_cancelled_check_leaves_the_queue() {
         let v = verifier(1, 1, 0);
         let held = v.queue.block().await;
-        let gone = tokio::time::timeout(Duration::from_millis(1), login(&v, "ann", b"secret")).await;
-        assert!(gone.is_err());
-        while under_way(&v) > 0 {
+        let cancelled = tokio::time::timeout(Duration::from_millis(1), login(&v, "ann", b"secret")).await;
+        assert!(cancelled.is_err());
+        while in_progress(&v) > 0 {
             tokio::task::yield_now().await;
         }
         drop(held);
@@ -378,7 +382,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_who_say_the_same_at_a_time_share_one_check_and_one_permit() {
+    async fn concurrent_identical_logins_share_one_check_and_one_permit() {
         for (password, answer) in [(&b"secret"[..], Login::Accepted(None)), (b"wrong", Login::Refused(None))]
         {
             let v = verifier(1, 0, 0);
@@ -391,7 +395,7 @@ mod tests {
                     tokio::spawn(async move { v.verify(None, "ann", password, permit).await })
                 })
                 .collect();
-            while v.checks().under_way.values().map(watch::Sender::receiver_count).sum::<usize>() < 399 {
+            while v.checks().in_progress.values().map(watch::Sender::receiver_count).sum::<usize>() < 399 {
                 tokio::task::yield_now().await;
             }
             drop(held);
@@ -403,7 +407,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_right_before_needs_no_permit() {
+    async fn a_previously_correct_password_bypasses_the_rate_limit() {
         let v = verifier(1, 8, 10);
         let verify = async |password: &'static [u8]| v.verify(None, "ann", password, || false).await;
         assert_eq!(verify(b"secret").await, Login::NotPermitted);

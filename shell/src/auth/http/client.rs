@@ -1,5 +1,6 @@
-//! Requests to HTTP servers that take part in authentication: bounded in time and size, over TLS with the system's or
-//! with given authorities. Redirects are not followed: whoever answers is who was asked.
+//! The HTTP client for authentication servers and JWKS endpoints. It limits response time and size, and verifies TLS
+//! against the system's CAs or a CA file. It does not follow redirects, so a response always comes from the configured
+//! server.
 
 use crate::user_file::pki::Pem;
 use std::{path::Path, sync::Arc, time::Duration};
@@ -15,18 +16,18 @@ use hyper_util::{
 };
 use rustls::{ClientConfig, RootCertStore};
 
-/// An unused connection is kept for so long.
-const IDLE: Duration = Duration::from_secs(60);
+/// How long an idle pooled connection stays open.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The `User-Agent` of requests that do not set their own. Some firewalls reject requests without one.
-const PRODUCT: &str = concat!("mast/", env!("CARGO_PKG_VERSION"));
+const DEFAULT_USER_AGENT: &str = concat!("mast/", env!("CARGO_PKG_VERSION"));
 
-/// Why no client can be made. Names the file.
+/// Why the client cannot be created. The message names the file at fault.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct HttpSetupError(String);
 
-/// Why there is no answer; for the log.
+/// Why a request failed; for the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HttpError {
     #[error("timed out")]
@@ -47,21 +48,22 @@ pub struct HttpClient {
     /// Opens a connection for each request.
     fresh: Connections,
     timeout: Duration,
-    max_answer: usize,
+    max_response_bytes: usize,
 }
 
 impl HttpClient {
-    /// `ca_file` in place of the system's authorities; an answer may take `timeout` and have `max_answer` bytes.
+    /// `ca_file` replaces the system's CAs. A response must arrive within `timeout` and have at most `max_response_bytes`
+    /// bytes.
     pub fn new(
         url: &str,
         ca_file: Option<&Path>,
         timeout: Duration,
-        max_answer: usize,
+        max_response_bytes: usize,
     ) -> Result<Self, HttpSetupError> {
         let roots = match (url.starts_with("https:"), ca_file) {
             (false, _) => RootCertStore::empty(),
-            (true, Some(path)) => authorities(path)?,
-            (true, None) => system_authorities()?,
+            (true, Some(path)) => read_ca_file(path)?,
+            (true, None) => system_roots()?,
         };
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = ClientConfig::builder_with_provider(provider)
@@ -79,11 +81,11 @@ impl HttpClient {
             .enable_http1()
             .wrap_connector(tcp);
         let pooled = Client::builder(TokioExecutor::new())
-            .pool_idle_timeout(IDLE)
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .pool_timer(TokioTimer::new())
             .build(connector.clone());
         let fresh = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector);
-        Ok(Self { pooled: Some(pooled), fresh, timeout, max_answer })
+        Ok(Self { pooled: Some(pooled), fresh, timeout, max_response_bytes })
     }
 
     /// For requests that must not be applied twice: never reuses a connection, and repeats only GET and HEAD requests.
@@ -96,24 +98,24 @@ impl HttpClient {
         &self,
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, HttpError> {
-        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(PRODUCT));
+        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(DEFAULT_USER_AGENT));
         let repeatable = self.pooled.is_some() || request.method().is_safe();
         let response = match self.pooled.as_ref().unwrap_or(&self.fresh).request(request.clone()).await {
             Err(error) if repeatable && is_connection_lost(&error) => self.fresh.request(request).await,
             response => response,
         };
-        response.map_err(|error| HttpError::Failed(chain(&error)))
+        response.map_err(|error| HttpError::Failed(describe_with_causes(&error)))
     }
 
-    /// Sends a request and reads the whole answer.
+    /// Sends a request and reads the whole response.
     pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes), HttpError> {
-        let asked = async {
-            let answer = self.request(request).await?;
-            let status = answer.status();
-            let body = Limited::new(answer.into_body(), self.max_answer).collect().await;
+        let exchange = async {
+            let response = self.request(request).await?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), self.max_response_bytes).collect().await;
             Ok((status, body.map_err(|_| HttpError::Body)?.to_bytes()))
         };
-        tokio::time::timeout(self.timeout, asked).await.unwrap_or(Err(HttpError::Late))
+        tokio::time::timeout(self.timeout, exchange).await.unwrap_or(Err(HttpError::Late))
     }
 }
 
@@ -122,8 +124,8 @@ fn is_connection_lost(error: &legacy::Error) -> bool {
     !error.is_connect() && cause.is_some_and(|cause| !cause.is_parse() && !cause.is_user())
 }
 
-/// An error with what is behind it: the first layer alone says little.
-fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error with all its causes, because the outermost error alone is rarely informative.
+fn describe_with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -134,7 +136,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-fn authorities(path: &Path) -> Result<RootCertStore, HttpSetupError> {
+fn read_ca_file(path: &Path) -> Result<RootCertStore, HttpSetupError> {
     let bad = |e: &dyn std::fmt::Display| HttpSetupError(format!("{}: {e}", path.display()));
     let mut roots = RootCertStore::empty();
     for certificate in Pem::read(path).and_then(Pem::certificates).map_err(|e| bad(&e))? {
@@ -143,9 +145,9 @@ fn authorities(path: &Path) -> Result<RootCertStore, HttpSetupError> {
     Ok(roots)
 }
 
-fn system_authorities() -> Result<RootCertStore, HttpSetupError> {
+fn system_roots() -> Result<RootCertStore, HttpSetupError> {
     let mut roots = RootCertStore::empty();
-    // Stores of systems hold certificates that nobody can use; what is good counts.
+    // System certificate stores often contain unparsable certificates; skip those.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
         let text = "the system has no certificate authorities (package ca-certificates); specify a CA file";

@@ -1,5 +1,5 @@
-//! Authentication by an HTTP server. Only a good answer that says yes lets a client in, and only that is remembered;
-//! whatever goes wrong, from a refused connection to a malformed answer, refuses it.
+//! Authenticates clients against an HTTP server. Only a valid response that allows the client accepts it, and only such
+//! responses are cached. Any failure, from a refused connection to a malformed response, refuses the client.
 
 pub mod client;
 pub(crate) mod template;
@@ -22,19 +22,19 @@ use tokio::{sync::Semaphore, time::Instant};
 
 use self::{
     client::{HttpClient, HttpSetupError},
-    wire::{Asked, Verdict},
+    wire::{AuthRequest, Verdict},
 };
 use super::{
-    gate::User,
-    successes::{Digest, Successes},
+    chain::User,
+    success_cache::{Digest, SuccessCache},
     verifier::NoRandom,
 };
 use crate::config::{HttpAuth, HttpWire};
 
-/// Longest answer, bytes.
-const MAX_ANSWER: usize = 64 << 10;
+/// Maximum size of a response body.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-/// Why the server cannot be asked.
+/// Why the HTTP authenticator cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpAuthError {
     #[error("http_auth: {0}")]
@@ -47,16 +47,16 @@ pub enum HttpAuthError {
     Random(#[from] NoRandom),
 }
 
-/// The answer about a client.
+/// The result of HTTP authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HttpLogin {
     Accepted(User),
     Refused,
-    /// Somebody else may know it.
+    /// The server does not know the client; the next authenticator may.
     Unknown,
-    /// The server did not answer, or not as it should; why, for the log.
+    /// The server did not respond, or its response was invalid. Holds the reason, for the log.
     Unavailable(String),
-    /// The caller did not permit that it is asked.
+    /// No request was sent, because the login rate limit was reached.
     NotPermitted,
 }
 
@@ -67,23 +67,23 @@ pub struct HttpCounts {
     pub refused: AtomicU64,
     pub unknown: AtomicU64,
     pub unavailable: AtomicU64,
-    /// Of the accepted, those that were remembered.
+    /// The accepted logins that were served from the cache.
     pub remembered: AtomicU64,
 }
 
-/// Asks one server.
+/// Authenticates clients against one server, and caches successes.
 pub struct HttpAuthenticator {
     client: HttpClient,
     template: template::Template,
     wire: HttpWire,
     headers: Vec<(HeaderName, HeaderValue)>,
     timeout: Duration,
-    places: Semaphore,
-    known: Mutex<Successes<User>>,
+    request_slots: Semaphore,
+    cache: Mutex<SuccessCache<User>>,
     pub counts: Arc<HttpCounts>,
 }
 
-/// A header as it stands in the configuration.
+/// Parses a header of the form `name: value`.
 pub fn header(text: &str) -> Option<(HeaderName, HeaderValue)> {
     let (name, value) = text.split_once(':')?;
     let mut value: HeaderValue = value.trim().parse().ok()?;
@@ -92,7 +92,7 @@ pub fn header(text: &str) -> Option<(HeaderName, HeaderValue)> {
 }
 
 impl HttpAuthenticator {
-    /// With the section of the configuration; `None` if it names no server. Reads the files that it names.
+    /// Builds the authenticator and reads the files named in `settings`. Returns `None` if no URL is configured.
     pub fn new(settings: &HttpAuth) -> Result<Option<Self>, HttpAuthError> {
         let Some(url) = &settings.url else { return Ok(None) };
         template::sample(url).and_then(|url| url.parse::<Uri>().ok()).ok_or(HttpAuthError::Url)?;
@@ -106,13 +106,13 @@ impl HttpAuthenticator {
             }
         }
         Ok(Some(Self {
-            client: HttpClient::new(url, settings.ca_file.as_deref(), settings.timeout, MAX_ANSWER)?,
+            client: HttpClient::new(url, settings.ca_file.as_deref(), settings.timeout, MAX_RESPONSE_BYTES)?,
             template: template::Template::new(url, settings),
             wire: settings.wire,
             headers,
             timeout: settings.timeout,
-            places: Semaphore::new(settings.max_requests),
-            known: Mutex::new(Successes::new(settings.cache_ttl, settings.cache_entries)?),
+            request_slots: Semaphore::new(settings.max_requests),
+            cache: Mutex::new(SuccessCache::new(settings.cache_ttl, settings.cache_entries)?),
             counts: Arc::default(),
         }))
     }
@@ -123,32 +123,32 @@ impl HttpAuthenticator {
     }
 
     /// Waits for a request slot for as long as the server keeps responding to others.
-    async fn place(&self) -> Option<tokio::sync::SemaphorePermit<'_>> {
+    async fn acquire_slot(&self) -> Option<tokio::sync::SemaphorePermit<'_>> {
         let HttpCounts { accepted, refused, unknown, remembered, .. } = &*self.counts;
         let responses = || {
             let all: u64 =
                 [accepted, refused, unknown].iter().map(|count| count.load(Ordering::Relaxed)).sum();
             all.saturating_sub(remembered.load(Ordering::Relaxed))
         };
-        let mut acquire = std::pin::pin!(self.places.acquire());
+        let mut acquire = std::pin::pin!(self.request_slots.acquire());
         loop {
             let before = responses();
             match tokio::time::timeout(self.timeout, &mut acquire).await {
-                Ok(place) => return place.ok(),
+                Ok(slot) => return slot.ok(),
                 Err(_) if responses() == before => return None,
                 Err(_) => {}
             }
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Successes<User>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, SuccessCache<User>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the very same was answered with yes lately.
-    pub fn remembers(&self, asked: &Asked<'_>, now: Wall) -> Option<User> {
-        let known = self.known();
-        let user = known.get(&digest(&known, asked), Instant::now())?;
+    /// Returns the cached user if an identical request was recently accepted and its credential has not expired.
+    pub fn remembers(&self, client: &AuthRequest<'_>, now: Wall) -> Option<User> {
+        let cache = self.cache();
+        let user = cache.get(&digest(&cache, client), Instant::now())?;
         if user.expires.is_some_and(|at| at <= now) {
             return None;
         }
@@ -157,31 +157,37 @@ impl HttpAuthenticator {
         Some(user)
     }
 
-    /// Asks the server. `permitted` is asked when the turn comes, unless this very client was let in before.
-    pub async fn ask(&self, asked: &Asked<'_>, now: Wall, permitted: impl FnOnce() -> bool) -> HttpLogin {
-        let place = self.place().await;
+    /// Sends the request to the server. `permitted` checks the rate limit once a request slot is free; it is skipped if
+    /// an identical request was accepted before.
+    pub async fn ask(
+        &self,
+        client: &AuthRequest<'_>,
+        now: Wall,
+        permitted: impl FnOnce() -> bool,
+    ) -> HttpLogin {
+        let slot = self.acquire_slot().await;
         let verdict = async {
-            // Only a closed semaphore fails, and nothing closes it.
-            let _place = place.ok_or("timed out")?;
-            let had = {
-                let known = self.known();
-                known.had(&digest(&known, asked))
+            // There is no slot if the server stopped responding while this login waited.
+            let _slot = slot.ok_or("timed out")?;
+            let accepted_before = {
+                let cache = self.cache();
+                cache.had(&digest(&cache, client))
             };
-            // Who was let in before does not guess.
-            if had || permitted() { self.verdict(asked, now).await.map(Some) } else { Ok(None) }
+            // Credentials that were accepted before are not a guess, so they bypass the rate limit.
+            if accepted_before || permitted() { self.verdict(client, now).await.map(Some) } else { Ok(None) }
         };
         let login = match tokio::time::timeout(self.timeout, verdict).await {
             Ok(Ok(None)) => HttpLogin::NotPermitted,
             Ok(Ok(Some(Verdict::Allow(user)))) => {
-                let left = user.expires.map(|at| Duration::from_millis(at.millis_since(now)));
-                let mut known = self.known();
-                let digest = digest(&known, asked);
-                known.put_for(
-                    user.tenant.as_deref().unwrap_or(asked.listener),
+                let remaining = user.expires.map(|at| Duration::from_millis(at.millis_since(now)));
+                let mut cache = self.cache();
+                let digest = digest(&cache, client);
+                cache.put_for(
+                    user.tenant.as_deref().unwrap_or(client.listener),
                     digest,
                     User::clone(&user),
                     Instant::now(),
-                    left,
+                    remaining,
                 );
                 HttpLogin::Accepted(*user)
             }
@@ -201,32 +207,33 @@ impl HttpAuthenticator {
         login
     }
 
-    async fn verdict(&self, asked: &Asked<'_>, now: Wall) -> Result<Verdict, String> {
-        let request = self.template.request(asked, &self.headers, || wire::request(self.wire, asked));
+    async fn verdict(&self, client: &AuthRequest<'_>, now: Wall) -> Result<Verdict, String> {
+        let request = self.template.request(client, &self.headers, || wire::request(self.wire, client));
         let Some(request) = request else { return Ok(Verdict::Deny) };
         let (status, body) = self.client.send(request).await.map_err(|e| e.to_string())?;
-        wire::answer(self.wire, status, &body, asked.user, now)
+        wire::answer(self.wire, status, &body, client.user, now)
     }
 }
 
-/// Over everything that is sent.
-fn digest(known: &Successes<User>, asked: &Asked<'_>) -> Digest {
-    let Asked { client_id, user, password, address, version, clean_start, listener, certificate_cn } = *asked;
+/// The cache key, which covers every field of the request.
+fn digest(cache: &SuccessCache<User>, client: &AuthRequest<'_>) -> Digest {
+    let AuthRequest { client_id, user, password, address, version, clean_start, listener, certificate_cn } =
+        *client;
     let version = match version {
         Version::V31 => 3u8,
         Version::V311 => 4,
         Version::V5 => 5,
     };
-    let there = |present: bool| u8::from(present);
+    let flag = |present: bool| u8::from(present);
     let flags = [
         version,
         u8::from(clean_start),
-        there(user.is_some()),
-        there(password.is_some()),
-        there(certificate_cn.is_some()),
+        flag(user.is_some()),
+        flag(password.is_some()),
+        flag(certificate_cn.is_some()),
     ];
     let address = address.map(|a| a.to_string()).unwrap_or_default();
-    known.digest([
+    cache.digest([
         &flags[..],
         client_id.as_bytes(),
         user.unwrap_or_default().as_bytes(),

@@ -1,7 +1,7 @@
-//! Authentication requests in a shape that the operator defines. Client text is always encoded for its place, so it
-//! cannot add a path segment, parameter, header or field.
+//! Builds authentication requests from the operator's templates. Client-supplied text is always encoded for its
+//! position, so it cannot add a path segment, parameter, header or field.
 
-use super::wire::Asked;
+use super::wire::AuthRequest;
 use crate::config::{
     HttpAuth,
     http_auth::{BodyFormat, HttpMethod},
@@ -17,15 +17,15 @@ use std::borrow::Cow;
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// The value of a placeholder. `None` if it is unknown, or if the password is not text.
-fn value<'a>(name: &str, asked: &Asked<'a>) -> Option<Cow<'a, str>> {
+fn value<'a>(name: &str, client: &AuthRequest<'a>) -> Option<Cow<'a, str>> {
     Some(match name {
-        "clientid" | "client_id" | "clientId" => asked.client_id.into(),
-        "username" => asked.user.unwrap_or_default().into(),
-        "password" => std::str::from_utf8(asked.password.unwrap_or_default()).ok()?.into(),
-        "peerhost" => asked.address.map(|address| address.to_string()).unwrap_or_default().into(),
-        "listener" => asked.listener.into(),
-        "cert_common_name" | "commonName" => asked.certificate_cn.unwrap_or_default().into(),
-        "proto_ver" => (asked.version as u8).to_string().into(),
+        "clientid" | "client_id" | "clientId" => client.client_id.into(),
+        "username" => client.user.unwrap_or_default().into(),
+        "password" => std::str::from_utf8(client.password.unwrap_or_default()).ok()?.into(),
+        "peerhost" => client.address.map(|address| address.to_string()).unwrap_or_default().into(),
+        "listener" => client.listener.into(),
+        "cert_common_name" | "commonName" => client.certificate_cn.unwrap_or_default().into(),
+        "proto_ver" => (client.version as u8).to_string().into(),
         _ => return None,
     })
 }
@@ -45,9 +45,9 @@ fn escape(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
-/// `template` with a sample for each placeholder. `None` if one is unknown or not closed.
+/// Fills each placeholder with a sample value, for validation. `None` if a placeholder is unknown or not closed.
 pub(crate) fn sample(template: &str) -> Option<String> {
-    let asked = Asked {
+    let client = AuthRequest {
         client_id: "",
         user: None,
         password: None,
@@ -57,7 +57,7 @@ pub(crate) fn sample(template: &str) -> Option<String> {
         listener: "",
         certificate_cn: None,
     };
-    expand(template, |name| value(name, &asked).map(|_| "x".to_owned()))
+    expand(template, |name| value(name, &client).map(|_| "x".to_owned()))
 }
 
 pub(super) struct Template {
@@ -82,15 +82,15 @@ impl Template {
     /// sent.
     pub fn request(
         &self,
-        asked: &Asked<'_>,
+        client: &AuthRequest<'_>,
         headers: &[(HeaderName, HeaderValue)],
         standard: impl FnOnce() -> Option<Vec<u8>>,
     ) -> Option<Request<Full<Bytes>>> {
-        let plain = |template: &str| expand(template, |name| value(name, asked).map(Cow::into_owned));
-        // A server would resolve these in a path, however they are encoded.
+        let plain = |template: &str| expand(template, |name| value(name, client).map(Cow::into_owned));
+        // A server would resolve `.` and `..` as path segments, however they are encoded.
         let is_relative = |text: &Cow<'_, str>| matches!(&**text, "." | "..");
         let mut url =
-            expand(&self.url, |name| Some(escape(&value(name, asked).filter(|text| !is_relative(text))?)))?;
+            expand(&self.url, |name| Some(escape(&value(name, client).filter(|text| !is_relative(text))?)))?;
         let fields: Vec<(&String, String)> = self
             .fields
             .iter()
@@ -128,7 +128,7 @@ impl Template {
         request.headers_mut().extend(content_type.map(|name| (CONTENT_TYPE, HeaderValue::from_static(name))));
         for (name, template) in headers {
             let value = match template.to_str() {
-                // This refuses line breaks.
+                // `HeaderValue` rejects line breaks, which prevents header injection.
                 Ok(text) if text.contains("${") && sample(text).is_some() => {
                     HeaderValue::try_from(plain(text)?).ok()?
                 }

@@ -1,4 +1,4 @@
-//! What is sent to an authentication server and what its answer means, in mast's own form and in that of EMQX 5.
+//! Encodes authentication requests and parses responses, in mast's format, EMQX 5's, or by status code alone.
 
 use crate::auth::credential_acl;
 use mast_core::identity::ClientType;
@@ -9,20 +9,20 @@ use hyper::StatusCode;
 use mast_core::{codec::Version, conn::handshake::Claims, tenant::registry::check_name, time::Wall};
 use serde_json::{Map, Value, json};
 
-use crate::{auth::gate::User, config::HttpWire};
+use crate::{auth::chain::User, config::HttpWire};
 
-/// Longest name of a user or client id pattern, bytes.
-const MAX_NAME: usize = 256;
-/// Attributes of one client.
+/// Maximum length of a user name, group name or client id pattern.
+const MAX_NAME_BYTES: usize = 256;
+/// Maximum number of attributes per client.
 const MAX_ATTRIBUTES: usize = 64;
-/// Groups of one client.
+/// Maximum number of groups per client.
 const MAX_GROUPS: usize = 256;
-/// Longest name or value of an attribute, bytes.
-const MAX_ATTRIBUTE: usize = 1024;
+/// Maximum length of an attribute's name or value.
+const MAX_ATTRIBUTE_BYTES: usize = 1024;
 
-/// What is asked about a client.
+/// The client details that are sent to the authentication server.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
+pub struct AuthRequest<'a> {
     pub client_id: &'a str,
     pub user: Option<&'a str>,
     pub password: Option<&'a [u8]>,
@@ -31,46 +31,49 @@ pub struct Asked<'a> {
     pub clean_start: bool,
     /// Name of the listener.
     pub listener: &'a str,
-    /// Common name of its verified certificate.
+    /// Common name of the verified client certificate.
     pub certificate_cn: Option<&'a str>,
 }
 
-/// What a server says.
+// Released path.
+pub use AuthRequest as Asked;
+
+/// The server's decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Allow(Box<User>),
     Deny,
-    /// It does not know the client: the next of the chain is asked.
+    /// The server does not know the client, so the next authenticator is tried.
     Ignore,
 }
 
-/// The request's body, or `None` where the wire has no form for a password that is no text.
-pub fn request(wire: HttpWire, asked: &Asked<'_>) -> Option<Vec<u8>> {
-    let text = asked.password.map(std::str::from_utf8);
-    let address = asked.address.map(|a| a.to_string());
+/// Encodes the request body. Returns `None` if the password is not UTF-8 and the format cannot represent it.
+pub fn request(wire: HttpWire, client: &AuthRequest<'_>) -> Option<Vec<u8>> {
+    let text = client.password.map(std::str::from_utf8);
+    let address = client.address.map(|a| a.to_string());
     let mut body = match wire {
         HttpWire::Mast | HttpWire::Status => json!({
-            "client_id": asked.client_id,
-            "username": asked.user,
+            "client_id": client.client_id,
+            "username": client.user,
             "password": text.and_then(Result::ok),
             "remote_addr": address,
-            "protocol_version": version(asked.version),
-            "clean_start": asked.clean_start,
-            "listener": asked.listener,
-            "certificate_cn": asked.certificate_cn,
+            "protocol_version": version(client.version),
+            "clean_start": client.clean_start,
+            "listener": client.listener,
+            "certificate_cn": client.certificate_cn,
         }),
         HttpWire::Emqx => json!({
-            "clientid": asked.client_id,
-            "username": asked.user,
+            "clientid": client.client_id,
+            "username": client.user,
             "password": text.and_then(Result::ok),
             "peerhost": address,
-            "proto_ver": asked.version as u8,
-            "clean_start": asked.clean_start,
-            "listener": asked.listener,
-            "cert_common_name": asked.certificate_cn,
+            "proto_ver": client.version as u8,
+            "clean_start": client.clean_start,
+            "listener": client.listener,
+            "cert_common_name": client.certificate_cn,
         }),
     };
-    if let (Some(Err(_)), Some(password)) = (text, asked.password) {
+    if let (Some(Err(_)), Some(password)) = (text, client.password) {
         match wire {
             HttpWire::Mast | HttpWire::Status => {
                 body["password_base64"] = Value::String(STANDARD.encode(password))
@@ -89,8 +92,8 @@ fn version(version: Version) -> &'static str {
     }
 }
 
-/// Reads an answer; the error is what is wrong with it. `name` is the user name of CONNECT, which counts where the
-/// answer names none.
+/// Parses a response; the error describes why it is invalid. `name` is the user name from CONNECT, which is used if the
+/// response has none.
 pub fn answer(
     wire: HttpWire,
     status: StatusCode,
@@ -106,7 +109,7 @@ pub fn answer(
     if !status.is_success() {
         return Err(format!("status {}", status.as_u16()));
     }
-    // EMQX takes an empty 204 as yes.
+    // EMQX treats an empty 204 response as "allow".
     let body = match wire {
         HttpWire::Status if name.is_none() => return Ok(Verdict::Ignore),
         HttpWire::Status => json!({ "result": "allow" }),
@@ -135,7 +138,7 @@ fn mast_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
     };
     let user = text("user")?.or(name);
     let claims = Claims {
-        superuser: truth(body, "superuser")?,
+        superuser: bool_field(body, "superuser")?,
         attributes: attributes(body.get("attributes"))?,
         groups: groups(body.get("groups"))?,
         source: None,
@@ -143,15 +146,21 @@ fn mast_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
     let claims = claims
         .with_client_type(client_type(body.get(ClientType::ATTRIBUTE)))
         .with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
-    finish(user, text("tenant")?, text("client_id")?, expiry(body.get("expires_at"), now)?, claims)
+    validate_and_allow(
+        user,
+        text("tenant")?,
+        text("client_id")?,
+        expiry(body.get("expires_at"), now)?,
+        claims,
+    )
 }
 
 fn emqx_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result<Verdict, String> {
     let mut attributes = attributes(body.get("client_attrs"))?;
-    // The tenant is one of them, and decides; rules ask for it as %t.
+    // The `tenant` attribute selects the tenant. It is removed from the attributes, because rules refer to it as `%t`.
     let tenant = attributes.as_mut().and_then(|all| std::sync::Arc::make_mut(all).remove("tenant"));
     let claims = Claims {
-        superuser: truth(body, "is_superuser")?,
+        superuser: bool_field(body, "is_superuser")?,
         attributes: attributes.filter(|all| !all.is_empty()),
         groups: None,
         source: None,
@@ -159,7 +168,7 @@ fn emqx_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result
     let claims = claims
         .with_client_type(client_type(body.get(ClientType::ATTRIBUTE)))
         .with_rules(&credential_acl::parse(body.get("acl")).map_err(|e| e.to_string())?);
-    finish(name, tenant.as_deref(), None, expiry(body.get("expire_at"), now)?, claims)
+    validate_and_allow(name, tenant.as_deref(), None, expiry(body.get("expire_at"), now)?, claims)
 }
 
 /// The type in a `client_type` field. Other values are ignored: identity providers use that name for their own purposes.
@@ -167,7 +176,7 @@ pub(crate) fn client_type(value: Option<&Value>) -> Option<ClientType> {
     ClientType::parse(value?.as_str()?)
 }
 
-fn finish(
+fn validate_and_allow(
     user: Option<&str>,
     tenant: Option<&str>,
     client_id: Option<&str>,
@@ -175,7 +184,7 @@ fn finish(
     claims: Claims,
 ) -> Result<Verdict, String> {
     let plain =
-        |text: &str| !text.is_empty() && text.len() <= MAX_NAME && !text.chars().any(char::is_control);
+        |text: &str| !text.is_empty() && text.len() <= MAX_NAME_BYTES && !text.chars().any(char::is_control);
     let name = user.ok_or("neither the response nor the client specifies a user")?;
     if !plain(name) {
         return Err("its user is malformed".to_owned());
@@ -195,7 +204,7 @@ fn finish(
     })))
 }
 
-fn truth(body: &Map<String, Value>, key: &str) -> Result<bool, String> {
+fn bool_field(body: &Map<String, Value>, key: &str) -> Result<bool, String> {
     match body.get(key) {
         None | Some(Value::Null) => Ok(false),
         Some(Value::Bool(yes)) => Ok(*yes),
@@ -203,7 +212,7 @@ fn truth(body: &Map<String, Value>, key: &str) -> Result<bool, String> {
     }
 }
 
-/// Seconds since 1970. A proof that has ended already is no proof.
+/// Parses an expiry time in Unix seconds. A time in the past is an error.
 fn expiry(value: Option<&Value>, now: Wall) -> Result<Option<Wall>, String> {
     let at = match value {
         None | Some(Value::Null) => return Ok(None),
@@ -217,7 +226,7 @@ fn expiry(value: Option<&Value>, now: Wall) -> Result<Option<Wall>, String> {
     Ok(Some(Wall(at)))
 }
 
-/// Attributes from an object of texts, numbers and truth values.
+/// Parses attributes from a JSON object of strings, numbers and booleans.
 pub fn attributes(
     value: Option<&Value>,
 ) -> Result<Option<std::sync::Arc<mast_core::conn::handshake::Attributes>>, String> {
@@ -239,7 +248,7 @@ pub fn attributes(
                 return Err("an attribute is not a string, number or boolean".to_owned());
             }
         };
-        if name.len().max(text.len()) > MAX_ATTRIBUTE
+        if name.len().max(text.len()) > MAX_ATTRIBUTE_BYTES
             || name.contains('\0')
             || text.chars().any(char::is_control)
         {
@@ -250,7 +259,7 @@ pub fn attributes(
     Ok((!attributes.is_empty()).then(|| attributes.into()))
 }
 
-/// Groups from a list of texts.
+/// Parses groups from a JSON array of strings.
 pub fn groups(value: Option<&Value>) -> Result<Option<std::sync::Arc<[Box<str>]>>, String> {
     let list = match value {
         None | Some(Value::Null) => return Ok(None),
@@ -258,7 +267,7 @@ pub fn groups(value: Option<&Value>) -> Result<Option<std::sync::Arc<[Box<str>]>
         Some(_) => return Err("its groups are not a list, or there are too many".to_owned()),
     };
     let group = |value: &Value| match value {
-        Value::String(text) if !text.is_empty() && text.len() <= MAX_NAME => Some(text.as_str().into()),
+        Value::String(text) if !text.is_empty() && text.len() <= MAX_NAME_BYTES => Some(text.as_str().into()),
         _ => None,
     };
     let groups: Option<Vec<Box<str>>> = list.iter().map(group).collect();
@@ -272,8 +281,8 @@ mod tests {
 
     const NOW: Wall = Wall(1_000_000);
 
-    fn asked() -> Asked<'static> {
-        Asked {
+    fn client() -> AuthRequest<'static> {
+        AuthRequest {
             client_id: "c1",
             user: Some("u"),
             password: Some(b"p"),
@@ -286,7 +295,7 @@ mod tests {
     }
 
     fn sent(wire: HttpWire) -> Value {
-        let body = request(wire, &asked()).unwrap_or_default();
+        let body = request(wire, &client()).unwrap_or_default();
         serde_json::from_slice(&body).unwrap_or_default()
     }
 
@@ -302,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_what_is_known_of_the_client() {
+    fn the_request_body_contains_the_client_details() {
         let mast = sent(HttpWire::Mast);
         assert_eq!(
             mast,
@@ -316,7 +325,7 @@ mod tests {
             (&emqx["clientid"], &emqx["peerhost"], &emqx["proto_ver"]),
             (&json!("c1"), &json!("192.0.2.1"), &json!(5))
         );
-        let binary = Asked { password: Some(&[0xFF, 1]), ..asked() };
+        let binary = AuthRequest { password: Some(&[0xFF, 1]), ..client() };
         let body: Value =
             serde_json::from_slice(&request(HttpWire::Mast, &binary).unwrap_or_default()).unwrap_or_default();
         assert_eq!((&body["password"], &body["password_base64"]), (&Value::Null, &json!("/wE=")));
@@ -324,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_mast_gives_tenant_user_pattern_rights_and_expiry() {
+    fn a_mast_response_sets_tenant_user_client_id_pattern_claims_and_expiry() {
         let body = json!({
             "result": "allow", "tenant": "acme", "user": "dev1", "client_id": "dev1-*", "superuser": true,
             "attributes": { "site": "berlin", "floor": 3, "lab": false }, "groups": ["ops"], "expires_at": 2000,
@@ -339,11 +348,15 @@ mod tests {
             [attribute("site"), attribute("floor"), attribute("lab")],
             [Some("berlin"), Some("3"), Some("false")]
         );
-        assert_eq!(user(HttpWire::Mast, &json!({ "result": "allow" })).name, "u", "the name of CONNECT");
+        assert_eq!(
+            user(HttpWire::Mast, &json!({ "result": "allow" })).name,
+            "u",
+            "defaults to the CONNECT user name"
+        );
     }
 
     #[test]
-    fn an_answer_of_emqx_has_its_tenant_among_the_attributes() {
+    fn an_emqx_response_takes_the_tenant_from_client_attrs() {
         let body = json!({
             "result": "allow", "is_superuser": true, "client_attrs": { "tenant": "acme", "site": "x" },
             "expire_at": 2000, "acl": [],
@@ -358,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_malformed_lets_nobody_in() {
+    fn a_malformed_response_never_accepts_the_client() {
         for wire in [HttpWire::Mast, HttpWire::Emqx] {
             for result in ["deny", "ignore"] {
                 assert!(matches!(
@@ -397,7 +410,7 @@ mod tests {
             body[key] = value;
             assert!(read(HttpWire::Mast, &body).is_err(), "{body}");
         }
-        let nobody = answer(HttpWire::Mast, StatusCode::OK, b"{\"result\":\"allow\"}", None, NOW);
-        assert!(nobody.is_err(), "nobody has a name");
+        let nameless = answer(HttpWire::Mast, StatusCode::OK, b"{\"result\":\"allow\"}", None, NOW);
+        assert!(nameless.is_err(), "neither the response nor the CONNECT has a user name");
     }
 }

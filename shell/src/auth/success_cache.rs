@@ -1,5 +1,5 @@
-//! Successes that are remembered for a while, so that a client that comes back with the very same proof is not checked
-//! again. Keys are keyed digests, so that memory holds no password; failures are never remembered.
+//! A cache of successful logins, so that a client that reconnects with identical credentials is not checked again.
+//! Cache keys are HMAC digests, so no password is held in memory. Failures are never cached.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -12,30 +12,34 @@ use zeroize::Zeroizing;
 
 use super::verifier::NoRandom;
 
-/// What is known by.
+// Released path.
+pub use SuccessCache as Successes;
+
+/// A cache key: the HMAC of the credentials.
 pub type Digest = [u8; 32];
 
-/// See the module. When it is full, the tenant with the most entries loses its oldest.
-pub struct Successes<V> {
+/// A bounded cache of successful logins. When it is full, the oldest entry of the tenant with the most entries is
+/// evicted.
+pub struct SuccessCache<V> {
     key: hmac::Key,
     ttl: Duration,
     entries: usize,
-    /// With their ends; what has expired stays until others need its place, see [`Successes::had`].
-    known: HashMap<Digest, (Instant, V)>,
+    /// Values with their expiry times. Expired entries stay until they are evicted; see [`SuccessCache::had`].
+    by_digest: HashMap<Digest, (Instant, V)>,
     /// By tenant, in the order of insertion.
     order: HashMap<String, VecDeque<Digest>>,
 }
 
-impl<V: Clone> Successes<V> {
-    /// With a fresh key. A `ttl` or number of `entries` of zero remembers nothing.
+impl<V: Clone> SuccessCache<V> {
+    /// Creates a cache with a random HMAC key. A `ttl` or `entries` of zero disables it.
     pub fn new(ttl: Duration, entries: usize) -> Result<Self, NoRandom> {
         let mut secret = Zeroizing::new([0u8; 32]);
         rand::fill(secret.as_mut()).map_err(|_| NoRandom)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref());
-        Ok(Self { key, ttl, entries, known: HashMap::new(), order: HashMap::new() })
+        Ok(Self { key, ttl, entries, by_digest: HashMap::new(), order: HashMap::new() })
     }
 
-    /// The digest of some parts; each is told from its neighbours by its length.
+    /// Computes a cache key. Each part is prefixed with its length, so that different splits give different keys.
     pub fn digest<'a>(&self, parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
         let mut context = hmac::Context::with_key(&self.key);
         for part in parts {
@@ -47,22 +51,22 @@ impl<V: Clone> Successes<V> {
         digest
     }
 
-    /// What is remembered.
+    /// Returns the cached value unless it has expired.
     pub fn get(&self, digest: &Digest, now: Instant) -> Option<V> {
-        self.known.get(digest).filter(|(until, _)| now < *until).map(|(_, value)| value.clone())
+        self.by_digest.get(digest).filter(|(until, _)| now < *until).map(|(_, value)| value.clone())
     }
 
-    /// Whether it succeeded before, however long ago, as far back as there is room.
+    /// Whether the cache has an entry for `digest`, even an expired one.
     pub fn had(&self, digest: &Digest) -> bool {
-        self.known.contains_key(digest)
+        self.by_digest.contains_key(digest)
     }
 
-    /// Remembers a success, for `at_most` so long.
+    /// Caches a success. `at_most` can shorten its lifetime.
     pub fn put(&mut self, digest: Digest, value: V, now: Instant, at_most: Option<Duration>) {
         self.put_for("", digest, value, now, at_most);
     }
 
-    /// Like [`Successes::put`], within the share of `tenant`.
+    /// Like [`SuccessCache::put`], within the share of `tenant`.
     pub(crate) fn put_for(
         &mut self,
         tenant: &str,
@@ -75,32 +79,31 @@ impl<V: Clone> Successes<V> {
         if self.entries == 0 || ttl.is_zero() {
             return;
         }
-        if let Some(known) = self.known.get_mut(&digest) {
-            // What is known is not prolonged: what changed behind it would otherwise never be asked again.
-            if known.0 <= now {
-                *known = (now + ttl, value);
+        if let Some(entry) = self.by_digest.get_mut(&digest) {
+            // Never extend a live entry: otherwise a frequent client would never be checked again.
+            if entry.0 <= now {
+                *entry = (now + ttl, value);
             }
             return;
         }
-        while self.known.len() >= self.entries
+        while self.by_digest.len() >= self.entries
             && let Some(oldest) =
                 self.order.values_mut().max_by_key(|own| own.len()).and_then(VecDeque::pop_front)
         {
-            self.known.remove(&oldest);
+            self.by_digest.remove(&oldest);
             self.order.retain(|_, own| !own.is_empty());
         }
-        self.known.insert(digest, (now + ttl, value));
+        self.by_digest.insert(digest, (now + ttl, value));
         self.order.entry(tenant.to_owned()).or_default().push_back(digest);
     }
 
-    /// How many are remembered.
+    /// The number of entries, including expired ones.
     pub fn len(&self) -> usize {
-        self.known.len()
+        self.by_digest.len()
     }
 
-    /// Whether none is.
     pub fn is_empty(&self) -> bool {
-        self.known.is_empty()
+        self.by_digest.is_empty()
     }
 }
 
@@ -109,8 +112,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_memory_never_grows_past_its_bound_and_the_oldest_go() {
-        let mut successes = Successes::new(Duration::from_secs(1), 3).expect("random bytes");
+    async fn the_cache_is_bounded_and_evicts_the_oldest_entries() {
+        let mut successes = SuccessCache::new(Duration::from_secs(1), 3).expect("random bytes");
         let now = Instant::now();
         for i in 0..50 {
             successes.put([i; 32], i, now, None);
@@ -120,8 +123,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_success_is_forgotten_with_its_proof_and_may_be_remembered_again() {
-        let mut successes = Successes::new(Duration::from_secs(60), 3).expect("random bytes");
+    async fn an_entry_expires_with_its_credential_and_can_be_cached_again() {
+        let mut successes = SuccessCache::new(Duration::from_secs(60), 3).expect("random bytes");
         let now = Instant::now();
         successes.put([1; 32], 1, now, Some(Duration::from_secs(1)));
         successes.put([1; 32], 2, now, None);
@@ -131,12 +134,12 @@ mod tests {
         successes.put([1; 32], 3, later, None);
         assert_eq!((successes.get(&[1; 32], later), successes.len()), (Some(3), 1));
         successes.put([2; 32], 4, now, Some(Duration::ZERO));
-        assert!(successes.get(&[2; 32], now).is_none(), "a proof that ends now");
+        assert!(successes.get(&[2; 32], now).is_none(), "the credential has already expired");
     }
 
     #[test]
-    fn parts_are_told_apart_by_their_lengths() {
-        let successes: Successes<()> = Successes::new(Duration::from_secs(1), 1).expect("random bytes");
+    fn different_splits_of_the_same_bytes_have_different_digests() {
+        let successes: SuccessCache<()> = SuccessCache::new(Duration::from_secs(1), 1).expect("random bytes");
         let digest = |parts: &[&str]| successes.digest(parts.iter().map(|p| p.as_bytes()));
         assert_ne!(digest(&["a", "bc"]), digest(&["ab", "c"]));
         assert_eq!(digest(&["a", "bc"]), digest(&["a", "bc"]));

@@ -1,4 +1,5 @@
-//! The rules in use: ordered ones from the configuration, and access control lists from files.
+//! Authorization rules: ordered rules from the configuration, and access control lists from files. Also explains
+//! decisions and warns about rules that have no effect.
 
 use std::{fmt::Write, path::PathBuf, sync::Arc};
 
@@ -11,22 +12,22 @@ use mast_core::{
 
 use super::{
     acl_file::{self, AclFileError},
-    state::of,
+    state::tenant_suffix,
 };
 use crate::config::{Config, DefaultAccess, RuleLists};
 
-/// For whom an explanation is.
+/// The audience of an explanation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reader {
-    /// Hears where rules stand.
+    /// Sees file paths and the origins of rules.
     Operator,
-    /// The node's files are none of its business.
+    /// Does not see the node's file paths.
     Tenant,
 }
 
-/// A list and the file that it was read from.
+/// An access control list and the file that it was read from.
 #[derive(Debug, Clone)]
-struct ListFile {
+struct AclFile {
     acl: Arc<Acl>,
     path: PathBuf,
 }
@@ -35,44 +36,44 @@ struct ListFile {
 #[derive(Debug, Clone)]
 pub struct Rights {
     ordered: RuleLists,
-    shared: Option<ListFile>,
-    /// By tenant, in the order of their names.
-    lists: Vec<(String, ListFile)>,
-    listeners: Vec<(String, ListFile)>,
+    shared: Option<AclFile>,
+    /// The tenants' own access control lists, sorted by tenant name.
+    tenant_acls: Vec<(String, AclFile)>,
+    listener_acls: Vec<(String, AclFile)>,
     allow_otherwise: bool,
 }
 
 impl Rights {
     /// Reads the files that the configuration names.
     pub fn read(config: &Config) -> Result<Self, AclFileError> {
-        let read = |path: &PathBuf| Ok(ListFile { acl: Arc::new(acl_file::read(path)?), path: path.clone() });
-        let mut lists = Vec::new();
+        let read = |path: &PathBuf| Ok(AclFile { acl: Arc::new(acl_file::read(path)?), path: path.clone() });
+        let mut tenant_acls = Vec::new();
         for (name, tenant) in &config.tenant_sections {
             if let Some(path) = &tenant.acl_file {
-                lists.push((name.clone(), read(path)?));
+                tenant_acls.push((name.clone(), read(path)?));
             }
         }
-        let mut listeners = Vec::new();
+        let mut listener_acls = Vec::new();
         for listener in &config.listeners {
             if let Some(path) = &listener.acl_file {
-                listeners.push((listener.name.clone(), read(path)?));
+                listener_acls.push((listener.name.clone(), read(path)?));
             }
         }
         Ok(Self {
             ordered: config.rules.clone(),
             shared: config.auth.acl_file.as_ref().map(read).transpose()?,
-            lists,
-            listeners,
+            tenant_acls,
+            listener_acls,
             allow_otherwise: config.auth.default_access == DefaultAccess::Allow,
         })
     }
 
-    /// The list that tenants without their own share.
+    /// The access control list for tenants that have none of their own.
     pub fn shared(&self) -> Acl {
         self.shared.as_ref().map_or_else(Acl::allow_all, |file| Acl::clone(&file.acl))
     }
 
-    /// With lists that are kept in the store, where the configuration has none.
+    /// Returns a copy with the stored rule lists added. Lists from the configuration take precedence.
     pub fn with(
         &self,
         node: Option<&Arc<RuleList>>,
@@ -86,17 +87,17 @@ impl Rights {
         rights
     }
 
-    /// As shards take them. Those of a tenant that the node does not have (yet) are nobody's.
+    /// Converts to the form that shards use. Rules of tenants that are not in `registry` are skipped.
     pub fn rules(&self, registry: &Registry) -> Rules {
         let mut rules = Rules::shared(self.shared.as_ref().map(|file| Arc::clone(&file.acl)));
         rules.set_node(self.ordered.node.clone());
         rules.set_allow_otherwise(self.allow_otherwise);
-        for (tenant, file) in &self.lists {
+        for (tenant, file) in &self.tenant_acls {
             if let Some(id) = registry.id(tenant) {
                 rules.give(id, Arc::clone(&file.acl));
             }
         }
-        for (listener, file) in &self.listeners {
+        for (listener, file) in &self.listener_acls {
             rules.give_listener(listener, Arc::clone(&file.acl));
         }
         for (tenant, list) in &self.ordered.tenants {
@@ -107,7 +108,7 @@ impl Rights {
         rules
     }
 
-    /// Whether a client may do what it asks for, and what decided; `None`: there is no such tenant.
+    /// Evaluates a request, and returns the verdict with an explanation. Returns `None` if the tenant does not exist.
     pub fn judge(
         &self,
         registry: &Registry,
@@ -121,9 +122,9 @@ impl Rights {
         Some((verdict, self.explain(who.tenant, verdict, reader)))
     }
 
-    /// What decided, and where that stands.
+    /// Describes the rule that decided and where it is defined.
     fn explain(&self, tenant: &str, verdict: Verdict, reader: Reader) -> String {
-        let path = |file: &ListFile| match reader {
+        let path = |file: &AclFile| match reader {
             Reader::Operator => file.path.display().to_string(),
             Reader::Tenant => "the access control list".to_owned(),
         };
@@ -143,7 +144,7 @@ impl Rights {
             Layer::Listener => "the listener's access control list".into(),
             Layer::Superuser => "a superuser, and no rule of the node matches".into(),
             Layer::List => {
-                let file = self.list_of(tenant);
+                let file = self.acl_of_tenant(tenant);
                 let line = verdict.rule.and_then(|n| file?.acl.rules().get(n as usize)).map(|r| r.line);
                 match (file, line) {
                     (Some(file), Some(line)) => format!("{}:{line}", path(file)),
@@ -151,7 +152,7 @@ impl Rights {
                     (None, _) => "an access control list".into(),
                 }
             }
-            Layer::NoRule => match (self.list_of(tenant), verdict.allowed) {
+            Layer::NoRule => match (self.acl_of_tenant(tenant), verdict.allowed) {
                 (Some(file), _) => format!("no rule matches, and no line of {}", path(file)),
                 (None, true) => "no rule matches, and auth.default_access is \"allow\"".into(),
                 (None, false) => "no rule matches".into(),
@@ -159,15 +160,15 @@ impl Rights {
         }
     }
 
-    fn list_of(&self, tenant: &str) -> Option<&ListFile> {
-        let own = self.lists.iter().find(|(name, _)| name == tenant).map(|(_, file)| file);
+    fn acl_of_tenant(&self, tenant: &str) -> Option<&AclFile> {
+        let own = self.tenant_acls.iter().find(|(name, _)| name == tenant).map(|(_, file)| file);
         own.or(self.shared.as_ref())
     }
 
-    /// Remarks for the log, such as rules that are never asked.
+    /// Appends warnings for the log, such as rules that are never evaluated.
     pub fn remarks(&self, remarks: &mut Vec<String>) {
         if let Some(node) = &self.ordered.node {
-            remark_order("of the node", node, remarks);
+            warn_about_shadowed_rules("of the node", node, remarks);
             if let Some(rule) = node.decides_all().and_then(|n| node.rules().get(n as usize)) {
                 remarks.push(format!(
                     "node rule \"{}\" ({}) matches every request: tenant rules and access control \
@@ -177,9 +178,9 @@ impl Rights {
             }
         }
         for (tenant, list) in &self.ordered.tenants {
-            remark_order(&format!("of tenant {tenant}"), list, remarks);
+            warn_about_shadowed_rules(&format!("of tenant {tenant}"), list, remarks);
             let all = list.decides_all().and_then(|n| list.rules().get(n as usize));
-            if let (Some(rule), Some(file)) = (all, self.list_of(tenant)) {
+            if let (Some(rule), Some(file)) = (all, self.acl_of_tenant(tenant)) {
                 remarks.push(format!(
                     "rule \"{}\" of tenant {tenant} ({}) matches every request: {} is never evaluated",
                     rule.name,
@@ -189,19 +190,19 @@ impl Rights {
             }
         }
         if let Some(file) = &self.shared {
-            remark_list(&of(None), &file.acl, remarks);
+            warn_about_acl(&tenant_suffix(None), &file.acl, remarks);
         }
-        for (listener, file) in &self.listeners {
-            remark_list(&format!(" of listener {listener}"), &file.acl, remarks);
+        for (listener, file) in &self.listener_acls {
+            warn_about_acl(&format!(" of listener {listener}"), &file.acl, remarks);
         }
-        for (tenant, file) in &self.lists {
-            remark_list(&of(Some(tenant)), &file.acl, remarks);
+        for (tenant, file) in &self.tenant_acls {
+            warn_about_acl(&tenant_suffix(Some(tenant)), &file.acl, remarks);
         }
     }
 }
 
-/// Names the rules that another one hides; all behind it in one remark.
-fn remark_order(whose: &str, list: &RuleList, remarks: &mut Vec<String>) {
+/// Warns about unreachable rules, with one warning for each rule that shadows others.
+fn warn_about_shadowed_rules(whose: &str, list: &RuleList, remarks: &mut Vec<String>) {
     let rules = list.rules();
     let mut by_rule: std::collections::BTreeMap<u32, Vec<u32>> = std::collections::BTreeMap::new();
     for (hidden, by) in list.hidden() {
@@ -226,33 +227,33 @@ fn remark_order(whose: &str, list: &RuleList, remarks: &mut Vec<String>) {
     }
 }
 
-fn remark_list(of: &str, acl: &Acl, remarks: &mut Vec<String>) {
+fn warn_about_acl(owner_suffix: &str, acl: &Acl, remarks: &mut Vec<String>) {
     let literal =
         |r: &&Rule| r.subject != Subject::Pattern && (r.filter.contains("%c") || r.filter.contains("%u"));
     for rule in acl.rules().iter().filter(literal) {
         let line = rule.line;
         remarks.push(format!(
-            "line {line} of the access control list{of} is a `topic` line with %c or %u, which are \
+            "line {line} of the access control list{owner_suffix} is a `topic` line with %c or %u, which are \
              substituted only in `pattern` lines"
         ));
     }
-    let foreign = |level| matches!(level, "*" | "**" | ">" | "%U" | "%C");
-    for rule in acl.rules().iter().filter(|rule| rule.filter.split('/').any(foreign)) {
+    let is_foreign_wildcard = |level| matches!(level, "*" | "**" | ">" | "%U" | "%C");
+    for rule in acl.rules().iter().filter(|rule| rule.filter.split('/').any(is_foreign_wildcard)) {
         remarks.push(format!(
-            "line {} of the access control list{of} matches `{}` literally: the wildcards are + and #, and the \
+            "line {} of the access control list{owner_suffix} matches `{}` literally: the wildcards are + and #, and the \
              placeholders %u and %c",
             rule.line, rule.filter
         ));
     }
     if acl.rules().is_empty() {
-        remarks.push(format!("the access control list{of} is empty: every topic is refused"));
+        remarks.push(format!("the access control list{owner_suffix} is empty: every topic is refused"));
     }
 }
 
-/// What is asked about a client; refused where the broker would not come to ask it.
+/// Builds an authorization request. The topic is validated first, as the broker does before it authorizes.
 ///
 /// # Errors
-/// Says what is wrong with the topic.
+/// Describes what is wrong with the topic.
 pub fn question(access: Access, topic: &str, qos: QoS, retain: bool) -> Result<Request<'_>, String> {
     let limits = topic::Limits::default();
     let wrong =

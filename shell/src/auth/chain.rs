@@ -1,5 +1,5 @@
-//! The answer to what a CONNECT says of its user: the listener's chain of authenticators, anonymous access, rate of
-//! attempts.
+//! Authenticates a CONNECT: runs the listener's authenticator chain, decides on anonymous access and limits the rate of
+//! failed logins.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use mast_core::{
 
 use super::{
     AuthState, Login,
-    http::{HttpLogin, wire::Asked},
+    http::{HttpLogin, wire::AuthRequest},
     jwt::Token,
     login_rate::{LoginRates, Permit},
     refused::{Owner, Trail},
@@ -26,14 +26,14 @@ const CERTIFICATE: &str = Authenticator::Certificate.as_str();
 const JWT: &str = Authenticator::Jwt.as_str();
 const HTTP: &str = Authenticator::Http.as_str();
 const PASSWORD: &str = Authenticator::Password.as_str();
-const TOO_MANY: &str = "too many attempts from this address or for this user";
+const RATE_LIMITED: &str = "too many attempts from this address or for this user";
 
-/// What a CONNECT says of its user, and where it comes from.
+/// The credentials of a CONNECT, its source and the listener's authentication settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Credentials<'a> {
     pub user: Option<&'a str>,
     pub password: Option<&'a [u8]>,
-    /// Whom the verified client certificate stands for, where the listener takes that from it.
+    /// The user derived from the verified client certificate, if the listener maps certificates to users.
     pub certificate: Option<&'a User>,
     /// `None`: a unix socket.
     pub source: Option<IpAddr>,
@@ -41,13 +41,13 @@ pub struct Credentials<'a> {
     pub chain: &'a [Authenticator],
     /// The listener's tenant, if it has a fixed one.
     pub tenant: Option<&'a str>,
-    /// Whether the listener takes anonymous clients.
+    /// Whether the listener accepts anonymous clients.
     pub allow_anonymous: bool,
-    /// What else a server is told that is asked about it.
+    /// Further details of the connection.
     pub circumstances: Circumstances<'a>,
 }
 
-/// How a client comes, besides what it says of its user.
+/// Details of a connection other than its credentials. They are sent to an HTTP authentication server.
 #[derive(Debug, Clone, Copy)]
 pub struct Circumstances<'a> {
     pub client_id: &'a str,
@@ -55,46 +55,47 @@ pub struct Circumstances<'a> {
     pub clean_start: bool,
     /// Name of the listener.
     pub listener: &'a str,
-    /// Common name of its verified certificate.
+    /// Common name of the verified client certificate.
     pub certificate_cn: Option<&'a str>,
 }
 
-/// A proven user.
+/// An authenticated user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User {
     pub name: String,
-    /// The tenant that the proof names. `None`: that of the listener, or the default one.
+    /// The tenant that the credential specifies. `None` means the listener's tenant, or else the default tenant.
     pub tenant: Option<String>,
-    /// What the client id must match, with `*` for any text.
+    /// Pattern that the client id must match; `*` matches any text.
     pub client_id: Option<String>,
-    /// When the proof ends, and the connection with it.
+    /// When the credential expires. The connection is closed at that time.
     pub expires: Option<Wall>,
-    /// What the proof says besides, for rules. Its address is not looked at: that is the connection's.
+    /// The credential's other claims, for authorization rules. Their `source` is ignored in favour of the connection's
+    /// address.
     pub claims: Claims,
 }
 
-/// Who the client is.
+/// The identity of an accepted client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Identity {
-    /// Let in without a proven name.
+    /// Accepted without an authenticated user name.
     Anonymous,
     User(User),
 }
 
-/// Why it is not let in.
+/// Why a client is refused. Each variant lists its CONNACK code for MQTT 5 and 3.x.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Denial {
-    /// 0x86 (3.x: 4): wrong user name or password. Which of them is not told.
+    /// 0x86 (3.x: 4): wrong user name or password. The client is not told which.
     BadUserNameOrPassword,
-    /// 0x87 (3.x: 5): no user name, and anonymous clients are not taken.
+    /// 0x87 (3.x: 5): for example, no user name on a listener that refuses anonymous clients.
     NotAuthorized,
-    /// 0x97 (3.x: 3): too many checks wait.
+    /// 0x97 (3.x: 3): the queue of password checks is full.
     Busy,
-    /// 0x85 (3.x: 2): the certificate's rule wants another client id.
+    /// 0x85 (3.x: 2): the client id does not match the credential's pattern.
     ClientId,
-    /// 0x88 (3.x: 3): the server that knows it cannot be asked.
+    /// 0x88 (3.x: 3): the authentication server or JWKS endpoint is unavailable.
     Unavailable,
-    /// 0x8A (3.x: 5): it is banned.
+    /// 0x8A (3.x: 5): the client is banned.
     Banned,
     /// 0x9F (3.x: 3): too many attempts from this source or for this user.
     TooManyAttempts,
@@ -115,10 +116,10 @@ impl Denial {
     }
 }
 
-/// See the module. One for the process.
+/// Runs authenticator chains and enforces the login rate limits. There is one per process.
 pub struct LoginGate {
     rates: LoginRates,
-    /// Log lines about clients, by cause.
+    /// Rate limiter for log lines about clients, by cause.
     log_limit: Arc<RateLimited<&'static str>>,
 }
 
@@ -127,65 +128,69 @@ impl LoginGate {
         Self { rates: LoginRates::new(limits), log_limit }
     }
 
-    /// Puts new rates in force.
+    /// Applies new login rate limits.
     pub fn reconfigure(&self, limits: &Limits) {
         self.rates.reconfigure(limits);
     }
 
-    /// Decides: asks the listener's authenticators in their order until one knows the client. What each of them says is
-    /// written down in `trail`.
+    /// Tries the listener's authenticators in order until one accepts or refuses the client. Records in `trail` why
+    /// each of them did not accept it.
     pub async fn decide(
         &self,
         auth: &AuthState,
-        given: Credentials<'_>,
+        credentials: Credentials<'_>,
         now: Now,
         trail: &mut Trail,
     ) -> Result<Identity, Denial> {
-        let logins = auth.logins_at(given.circumstances.listener);
-        let resolve =
-            |name| logins.as_ref().map_or((given.tenant, name), |logins| logins.resolve(given.tenant, name));
-        let user = given.user.map(resolve);
-        let holder =
+        let logins = auth.logins_at(credentials.circumstances.listener);
+        let resolve = |name| {
+            logins
+                .as_ref()
+                .map_or((credentials.tenant, name), |logins| logins.resolve(credentials.tenant, name))
+        };
+        let user = credentials.user.map(resolve);
+        let user_tenant =
             logins.as_ref().zip(user).and_then(|(logins, (tenant, name))| logins.find(tenant, name).owner);
-        let user = user.map(|(tenant, name)| (tenant.or(holder.as_deref()), name));
-        let mut permit = self.rates.scoped_permit(given.source.map(|ip| (given.tenant, ip)), user, now);
-        let decided = self.ask_chain(auth, given, now, &mut permit, trail).await;
-        match decided {
-            // No guess, or none that was looked at.
+        let user = user.map(|(tenant, name)| (tenant.or(user_tenant.as_deref()), name));
+        let mut permit =
+            self.rates.scoped_permit(credentials.source.map(|ip| (credentials.tenant, ip)), user, now);
+        let result = self.run_chain(auth, credentials, now, &mut permit, trail).await;
+        match result {
+            // Successful logins and unchecked passwords do not count against the rate limit.
             Ok(_) | Err(Denial::Busy) => permit.give_back(),
-            // A server that is not well is spared as well.
+            // This includes `Unavailable`, so the rate limit also protects a failing authentication server.
             Err(_) => permit.fail(),
         }
-        if let (Err(Denial::Busy | Denial::TooManyAttempts), Some(holder)) = (&decided, holder) {
-            trail.owner = Some(Owner::Tenant(holder.to_string()));
+        if let (Err(Denial::Busy | Denial::TooManyAttempts), Some(user_tenant)) = (&result, user_tenant) {
+            trail.owner = Some(Owner::Tenant(user_tenant.to_string()));
         }
-        decided
+        result
     }
 
-    async fn ask_chain(
+    async fn run_chain(
         &self,
         auth: &AuthState,
-        given: Credentials<'_>,
+        credentials: Credentials<'_>,
         now: Now,
         permit: &mut Permit<'_>,
         trail: &mut Trail,
     ) -> Result<Identity, Denial> {
-        // Whether the client showed something that one of the chain could have known: then it does not become
-        // anonymous by being unknown.
-        let mut tried = false;
+        // Whether the client presented credentials that some authenticator handles. If none recognizes them, the client
+        // is refused instead of being treated as anonymous.
+        let mut has_credentials = false;
         let mut refused_in = None;
-        for authenticator in given.chain {
+        for authenticator in credentials.chain {
             let verdict = match authenticator {
                 Authenticator::Certificate => {
-                    if given.certificate.is_none() {
+                    if credentials.certificate.is_none() {
                         trail.say(CERTIFICATE, "no certificate that maps to a user");
                     }
-                    given.certificate.map(|user| Ok(user.clone()))
+                    credentials.certificate.map(|user| Ok(user.clone()))
                 }
                 Authenticator::Jwt => {
-                    tried |= given.password.is_some();
-                    match given.password {
-                        Some(password) => self.token(auth, password, given.source, now, trail).await,
+                    has_credentials |= credentials.password.is_some();
+                    match credentials.password {
+                        Some(password) => self.token(auth, password, credentials.source, now, trail).await,
                         None => {
                             trail.say(JWT, "no token was sent");
                             None
@@ -193,18 +198,18 @@ impl LoginGate {
                     }
                 }
                 Authenticator::Http => {
-                    tried |= given.user.is_some() || given.password.is_some();
-                    self.http(auth, given, now, permit, trail).await
+                    has_credentials |= credentials.user.is_some() || credentials.password.is_some();
+                    self.http(auth, credentials, now, permit, trail).await
                 }
                 Authenticator::Password => {
                     let logins = auth
-                        .logins_at(given.circumstances.listener)
-                        .filter(|logins| logins.applies_to(given.tenant));
-                    tried |= given.user.is_some() && logins.is_some();
-                    match (self.password(auth, logins, given, permit, trail).await, &trail.owner) {
+                        .logins_at(credentials.circumstances.listener)
+                        .filter(|logins| logins.applies_to(credentials.tenant));
+                    has_credentials |= credentials.user.is_some() && logins.is_some();
+                    match (self.password(auth, logins, credentials, permit, trail).await, &trail.owner) {
                         // A later authenticator may know a user of the same name in another tenant.
                         (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)))
-                            if given.tenant.is_none() =>
+                            if credentials.tenant.is_none() =>
                         {
                             refused_in = Some(tenant.clone());
                             None
@@ -221,13 +226,13 @@ impl LoginGate {
                 }
                 Some(Ok(user)) => return Ok(Identity::User(user)),
                 Some(Err(denial)) => return Err(denial),
-                // Not its own: the next one is asked.
+                // This authenticator does not know the client, so try the next.
                 None => {}
             }
         }
-        match (tried, given.allow_anonymous) {
+        match (has_credentials, credentials.allow_anonymous) {
             (true, _) => Err(Denial::BadUserNameOrPassword),
-            // A name that nothing can check is no name: rules for users must not apply to it.
+            // A user name that no authenticator can check is ignored, so that rules for that user do not apply.
             (false, true) => Ok(Identity::Anonymous),
             (false, false) => {
                 trail.say("anonymous", "not allowed on this listener");
@@ -236,7 +241,7 @@ impl LoginGate {
         }
     }
 
-    /// Checks a token; `None` if it is none.
+    /// Verifies a JWT. Returns `None` if `token` is not a JWT or JWT authentication is not configured.
     pub async fn token(
         &self,
         auth: &AuthState,
@@ -265,20 +270,21 @@ impl LoginGate {
         };
         tracing::debug!("token refused: {why}");
         trail.say(JWT, why);
-        // Only bad ones count: good tokens cost no hash, and fleets come back together.
+        // Only invalid tokens count against the rate limit: valid ones are cheap to check, and fleets reconnect all at
+        // once.
         let mut permit = self.rates.permit(source, None, now);
-        let within = permit.take();
+        let within_limit = permit.take();
         permit.fail();
-        if within {
+        if within_limit {
             trail.owner = tokens.owner(token);
         }
-        Some(Err(if within { Denial::BadUserNameOrPassword } else { Denial::TooManyAttempts }))
+        Some(Err(if within_limit { Denial::BadUserNameOrPassword } else { Denial::TooManyAttempts }))
     }
 
     async fn http(
         &self,
         auth: &AuthState,
-        given: Credentials<'_>,
+        credentials: Credentials<'_>,
         now: Now,
         permit: &mut Permit<'_>,
         trail: &mut Trail,
@@ -287,27 +293,28 @@ impl LoginGate {
             trail.say(HTTP, "it is not configured");
             return None;
         };
-        let Circumstances { client_id, version, clean_start, listener, certificate_cn } = given.circumstances;
-        let asked = Asked {
+        let Circumstances { client_id, version, clean_start, listener, certificate_cn } =
+            credentials.circumstances;
+        let client = AuthRequest {
             client_id,
-            user: given.user,
-            password: given.password,
-            address: given.source,
+            user: credentials.user,
+            password: credentials.password,
+            address: credentials.source,
             version,
             clean_start,
             listener,
             certificate_cn,
         };
-        let user = match server.remembers(&asked, now.wall) {
+        let user = match server.remembers(&client, now.wall) {
             Some(user) => user,
-            None => match server.ask(&asked, now.wall, || permit.take()).await {
+            None => match server.ask(&client, now.wall, || permit.take()).await {
                 HttpLogin::Accepted(user) => user,
                 HttpLogin::Refused => {
                     trail.say(HTTP, "denied by the server");
                     return Some(Err(Denial::BadUserNameOrPassword));
                 }
                 HttpLogin::NotPermitted => {
-                    trail.say(HTTP, TOO_MANY);
+                    trail.say(HTTP, RATE_LIMITED);
                     return Some(Err(Denial::TooManyAttempts));
                 }
                 HttpLogin::Unavailable(why) => {
@@ -323,7 +330,7 @@ impl LoginGate {
                 }
             },
         };
-        if user.tenant.is_none() && given.tenant.is_none() && server.can_name_tenant() {
+        if user.tenant.is_none() && credentials.tenant.is_none() && server.can_name_tenant() {
             if let Some(held_back) = self.may_log("no tenant by the authentication server", now) {
                 tracing::warn!(
                     listener,
@@ -341,16 +348,19 @@ impl LoginGate {
         &self,
         auth: &AuthState,
         logins: Option<Arc<super::Logins>>,
-        given: Credentials<'_>,
+        credentials: Credentials<'_>,
         permit: &mut Permit<'_>,
         trail: &mut Trail,
     ) -> Option<Result<User, Denial>> {
-        let (Some(logins), Some(user)) = (logins, given.user) else {
-            trail.say(PASSWORD, if given.user.is_none() { "no user name" } else { "there are no users" });
+        let (Some(logins), Some(user)) = (logins, credentials.user) else {
+            trail.say(
+                PASSWORD,
+                if credentials.user.is_none() { "no user name" } else { "there are no users" },
+            );
             return None;
         };
-        let (tenant, user) = logins.resolve(given.tenant, user);
-        let Some(password) = given.password else {
+        let (tenant, user) = logins.resolve(credentials.tenant, user);
+        let Some(password) = credentials.password else {
             trail.say(PASSWORD, "no password was sent");
             let credential = logins.find(tenant, user);
             trail.owner = credential.owner.map(|tenant| Owner::Tenant(tenant.to_string()));
@@ -372,7 +382,7 @@ impl LoginGate {
                 Some(Err(Denial::Busy))
             }
             Login::NotPermitted => {
-                trail.say(PASSWORD, TOO_MANY);
+                trail.say(PASSWORD, RATE_LIMITED);
                 Some(Err(Denial::TooManyAttempts))
             }
         }
@@ -390,10 +400,10 @@ impl LoginGate {
     ) -> Result<(User, Vec<u8>), Denial> {
         let (tenant, name) = (exchange.tenant.clone(), exchange.user.clone());
         trail.owner = tenant.as_ref().map(|tenant| Owner::Tenant(tenant.to_string()));
-        // The budget is checked first, or a guesser could go on until it hit the password.
+        // Check the rate limit first; otherwise an attacker could keep guessing until the password was right.
         let mut permit = self.rates.scoped_permit(source, Some((tenant.as_deref(), &name)), now);
         if !permit.take() {
-            trail.say(scram::METHOD, TOO_MANY);
+            trail.say(scram::METHOD, RATE_LIMITED);
             return Err(Denial::TooManyAttempts);
         }
         let Some(response) = exchange.finish(logins, proof) else {
@@ -408,6 +418,7 @@ impl LoginGate {
         Ok((auth.user(tenant.as_deref(), &name), response))
     }
 
+    /// Returns `None` if the log line must be suppressed, or else the number suppressed since the last one.
     pub(crate) fn may_log(&self, cause: &'static str, now: Now) -> Option<u64> {
         self.log_limit.permit(cause, Duration::from_micros(now.mono.0))
     }
@@ -437,7 +448,7 @@ mod tests {
         (state, LoginGate::new(&config.limits, log_limit))
     }
 
-    fn given<'a>(
+    fn credentials<'a>(
         user: Option<&'a str>,
         password: Option<&'a [u8]>,
         allow_anonymous: bool,
@@ -465,40 +476,40 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_believed_only_if_its_password_was_checked() {
+    async fn a_user_name_is_trusted_only_if_its_password_is_correct() {
         let (auth, gate) = setup(Some(&passwords()));
         let decide = async |g| gate.decide(&auth, g, Now::default(), &mut Trail::default()).await;
         let ann = Ok(Identity::User(User { name: "ann".into(), ..User::default() }));
-        assert_eq!(decide(given(Some("ann"), Some(b"secret"), false)).await, ann);
+        assert_eq!(decide(credentials(Some("ann"), Some(b"secret"), false)).await, ann);
         let bad = Err(Denial::BadUserNameOrPassword);
-        assert_eq!(decide(given(Some("ann"), Some(b"wrong"), true)).await, bad);
-        assert_eq!(decide(given(Some("ann"), None, true)).await, bad);
-        assert_eq!(decide(given(Some("eve"), Some(b"secret"), true)).await, bad);
-        assert_eq!(decide(given(None, None, true)).await, Ok(Identity::Anonymous));
-        assert_eq!(decide(given(None, None, false)).await, Err(Denial::NotAuthorized));
+        assert_eq!(decide(credentials(Some("ann"), Some(b"wrong"), true)).await, bad);
+        assert_eq!(decide(credentials(Some("ann"), None, true)).await, bad);
+        assert_eq!(decide(credentials(Some("eve"), Some(b"secret"), true)).await, bad);
+        assert_eq!(decide(credentials(None, None, true)).await, Ok(Identity::Anonymous));
+        assert_eq!(decide(credentials(None, None, false)).await, Err(Denial::NotAuthorized));
     }
 
     #[tokio::test]
-    async fn without_a_password_file_every_client_is_anonymous_whatever_it_says() {
+    async fn without_a_password_file_user_names_are_ignored_and_clients_are_anonymous() {
         let (auth, gate) = setup(None);
         let decide = async |mut g: Credentials<'static>| {
-            // What an automatic chain is without files.
+            // No password authenticator is in the chain.
             g.chain = &[Authenticator::Certificate];
             gate.decide(&auth, g, Now::default(), &mut Trail::default()).await
         };
-        assert_eq!(decide(given(Some("admin"), Some(b"x"), true)).await, Ok(Identity::Anonymous));
-        assert_eq!(decide(given(Some("admin"), Some(b"x"), false)).await, Err(Denial::NotAuthorized));
+        assert_eq!(decide(credentials(Some("admin"), Some(b"x"), true)).await, Ok(Identity::Anonymous));
+        assert_eq!(decide(credentials(Some("admin"), Some(b"x"), false)).await, Err(Denial::NotAuthorized));
     }
 
     #[tokio::test]
-    async fn a_certificate_counts_where_and_when_the_chain_says() {
+    async fn the_chain_order_decides_between_certificate_and_password() {
         let (auth, gate) = setup(Some(&passwords()));
         let dev = User { name: "dev1".into(), ..User::default() };
-        let mut both = given(Some("ann"), Some(b"secret"), false);
+        let mut both = credentials(Some("ann"), Some(b"secret"), false);
         both.certificate = Some(&dev);
-        let name = async |chain, given: Credentials<'_>| {
+        let name = async |chain, credentials: Credentials<'_>| {
             let answer = gate
-                .decide(&auth, Credentials { chain, ..given }, Now::default(), &mut Trail::default())
+                .decide(&auth, Credentials { chain, ..credentials }, Now::default(), &mut Trail::default())
                 .await;
             answer.map(|who| match who {
                 Identity::User(user) => user.name,
@@ -508,7 +519,7 @@ mod tests {
         assert_eq!(name(&Authenticator::ALL, both).await.as_deref(), Ok("dev1"));
         let reversed = [Authenticator::Password, Authenticator::Certificate];
         assert_eq!(name(&reversed, both).await.as_deref(), Ok("ann"));
-        // An unknown name is handed on; a wrong password is not.
+        // An unknown user falls through to the next authenticator; a wrong password does not.
         assert_eq!(name(&reversed, Credentials { user: Some("eve"), ..both }).await.as_deref(), Ok("dev1"));
         let wrong = Credentials { password: Some(b"wrong"), ..both };
         assert_eq!(name(&reversed, wrong).await, Err(Denial::BadUserNameOrPassword));
@@ -517,20 +528,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn guesses_have_a_rate_and_right_passwords_have_none() {
+    async fn wrong_passwords_are_rate_limited_and_correct_ones_are_not() {
         let (auth, gate) = setup(Some(&passwords()));
         let refused = async |user: &'static str, password: &'static [u8]| {
             let mut refused = 0;
             for _ in 0..12 {
-                let given = given(Some(user), Some(password), false);
-                let answer = gate.decide(&auth, given, Now::default(), &mut Trail::default()).await;
+                let credentials = credentials(Some(user), Some(password), false);
+                let answer = gate.decide(&auth, credentials, Now::default(), &mut Trail::default()).await;
                 refused += u32::from(answer == Err(Denial::TooManyAttempts));
             }
             refused
         };
         assert_eq!(refused("ann", b"secret").await, 0);
         assert_eq!(refused("eve", b"x").await, 1, "one first attempt and ten retries are checked");
-        assert_eq!(refused("ann", b"secret").await, 0, "who was in before comes in again");
+        assert_eq!(refused("ann", b"secret").await, 0, "a previously accepted password is still accepted");
         assert_eq!(refused("ann", b"x").await, 11, "the address has no retries left");
     }
 }
