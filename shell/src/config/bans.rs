@@ -1,4 +1,4 @@
-//! The keys of bans: clients that are not let in (`[[ban]]`), and when a client bans itself by coming and going.
+//! Settings for client bans (`[[ban]]`) and for automatic bans of flapping clients (`[flapping]`).
 
 use std::time::Duration;
 
@@ -39,18 +39,18 @@ section! {
     }
 }
 
-/// Reads all bans.
+/// Builds the configured bans. Errors are added to `layers`.
 pub(super) fn bans(layers: &mut Layers, tenants: &[String]) -> Vec<Ban> {
     let mut bans: Vec<Ban> = Vec::new();
     for name in layers.names("ban") {
-        let place = ["ban", name.as_str()];
-        let read = match BanKeys::build(&layers.section(&place, BanKeys::KEYS)) {
+        let path = ["ban", name.as_str()];
+        let read = match BanKeys::build(&layers.section(&path, BanKeys::KEYS)) {
             Ok(keys) => ban(&name, &keys, tenants),
             Err(key) => Err((key, "invalid value for this key".to_owned())),
         };
         match read {
             Ok(ban) => bans.push(ban),
-            Err((key, problem)) => invalid(layers, &[place[0], place[1], key], problem),
+            Err((key, problem)) => invalid(layers, &[path[0], path[1], key], problem),
         }
     }
     bans
@@ -82,7 +82,7 @@ fn ban(name: &str, keys: &BanKeys, tenants: &[String]) -> Result<Ban, (&'static 
     })
 }
 
-/// A time with its offset from UTC, such as "2027-01-31T12:00:00Z".
+/// Parses a time with a UTC offset, such as "2027-01-31T12:00:00Z".
 pub fn wall(text: &str) -> Option<Wall> {
     let Datetime { date: Some(date), time: Some(time), offset: Some(offset) } = text.parse().ok()? else {
         return None;
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_read_with_its_offset() {
+    fn a_time_is_parsed_with_its_utc_offset() {
         for (text, seconds) in [
             ("1970-01-01T00:00:00Z", Some(0)),
             ("2000-02-29T12:34:56Z", Some(951_827_696)),

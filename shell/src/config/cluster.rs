@@ -1,4 +1,4 @@
-//! The keys of a cluster: what this process is in it, and where the others are.
+//! The `[cluster]` section: this process's role, and the addresses and credentials of the other members.
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -13,12 +13,12 @@ use super::{
 };
 
 const MIB: u64 = 1 << 20;
-/// Bytes that a message may have beside its MQTT packet: headers and subject.
-const BESIDE_PACKET: u64 = 64 << 10;
-/// What nats-server lets wait for one connection, and so the largest message.
+/// Room for the NATS headers and subject, on top of the MQTT packet.
+const MESSAGE_OVERHEAD_BYTES: u64 = 64 << 10;
+/// nats-server's limit on pending bytes per connection, which also limits the size of a message.
 const MAX_PAYLOAD: u64 = 64 * MIB;
-/// A shorter secret could be guessed from what it signs.
-const MIN_SECRET: usize = 16;
+/// A shorter secret could be brute-forced from the passwords that are derived from it.
+const MIN_SECRET_LEN: usize = 16;
 
 choice! {
     /// Cluster role of a process.
@@ -35,7 +35,7 @@ choice! {
 }
 
 impl Role {
-    /// Whether it runs a member of the cluster's core.
+    /// Whether the process runs a core node.
     pub fn is_core(self) -> bool {
         matches!(self, Role::Core | Role::CoreEdge)
     }
@@ -133,11 +133,11 @@ section! {
     }
 }
 
-/// `host` or `host:port` with its port; `None` if it is neither.
+/// Normalizes `host` or `host:port` to `host:port`, with `port` as the default. `None` for any other form.
 pub fn with_port(text: &str, port: u16) -> Option<String> {
     let authority: Authority = text.parse().ok()?;
     let host = authority.host();
-    // A user would stand before the host.
+    // If the text does not start with the host, it contains user info, which is not allowed.
     let port = match text.strip_prefix(host).filter(|_| !host.is_empty())? {
         "" => port,
         own => own.strip_prefix(':')?.parse().ok()?,
@@ -150,7 +150,7 @@ fn is_nats_url(url: &str) -> bool {
     address.and_then(|address| with_port(address, 1)).is_some()
 }
 
-/// Whether only this machine can be meant.
+/// Whether `address` is a loopback address or `localhost`.
 fn is_loopback(address: &str) -> bool {
     if let Ok(ip) = address.parse::<IpAddr>() {
         return ip.is_loopback();
@@ -171,27 +171,27 @@ impl Cluster {
         self.secret.is_some() || self.secret_file.is_some()
     }
 
-    /// Addresses of the cores' routes, with ports.
+    /// The cores' route addresses, as `host:port`.
     pub fn routes(&self) -> Vec<String> {
         self.cores.iter().filter_map(|core| with_port(core, self.route_port)).collect()
     }
 
-    /// Addresses where an edge joins, with ports.
+    /// The leaf node addresses that an edge connects to, as `host:port`.
     pub fn leaf_addresses(&self) -> Vec<String> {
         self.join.iter().filter_map(|core| with_port(core, self.leaf_port)).collect()
     }
 
     /// Address on which a core listens for other members.
     pub fn members_bind(&self) -> &str {
-        let usual = if self.has_secret() { "0.0.0.0" } else { "127.0.0.1" };
-        self.bind.as_deref().unwrap_or(usual)
+        let default_bind = if self.has_secret() { "0.0.0.0" } else { "127.0.0.1" };
+        self.bind.as_deref().unwrap_or(default_bind)
     }
 }
 
-/// Bytes of the largest message between the members. A server that gets a larger one ends the connection, so all have the same
-/// unless somebody wants very large ones.
+/// The `max_payload` of the members' NATS servers, in bytes. A server closes the connection on a larger message, so the
+/// 8 MiB minimum keeps the value equal on all members unless very large packets are configured.
 pub fn max_payload(mqtt: &Mqtt) -> u64 {
-    (u64::from(mqtt.max_packet_size) + BESIDE_PACKET).max(8 * MIB)
+    (u64::from(mqtt.max_packet_size) + MESSAGE_OVERHEAD_BYTES).max(8 * MIB)
 }
 
 /// Checks the telemetry filters of the key at `path`.
@@ -208,42 +208,42 @@ pub(super) fn check_telemetry(layers: &mut Layers, path: &[&str], filters: &[Str
     }
 }
 
-/// Checks the section.
+/// Validates the section. Errors are added to `layers` and warnings to `remarks`.
 pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks: &mut Vec<String>) {
     check_telemetry(layers, &["cluster", "telemetry"], &cluster.telemetry);
-    let mut bad = |key: &str, problem: String| invalid(layers, &["cluster", key], problem);
+    let mut report = |key: &str, problem: String| invalid(layers, &["cluster", key], problem);
     let named = |text: &str| {
         !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
     };
     if !named(&cluster.name) {
-        bad("name", "the name may contain only letters, digits, - and _".into());
+        report("name", "the name may contain only letters, digits, - and _".into());
     }
     for (key, addresses) in [("cores", &cluster.cores), ("join", &cluster.join)] {
         for address in addresses.iter().filter(|a| with_port(a, 1).is_none()) {
-            bad(key, format!("\"{address}\" is not an address such as \"core1\" or \"10.0.0.1:7000\""));
+            report(key, format!("\"{address}\" is not an address such as \"core1\" or \"10.0.0.1:7000\""));
         }
     }
     for (key, address) in [("bind", cluster.members_bind()), ("client_bind", &cluster.client_bind)] {
         if address.parse::<IpAddr>().is_err() {
-            bad(key, format!("\"{address}\" is not an IP address; set the port with its own key"));
+            report(key, format!("\"{address}\" is not an IP address; set the port with its own key"));
         }
     }
     if let Some(address) = cluster.public_address.as_ref().filter(|a| with_port(a, 1).is_none()) {
-        bad(
+        report(
             "public_address",
             format!("\"{address}\" is not an address such as \"edge1.example\" or \"10.0.0.1:1883\""),
         );
     }
     if !matches!(cluster.replicas, 0 | 1 | 3 | 5) {
-        bad("replicas", "expected 1, 3 or 5 replicas: an even number adds no fault tolerance".into());
+        report("replicas", "expected 1, 3 or 5 replicas: an even number adds no fault tolerance".into());
     }
     let tls = [&cluster.tls_cert, &cluster.tls_key, &cluster.tls_ca];
     if tls.iter().any(|f| f.is_some()) && tls.iter().any(|f| f.is_none()) {
-        bad("tls_cert", "TLS between members needs all three: tls_cert, tls_key and tls_ca".into());
+        report("tls_cert", "TLS between members needs all three: tls_cert, tls_key and tls_ca".into());
     }
-    check_secret(cluster, &mut bad);
-    check_role(cluster, &mut bad);
-    check_nats_access(cluster, &mut bad);
+    check_secret(cluster, &mut report);
+    check_role(cluster, &mut report);
+    check_nats_access(cluster, &mut report);
     if cluster.role != Role::AllInOne && max_payload(mqtt) > MAX_PAYLOAD {
         let what = "a cluster carries messages of up to 64 MiB: set it to 63 MiB or less";
         invalid(layers, &["mqtt", "max_packet_size"], what.into());
@@ -259,7 +259,7 @@ pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks
     }
 }
 
-fn check_nats_access(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
+fn check_nats_access(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
     let logins = [
         ("nats_creds_file", &cluster.nats_creds_file),
         ("nats_nkey_file", &cluster.nats_nkey_file),
@@ -267,7 +267,7 @@ fn check_nats_access(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
     ];
     let tls = [("nats_ca", &cluster.nats_ca), ("nats_cert", &cluster.nats_cert)];
     for (key, _) in logins.iter().chain(&tls).filter(|(_, file)| file.is_some() && cluster.nats.is_none()) {
-        bad(key, "applies only to an existing NATS; set cluster.nats, or remove it".into());
+        report(key, "applies only to an existing NATS; set cluster.nats, or remove it".into());
     }
     let mut methods = logins
         .iter()
@@ -275,25 +275,25 @@ fn check_nats_access(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
         .map(|(key, _)| *key)
         .chain(cluster.nats_user.as_ref().map(|_| "nats_user"));
     if let (Some(first), Some(second)) = (methods.next(), methods.next()) {
-        bad(first, format!("cluster.{second} is also set; use one authentication method"));
+        report(first, format!("cluster.{second} is also set; use one authentication method"));
     }
     if cluster.nats_cert.is_some() != cluster.nats_key.is_some() {
-        bad(
+        report(
             if cluster.nats_cert.is_some() { "nats_cert" } else { "nats_key" },
             "nats_cert and nats_key must be set together".into(),
         );
     }
 }
 
-fn check_secret(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
+fn check_secret(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
     if cluster.secret.is_some() && cluster.secret_file.is_some() {
-        bad("secret_file", "cluster.secret is also set; remove one of them".into());
+        report("secret_file", "cluster.secret is also set; remove one of them".into());
     }
-    if cluster.secret.as_ref().is_some_and(|s| s.len() < MIN_SECRET) {
-        bad(
+    if cluster.secret.as_ref().is_some_and(|s| s.len() < MIN_SECRET_LEN) {
+        report(
             "secret",
             format!(
-                "it has fewer than {MIN_SECRET} characters; `openssl rand -hex 32` generates a suitable one"
+                "it has fewer than {MIN_SECRET_LEN} characters; `openssl rand -hex 32` generates a suitable one"
             ),
         );
     }
@@ -308,11 +308,11 @@ fn check_secret(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
             "{address} can be reached from other machines, so the members need a secret: set cluster.secret or \
              cluster.secret_file, the same on all of them (`openssl rand -hex 32` generates one)"
         );
-        bad("secret", what);
+        report("secret", what);
     }
 }
 
-fn check_role(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
+fn check_role(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
     let set = [
         ("cores", !cluster.cores.is_empty(), cluster.role.is_core()),
         ("join", !cluster.join.is_empty(), cluster.role == Role::Edge),
@@ -322,35 +322,36 @@ fn check_role(cluster: &Cluster, bad: &mut impl FnMut(&str, String)) {
     for (key, _, _) in set.iter().filter(|(_, set, fits)| *set && !fits) {
         let role = cluster.role.as_str();
         let wanted = if *key == "cores" { "core" } else { "edge" };
-        bad(key, format!("not used in the role {role}; set --role={wanted} (cluster.role), or remove it"));
+        report(key, format!("not used in the role {role}; set --role={wanted} (cluster.role), or remove it"));
     }
     if cluster.role != Role::Edge {
         return;
     }
     match (&cluster.nats, cluster.join.is_empty()) {
-        (None, true) => bad(
+        (None, true) => report(
             "join",
             "an edge needs a cluster: name its cores with --join (cluster.join), or an existing NATS with --nats \
              (cluster.nats)"
                 .into(),
         ),
         (Some(_), false) => {
-            bad("nats", "cluster.join is also set: an edge uses either cores or an existing NATS; remove one".into());
+            report("nats", "cluster.join is also set: an edge uses either cores or an existing NATS; remove one".into());
         }
         (Some(_), true) => {
-            // Not quoted: someone may have put a password there.
+            // The error does not quote the URL, because it may contain a password.
             if !cluster.nats_urls().iter().all(|url| is_nats_url(url)) {
-                bad("nats", "expected an address such as \"nats://nats.example:4222\" (without a user)".into());
+                report("nats", "expected an address such as \"nats://nats.example:4222\" (without a user)".into());
             }
         }
         (None, false) => {}
     }
     if cluster.nats_user.is_some() != cluster.nats_password_file.is_some() {
-        bad("nats_user", "nats_user and nats_password_file must be set together".into());
+        report("nats_user", "nats_user and nats_password_file must be set together".into());
     }
 }
 
-/// An edge that names no cluster joins the core on this machine, and moves its defaults out of that core's way.
+/// If an edge has no cluster configured, makes it join the core on this machine and changes its default ports so that
+/// they do not conflict with that core's. Returns whether it did so.
 pub(super) fn join_local_core(layers: &Layers, cluster: &mut Cluster, admin: &mut super::Admin) -> bool {
     let named = ["join", "nats", "secret", "secret_file"].iter().any(|key| layers.is_set(&["cluster", key]));
     if cluster.role != Role::Edge || named {
@@ -385,17 +386,17 @@ mod tests {
     }
 
     #[test]
-    fn addresses_take_the_usual_port() {
+    fn an_address_without_a_port_gets_the_default_port() {
         assert_eq!(with_port("core1", 7).as_deref(), Some("core1:7"));
         assert_eq!(with_port("10.0.0.1:99", 7).as_deref(), Some("10.0.0.1:99"));
         assert_eq!(with_port("[::1]", 7).as_deref(), Some("[::1]:7"));
-        for bad in ["", "a b", "u@h", "nats://h", "h:", "h:x", "h:70000"] {
-            assert_eq!(with_port(bad, 7), None, "{bad}");
+        for report in ["", "a b", "u@h", "nats://h", "h:", "h:x", "h:70000"] {
+            assert_eq!(with_port(report, 7), None, "{report}");
         }
     }
 
     #[test]
-    fn what_does_not_fit_together_is_named_with_the_way_out() {
+    fn inconsistent_cluster_settings_are_refused_with_a_hint() {
         refused(&[("role", "edge"), ("secret", "0123456789abcdef")], &["--join", "--nats"]);
         refused(&[("join", "127.0.0.1")], &["cluster.join", "--role=edge"]);
         refused(

@@ -1,4 +1,4 @@
-//! The keys of connectors: MQTT bridges, webhooks, Kafka and NATS.
+//! Settings for connectors: MQTT bridges, webhooks, Kafka and NATS.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -177,7 +177,7 @@ pub struct Address {
     pub port: u16,
     pub tls: bool,
     pub websocket: bool,
-    /// With the query.
+    /// The path, including the query.
     pub path: String,
 }
 
@@ -238,7 +238,7 @@ pub struct Connector {
     /// Never empty.
     pub addresses: Vec<Address>,
     pub routes: Routes,
-    /// The bits of [`ClientEvent`].
+    /// The client events to send, as a bit set of [`ClientEvent`].
     pub events: u8,
     pub keys: ConnectorKeys,
     /// The keys that were set, as text, with secrets hidden.
@@ -255,7 +255,7 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
 }
 
-/// The connectors of all tenants.
+/// Builds the connectors of all tenants. Errors are added to `layers`.
 pub(super) fn all(layers: &mut Layers, tenants: &[String], limits: &Connectors) -> Vec<Connector> {
     for text in limits.allow.iter().filter(|text| Destination::parse(text).is_none()) {
         invalid(
@@ -273,7 +273,7 @@ pub(super) fn all(layers: &mut Layers, tenants: &[String], limits: &Connectors) 
     connectors
 }
 
-/// One connector. `None` if `layers` has gained errors.
+/// Builds one connector. If it is invalid, adds the errors to `layers` and returns `None`.
 pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Connector> {
     let path = ["tenant", tenant, "connector", name];
     let values = layers.section(&path, ConnectorKeys::KEYS);
@@ -320,7 +320,7 @@ pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Con
     built.filter(|_| valid)
 }
 
-/// Stands for a secret's value.
+/// Shown in place of a secret's value.
 pub(crate) const HIDDEN: &str = "********";
 
 #[derive(Default)]

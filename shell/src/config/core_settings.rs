@@ -1,4 +1,4 @@
-//! What the core is told of the configuration.
+//! Converts the configuration to the settings and limits that `mast-core` uses.
 
 use crate::config::{Config, Durability as ConfigDurability, WhenFull as ConfigWhenFull};
 use crate::config::{Mqtt, kind::Value, table::is_default};
@@ -10,7 +10,7 @@ use mast_core::tenant::registry::Registry;
 use mast_core::topic::Limits as TopicLimits;
 use std::time::Duration;
 
-/// The limits of tenants as the configuration has them.
+/// The configured tenant limits, for the tenants in `registry`.
 pub fn limits_of(registry: &Registry, config: &Config) -> Limits {
     let mut limits = Limits::shared(config.tenant_limits.clone());
     for (name, own) in &config.own_limits {
@@ -21,7 +21,7 @@ pub fn limits_of(registry: &Registry, config: &Config) -> Limits {
     limits
 }
 
-/// The core's settings of a configuration.
+/// The shard settings for a configuration.
 #[must_use]
 pub fn settings_of(config: &Config) -> Settings {
     let (mqtt, limits, offline) = (&config.mqtt, &config.limits, &config.offline);

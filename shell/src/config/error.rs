@@ -1,8 +1,8 @@
-//! What can be wrong with a configuration, in words that name the place and the way out.
+//! Configuration errors. Each says where the mistake is and, where possible, how to fix it.
 
 use std::{fmt, path::PathBuf};
 
-/// Where a value came from. Later ones win: default, file, environment, command line.
+/// Where a value came from. In increasing precedence: default, file, environment, command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     Default,
@@ -28,14 +28,14 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One mistake. A load reports all of them at once.
+/// One error. Loading reports all errors at once.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("{path}: cannot read the configuration file: {reason}")]
     Unreadable { path: String, reason: String },
     #[error("{origin}: not valid TOML: {reason}")]
     Syntax { origin: Origin, reason: String },
-    #[error("{origin}: unknown key `{key}`{}", meant(.nearest))]
+    #[error("{origin}: unknown key `{key}`{}", suggestion(.nearest))]
     UnknownKey { origin: Origin, key: String, nearest: Option<String> },
     #[error("{origin}: `{key}` is a section, not a value")]
     NotATable { origin: Origin, key: String },
@@ -45,11 +45,11 @@ pub enum ConfigError {
     Invalid { origin: Origin, key: String, problem: String },
 }
 
-fn meant(nearest: &Option<String>) -> String {
+fn suggestion(nearest: &Option<String>) -> String {
     nearest.as_ref().map(|n| format!("; did you mean `{n}`?")).unwrap_or_default()
 }
 
-/// All mistakes of one load.
+/// All errors found while loading a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 

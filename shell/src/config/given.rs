@@ -1,4 +1,5 @@
-//! Sections that are sent to the API instead of standing in the file: the same keys, the same checks.
+//! Parses configuration sections received as JSON through the admin API. They have the same keys and validation as in
+//! the file.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,10 @@ use super::{
     layers::Layers,
 };
 
-/// Settings by the names of their keys. A text is read as an environment variable is.
+/// Values by key name. A string is parsed like the value of an environment variable.
 pub type Settings = BTreeMap<String, Value>;
 
-/// The section `[jwt]`.
+/// Parses and validates a `[jwt]` section.
 pub fn jwt(settings: &Settings) -> Result<Jwt, ConfigErrors> {
     let mut layers = layers("jwt", settings);
     let jwt = Jwt::build(&layers.section(&["jwt"], Jwt::KEYS));
@@ -31,7 +32,7 @@ pub fn jwt(settings: &Settings) -> Result<Jwt, ConfigErrors> {
     finish(layers, "jwt", jwt)
 }
 
-/// The section `[http_auth]`.
+/// Parses and validates an `[http_auth]` section.
 pub fn http(settings: &Settings) -> Result<HttpAuth, ConfigErrors> {
     let mut layers = layers("http_auth", settings);
     let http = HttpAuth::build(&layers.section(&["http_auth"], HttpAuth::KEYS));
@@ -48,7 +49,8 @@ pub fn http(settings: &Settings) -> Result<HttpAuth, ConfigErrors> {
     finish(layers, "http_auth", http)
 }
 
-/// The section `[tenant.<name>.connector.<name>]`. The API cannot name the broker's files.
+/// Parses and validates a `[tenant.<name>.connector.<name>]` section. Keys that refer to the broker's files are
+/// refused.
 pub(crate) fn connector(tenant: &str, name: &str, settings: &Settings) -> Result<Connector, ConfigErrors> {
     let mut layers = Layers::default();
     for (key, value) in settings {
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_that_is_sent_is_checked_as_one_of_the_file() {
+    fn a_section_from_the_api_is_validated_like_one_from_the_file() {
         let good =
             json!({ "url": "http://auth.example/", "timeout": "2s", "max_requests": 8, "headers": ["a: b"] });
         let http = http(&settings(good)).unwrap_or_else(|e| panic!("{e}"));

@@ -1,4 +1,4 @@
-//! The keys of authentication by an HTTP server.
+//! The `[http_auth]` section: authentication by an HTTP server.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -11,7 +11,7 @@ use super::{
 };
 
 choice! {
-    /// How requests and answers look.
+    /// The request and response format.
     HttpWire { Mast = "mast", Emqx = "emqx", Status = "status" }
 }
 
@@ -57,7 +57,7 @@ section! {
     }
 }
 
-/// Checks the section.
+/// Validates the section. Errors are added to `layers`.
 pub(super) fn check(layers: &mut Layers, http: &HttpAuth) {
     use crate::auth::http::template::sample;
     const PLACEHOLDERS: &str =
@@ -84,7 +84,7 @@ pub(super) fn check(layers: &mut Layers, http: &HttpAuth) {
     }
     for header in &http.headers {
         if crate::auth::http::header(header).is_none() {
-            // What is behind the colon may be a secret.
+            // Quote only the name: the value may be a secret.
             let name = header.split(':').next().unwrap_or_default().trim();
             let what = format!(
                 "\"{}\" is not the beginning of a header such as \"name: value\"",

@@ -1,5 +1,4 @@
-//! The keys that say who a client is: tenants, authenticators of a listener, rules for client certificates,
-//! tokens.
+//! Settings that determine a client's identity: tenants, authenticator chains, client certificate rules and JWTs.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -17,12 +16,12 @@ use super::{
 use crate::auth::certificate::{self, CertificateRule};
 
 choice! {
-    /// A link of a listener's chain: who may say who a client is.
+    /// An authentication method in a listener's chain.
     Authenticator { Certificate = "certificate", Jwt = "jwt", Http = "http", Password = "password" }
 }
 
 impl Authenticator {
-    /// In the order of an automatic chain: the cheap and strong proofs first.
+    /// All authenticators, in the order of the default chain: the cheapest and strongest come first.
     pub const ALL: [Authenticator; 4] =
         [Authenticator::Certificate, Authenticator::Jwt, Authenticator::Password, Authenticator::Http];
 }
@@ -119,7 +118,7 @@ impl Jwt {
             || self.jwks_url.is_some()
     }
 
-    /// The algorithms; what is none of ours was refused before.
+    /// The accepted algorithms. Validation has already rejected unknown names.
     pub fn algorithms(&self) -> Vec<Algorithm> {
         self.algorithms.iter().filter_map(|name| name.parse().ok()).collect()
     }
@@ -130,7 +129,7 @@ const ALGORITHMS: [&str; 12] = [
     "EdDSA",
 ];
 
-/// All tenants by name, in the order of their numbers, and the sections of those that have one.
+/// Returns all tenant names in the order of their ids, and the sections of the tenants that have one.
 pub(super) fn tenants(layers: &mut Layers, tenants: &Tenants) -> (Vec<String>, BTreeMap<String, Tenant>) {
     for (at, name) in tenants.names.iter().enumerate() {
         if let Err(error) = check_name(name) {
@@ -172,7 +171,7 @@ fn name_problem(name: &str, error: NameError) -> String {
     }
 }
 
-/// The rules for client certificates, in their order.
+/// Builds the client certificate rules, in evaluation order.
 pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<CertificateRule> {
     let mut numbers = Vec::new();
     for name in layers.names("certificate") {
@@ -216,7 +215,7 @@ pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<
     rules
 }
 
-/// Checks the section for tokens.
+/// Validates the `[jwt]` section. Errors are added to `layers`.
 pub(super) fn check_jwt(layers: &mut Layers, jwt: &Jwt) {
     for name in &jwt.algorithms {
         if ALGORITHMS.contains(&name.as_str()) {
@@ -225,7 +224,7 @@ pub(super) fn check_jwt(layers: &mut Layers, jwt: &Jwt) {
         let what = if name.eq_ignore_ascii_case("none") {
             "tokens without a signature are never accepted".to_owned()
         } else {
-            format!("\"{name}\" is not a supported algorithm{}", meant(name, &ALGORITHMS))
+            format!("\"{name}\" is not a supported algorithm{}", suggestion(name, &ALGORITHMS))
         };
         invalid(layers, &["jwt", "algorithms"], what);
     }
@@ -233,11 +232,11 @@ pub(super) fn check_jwt(layers: &mut Layers, jwt: &Jwt) {
         let what = "name the algorithms that are accepted, such as [\"ES256\"]";
         invalid(layers, &["jwt", "algorithms"], what.into());
     }
-    let by_secret = |name: &String| name.starts_with("HS");
-    if jwt.secret_file.is_some() && !jwt.algorithms.iter().any(by_secret) {
+    let is_hmac = |name: &String| name.starts_with("HS");
+    if jwt.secret_file.is_some() && !jwt.algorithms.iter().any(is_hmac) {
         invalid(layers, &["jwt", "secret_file"], "has no effect because no HS algorithm is accepted".into());
     }
-    if jwt.key_file.is_some() && jwt.algorithms.iter().all(by_secret) {
+    if jwt.key_file.is_some() && jwt.algorithms.iter().all(is_hmac) {
         invalid(
             layers,
             &["jwt", "key_file"],
@@ -252,14 +251,14 @@ pub(super) fn check_jwt(layers: &mut Layers, jwt: &Jwt) {
     }
 }
 
-/// What is wrong with the address of a server, if anything is.
+/// Checks that `url` is an HTTP or HTTPS URL without user info.
 pub(super) fn check_url(url: &str) -> Result<(), String> {
     let uri: Result<hyper::Uri, _> = url.parse();
     let good = uri.is_ok_and(|uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.authority().is_some_and(|a| !a.as_str().contains('@'))
     });
-    // Not quoted: someone may have put a password there.
+    // The error does not quote the URL, because it may contain a password.
     if good {
         Ok(())
     } else {
@@ -267,7 +266,7 @@ pub(super) fn check_url(url: &str) -> Result<(), String> {
     }
 }
 
-/// What a listener can ask.
+/// Which authenticators are configured for a listener.
 #[derive(Clone, Copy)]
 pub(super) struct Available {
     pub certificate: bool,
@@ -276,7 +275,7 @@ pub(super) struct Available {
 }
 
 impl Available {
-    /// Whether an authenticator is configured, and what would configure it.
+    /// Returns whether `authenticator` is configured, and a hint on how to configure it.
     fn has(self, authenticator: Authenticator) -> (bool, &'static str) {
         match authenticator {
             Authenticator::Certificate => (
@@ -288,13 +287,13 @@ impl Available {
                 "no keys are configured: set jwt.secret_file, jwt.key_file, jwt.jwks_file or jwt.jwks_url",
             ),
             Authenticator::Http => (self.http, "there is no authentication server: set http_auth.url"),
-            // Users may come at any time, by the API.
+            // Always available, because users can be added through the API at any time.
             Authenticator::Password => (true, ""),
         }
     }
 }
 
-/// The chain of a listener: what is named, or all that is configured.
+/// Builds a listener's chain from the authenticators in `named`, or from all available ones if that is empty.
 pub(super) fn chain(
     layers: &mut Layers,
     listener: &str,
@@ -308,30 +307,31 @@ pub(super) fn chain(
     let mut chain = Vec::new();
     for name in named {
         let Some(authenticator) = Authenticator::ALL.into_iter().find(|a| a.as_str() == name) else {
-            let what = format!("\"{name}\" is not an authenticator{}", meant(name, Authenticator::WORDS));
+            let what =
+                format!("\"{name}\" is not an authenticator{}", suggestion(name, Authenticator::WORDS));
             invalid(layers, &at, what);
             continue;
         };
-        let (there, way_out) = available.has(authenticator);
+        let (is_available, hint) = available.has(authenticator);
         if chain.contains(&authenticator) {
             invalid(layers, &at, format!("\"{name}\" is listed twice"));
-        } else if there {
+        } else if is_available {
             chain.push(authenticator);
         } else {
-            invalid(layers, &at, format!("\"{name}\" cannot be used: {way_out}"));
+            invalid(layers, &at, format!("\"{name}\" cannot be used: {hint}"));
         }
     }
     chain
 }
 
-fn meant(word: &str, words: &[&str]) -> String {
+fn suggestion(word: &str, words: &[&str]) -> String {
     match nearest(word, words.iter().copied()) {
         Some(near) => format!("; did you mean \"{near}\"?"),
         None => format!("; there are {}", words.join(", ")),
     }
 }
 
-/// Whether a listener of `tenant` (`None` = of no fixed one) has passwords to check.
+/// Whether any password file applies to a listener of `tenant`, which is `None` if the listener has no fixed tenant.
 pub(super) fn has_passwords(
     auth: &Auth,
     sections: &BTreeMap<String, Tenant>,

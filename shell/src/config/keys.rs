@@ -1,5 +1,5 @@
-//! Every key of the configuration, except those of limits (`limits.rs`). The reference in
-//! `docs/configuration.md` is generated from here.
+//! The general configuration sections, and [`SECTIONS`], which also lists those defined in other files.
+//! `docs/configuration.md` is generated from that list.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -24,7 +24,7 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 choice! {
-    /// How a log line looks.
+    /// The format of log lines.
     LogFormat {
         /// Text on a terminal, JSON otherwise.
         Auto = "auto", Text = "text", Json = "json",
@@ -35,7 +35,7 @@ choice! {
     LogLevel { Error = "error", Warn = "warn", Info = "info", Debug = "debug", Trace = "trace" }
 }
 choice! {
-    /// What a listener speaks before TLS is added.
+    /// A listener's transport, apart from TLS.
     ListenerKind { Mqtt = "mqtt", Ws = "ws", Unix = "unix" }
 }
 choice! {
@@ -48,7 +48,7 @@ choice! {
     UsernameFrom { None = "none", Cn = "cn", San = "san" }
 }
 choice! {
-    /// What an acknowledgement promises.
+    /// How durable a message is when it is acknowledged.
     Durability { Memory = "memory", Stored = "stored", Synced = "synced" }
 }
 
@@ -232,7 +232,7 @@ section! {
 }
 
 choice! {
-    /// What happens when an absent session has all that may be kept for it.
+    /// What happens when an offline session reaches its storage limit.
     WhenFull { DropOldest = "drop-oldest", RefuseNew = "refuse-new" }
 }
 
@@ -331,7 +331,7 @@ section! {
     }
 }
 
-const RULES_OF_TENANTS: &str = "Rules of a tenant (`[[tenant.<name>.rule]]`); they are evaluated after those of \
+const TENANT_RULES_DOC: &str = "Rules of a tenant (`[[tenant.<name>.rule]]`); they are evaluated after those of \
  the node (`[[rule]]`) and before its access control list.";
 
 /// All sections, in the order of the reference.
@@ -353,7 +353,7 @@ pub const SECTIONS: &[SectionDef] = &[
     SectionDef { path: &["tenant_limits"], doc: tenant_limits::DOC_ALL, keys: &tenant_limits::KEYS },
     SectionDef { path: &["tenant", "*"], doc: Tenant::DOC, keys: Tenant::KEYS },
     SectionDef { path: &["tenant", "*", "limits"], doc: tenant_limits::DOC_OWN, keys: &tenant_limits::KEYS },
-    SectionDef { path: &["tenant", "*", "rule", "*"], doc: RULES_OF_TENANTS, keys: RuleKeys::KEYS },
+    SectionDef { path: &["tenant", "*", "rule", "*"], doc: TENANT_RULES_DOC, keys: RuleKeys::KEYS },
     SectionDef {
         path: &["tenant", "*", "connector", "*"],
         doc: ConnectorKeys::DOC,
@@ -374,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_default_is_accepted_by_its_own_kind_and_documented() {
+    fn every_key_has_a_valid_default_and_a_description() {
         for section in SECTIONS {
             for key in section.keys {
                 assert!(key.default_value().is_some(), "{:?}.{}", section.path, key.name);

@@ -1,4 +1,4 @@
-//! Kinds of settings: what text or TOML value each accepts, how it is printed, and the typed result.
+//! The value types of configuration keys: the text or TOML values that each accepts, and how it is printed.
 
 use std::{fmt, time::Duration};
 use toml_writer::{ToTomlValue, TomlStringBuilder};
@@ -22,9 +22,9 @@ pub enum Kind {
     Text,
     /// Text that is never printed; empty means unset.
     Secret,
-    /// One of some words.
+    /// One of a fixed set of words.
     Choice(&'static [&'static str]),
-    /// A list of texts. In the environment and on the command line: separated by commas.
+    /// A list of strings. In the environment and on the command line, items are separated by commas.
     List,
     /// A QoS or a list of them.
     Qos,
@@ -32,11 +32,11 @@ pub enum Kind {
     Mode,
     /// A TCP port or `"auto"`.
     Port,
-    /// A limit of a tenant in its unit, or `"none"`; empty means unset.
+    /// A tenant limit in the given unit, or `"none"`; empty means unset.
     Limit(Unit),
 }
 
-/// A setting after its check against [`Kind`].
+/// A value that has been validated against its [`Kind`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     Bool(bool),
@@ -61,7 +61,7 @@ pub enum Switch {
     Off,
 }
 
-/// A setting as it came in: text (environment, command line) or a TOML value.
+/// An unvalidated value: text from the environment or command line, or a TOML value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Raw {
     /// Untyped text from the environment or a flag.
@@ -70,7 +70,7 @@ pub enum Raw {
     Int(i128),
     Bool(bool),
     List(Vec<Raw>),
-    /// A TOML value of a type that no key takes; holds its name.
+    /// A TOML value of a type that no key accepts. Holds a description of the type, for the error message.
     Other(&'static str),
 }
 
@@ -93,13 +93,13 @@ impl fmt::Display for Raw {
 }
 
 impl Kind {
-    /// Checks `raw`; the error is `None` because [`Kind::accepts`] says what would have been right.
+    /// Parses and validates `raw`. Returns `None` if it is invalid; [`Kind::accepts`] describes the valid values.
     pub fn parse(self, raw: &Raw) -> Option<Value> {
         let text = match raw {
             Raw::Untyped(s) | Raw::Str(s) => Some(s.trim()),
             Raw::Int(_) | Raw::Bool(_) | Raw::List(_) | Raw::Other(_) => None,
         };
-        // A quoted number or boolean in the file is a mistake; in the environment all is text.
+        // In the file, a quoted number or boolean is an error. In the environment, everything is text.
         let untyped = matches!(raw, Raw::Untyped(_));
         let word = if untyped { text } else { None };
         match self {
@@ -229,7 +229,7 @@ impl Kind {
     }
 }
 
-/// The plain kind of a limit's values.
+/// The underlying kind of a tenant limit with this unit.
 fn limit_kind(unit: Unit) -> Kind {
     let (min, max) = unit.range();
     match unit {
@@ -242,7 +242,7 @@ fn limit_kind(unit: Unit) -> Kind {
     }
 }
 
-/// A limit's value; the inner `None` is unset.
+/// Parses a tenant limit. Returns `None` if it is invalid and `Some(None)` if it is unset.
 fn parse_limit(unit: Unit, raw: &Raw, text: Option<&str>) -> Option<Option<u64>> {
     match text {
         Some("") => return Some(None),
@@ -251,7 +251,7 @@ fn parse_limit(unit: Unit, raw: &Raw, text: Option<&str>) -> Option<Option<u64>>
     }
     let value = match limit_kind(unit).parse(raw)? {
         Value::Int(n) | Value::Size(n) => n,
-        // Only whole seconds go over the wire.
+        // MQTT carries only whole seconds.
         Value::Time(time) if time.subsec_nanos() == 0 => time.as_secs(),
         Value::Bool(on) => u64::from(on),
         _ => return None,
@@ -267,7 +267,7 @@ fn parse_bool(word: &str) -> Option<bool> {
     }
 }
 
-/// Splits `"12.5MiB"` in number and unit.
+/// Splits text such as `"12.5MiB"` into number and unit.
 fn split_unit(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.' && c != '_').unwrap_or(text.len());
     (&text[..end], text[end..].trim())
@@ -316,7 +316,7 @@ pub(crate) fn parse_time(mut text: &str) -> Option<Duration> {
     }
 }
 
-/// One number and its unit, such as the `30m` of `1h30m`.
+/// Parses one number with its unit, such as the `30m` of `1h30m`.
 fn parse_time_term(text: &str) -> Option<Duration> {
     let (number, unit) = split_unit(text);
     let unit_us = match unit {
@@ -360,12 +360,12 @@ pub fn show_time(time: Duration) -> String {
     format!("{}{unit}", us / size)
 }
 
-/// A text in TOML, which knows fewer escapes than Rust.
+/// Quotes text as a TOML string. `Debug` would not do, because TOML has fewer escapes than Rust.
 pub fn quoted(text: &str) -> String {
     TomlStringBuilder::new(text).as_basic().to_toml_value()
 }
 
-/// As TOML.
+/// Formats the value as TOML.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quoted_number_in_the_file_is_refused_but_text_from_the_environment_is_taken() {
+    fn a_number_as_text_is_refused_in_the_file_but_accepted_from_the_environment() {
         let kind = Kind::Int { min: 1, max: 10 };
         assert_eq!(text(kind, "5"), None);
         assert_eq!(kind.parse(&Raw::Untyped("5".into())), Some(Value::Int(5)));
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_parses_to_the_same_value() {
+    fn a_printed_value_parses_back_to_the_same_value() {
         for (kind, raw) in [
             (SIZE, "1025B"),
             (SIZE, "3GiB"),

@@ -1,4 +1,4 @@
-//! Reads file, environment and flags into one map of checked settings that remember their origin.
+//! Merges the file, environment variables and flags into one map of validated values, each with its origin.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,18 +18,18 @@ use super::{
     table::{Key, SectionDef, SectionValues},
 };
 
-/// A value that was set, and by whom.
+/// A value that was set, and its origin.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Setting {
     pub value: Value,
     pub origin: Origin,
 }
 
-/// Everything that was set, by full path (`["listener", "a", "tls", "cert"]`).
+/// All values that were set, by full path (`["listener", "a", "tls", "cert"]`), and the errors found so far.
 #[derive(Debug, Default)]
 pub struct Layers {
     set: BTreeMap<Vec<String>, Setting>,
-    /// Tables of the sections with names, also the empty ones: `["tenant", "acme"]`.
+    /// Paths of named tables such as `["tenant", "acme"]`, including empty ones.
     named: BTreeSet<Vec<String>>,
     pub errors: Vec<ConfigError>,
 }
@@ -65,7 +65,7 @@ impl Layers {
                 DeValue::Array(items) if is_numbered(at) => {
                     self.add_tables(at, items, origin);
                 }
-                DeValue::Table(_) => self.errors.push(unknown(at, place)),
+                DeValue::Table(_) => self.errors.push(unknown_key_error(at, place)),
                 DeValue::String(_)
                 | DeValue::Integer(_)
                 | DeValue::Float(_)
@@ -87,7 +87,7 @@ impl Layers {
         }
     }
 
-    /// An array of tables: the same as tables named "1", "2" and so on.
+    /// Adds an array of tables, as if the tables were named "1", "2" and so on.
     fn add_tables(&mut self, at: &mut Vec<String>, items: &DeArray<'_>, origin: &dyn Fn(usize) -> Origin) {
         for (number, item) in (1..).zip(items.iter()) {
             let name = number.to_string();
@@ -122,7 +122,8 @@ impl Layers {
         }
     }
 
-    /// Adds every `MAST__SECTION__KEY` variable. `MAST__` names that lead nowhere are errors; others are not ours.
+    /// Adds every `MAST__SECTION__KEY` variable. An unknown key is an error; variables without the `MAST__` prefix are
+    /// ignored.
     pub fn add_env<'a>(&mut self, variables: impl IntoIterator<Item = (&'a str, &'a str)>) {
         for (name, value) in variables {
             let Some(rest) = name.strip_prefix("MAST__") else { continue };
@@ -143,7 +144,7 @@ impl Layers {
 
     pub(super) fn add(&mut self, path: Vec<String>, raw: &Raw, origin: Origin) {
         let Some(key) = find_key(&path) else {
-            self.errors.push(unknown(&path, origin));
+            self.errors.push(unknown_key_error(&path, origin));
             return;
         };
         match key.kind.parse(raw) {
@@ -159,18 +160,18 @@ impl Layers {
         }
     }
 
-    /// The names that appear in a section with names, such as all listeners.
+    /// The names of the tables in `section`, such as all listener names.
     pub fn names(&self, section: &str) -> Vec<String> {
         self.children(&[section])
     }
 
     /// The names of the tables below `path`.
     pub fn children(&self, path: &[&str]) -> Vec<String> {
-        let below = |p: &Vec<String>, own: usize| {
-            let inside = p.len() >= path.len() + own && path.iter().zip(p).all(|(a, b)| a == b);
+        let below = |p: &Vec<String>, extra_segments: usize| {
+            let inside = p.len() >= path.len() + extra_segments && path.iter().zip(p).all(|(a, b)| a == b);
             if inside { p.get(path.len()).cloned() } else { None }
         };
-        // Of a value, the last part is its key.
+        // A value's path ends with its key, so it must be one segment longer than a table's.
         let set = self.set.keys().filter_map(|p| below(p, 2));
         let names: BTreeSet<String> = set.chain(self.named.iter().filter_map(|p| below(p, 1))).collect();
         names.into_iter().collect()
@@ -181,7 +182,7 @@ impl Layers {
         self.set.keys().any(|p| p.len() == path.len() && p.iter().zip(path).all(|(a, b)| a == b))
     }
 
-    /// The tables of a section, those with names in the order of their names; numbers count as such.
+    /// The paths of all instances of `section`. Named tables are sorted by name, and numbered ones numerically.
     pub fn places(&self, section: &SectionDef) -> Vec<Vec<String>> {
         let mut places: Vec<Vec<String>> = vec![Vec::new()];
         for part in section.path {
@@ -202,7 +203,7 @@ impl Layers {
         places
     }
 
-    /// What was set at `path`, with its origin.
+    /// The value set at `path`, with its origin.
     pub fn get(&self, path: &[String]) -> Option<&Setting> {
         self.set.get(path)
     }
@@ -213,7 +214,7 @@ impl Layers {
         self.set.get(&path).map_or(Origin::Default, |s| s.origin.clone())
     }
 
-    /// All values of the section at `path`: what was set, and defaults.
+    /// All values of the section at `path`, with defaults for unset keys.
     pub fn section(&self, path: &[&str], keys: &'static [Key]) -> SectionValues {
         let mut full: Vec<String> = path.iter().map(|p| (*p).to_owned()).collect();
         let mut values = SectionValues::new();
@@ -243,13 +244,13 @@ fn raw(value: &Spanned<DeValue<'_>>) -> Raw {
     }
 }
 
-/// Whether this is a table of a section whose tables have names that the file chooses.
+/// Whether `at` is the path of a table with a user-chosen name, such as `[listener.main]`.
 fn is_named(at: &[String]) -> bool {
     let named = |s: &&SectionDef| s.path.len() == at.len() && s.path.last() == Some(&"*");
     SECTIONS.iter().filter(named).any(|s| s.holds_prefix(at))
 }
 
-/// Whether its tables may stand as an array, numbered in their order.
+/// Whether the section at `at` may be written as an array of tables, which are then numbered in order.
 fn is_numbered(at: &[String]) -> bool {
     match at {
         [section] => matches!(section.as_str(), "certificate" | "rule" | "ban"),
@@ -258,7 +259,7 @@ fn is_numbered(at: &[String]) -> bool {
     }
 }
 
-/// Warns of a variable that names a key but for its underscores or case, and is therefore ignored.
+/// Returns a warning if a variable is ignored only because its underscores or case are wrong.
 pub(super) fn misspelled_variable(name: &str) -> Option<String> {
     let lower = name.to_ascii_lowercase();
     let flat = lower.strip_prefix("mast_").filter(|_| !name.starts_with("MAST__"))?.trim_start_matches('_');
@@ -266,12 +267,12 @@ pub(super) fn misspelled_variable(name: &str) -> Option<String> {
     let mut keys = SECTIONS
         .iter()
         .flat_map(|section| section.keys.iter().map(|key| [section.path, &[key.name]].concat()));
-    let meant = match keys.find(|path| path.join("_") == joined) {
+    let intended = match keys.find(|path| path.join("_") == joined) {
         Some(path) => path.join("__"),
         None if flat.contains("__") => flat.to_owned(),
         None => return None,
     };
-    Some(format!("{name} is ignored; did you mean MAST__{}?", meant.to_ascii_uppercase()))
+    Some(format!("{name} is ignored; did you mean MAST__{}?", intended.to_ascii_uppercase()))
 }
 
 fn section_of(path: &[String]) -> Option<&'static SectionDef> {
@@ -283,8 +284,9 @@ fn find_key(path: &[String]) -> Option<&'static Key> {
     section_of(section)?.key(name)
 }
 
-/// Names the nearest valid key: of the same section first, then the same key elsewhere, then a section.
-fn unknown(path: &[String], origin: Origin) -> ConfigError {
+/// Builds the error for an unknown key. It suggests a similar key in the same section, or else the same key in another
+/// section, or else a similar section.
+fn unknown_key_error(path: &[String], origin: Origin) -> ConfigError {
     let Some((name, parent)) = path.split_last() else {
         return ConfigError::UnknownKey { origin, key: String::new(), nearest: None };
     };

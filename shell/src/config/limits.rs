@@ -1,4 +1,4 @@
-//! The section `[limits]`: every bound that protects the broker from its clients.
+//! The `[limits]` section: the limits that protect the broker from its clients.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const HOUR: u64 = 3_600 * SECOND;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
-const MANY: u64 = 100_000_000;
+const MAX_COUNT: u64 = 100_000_000;
 
 section! {
     /// Limits that protect the broker.
@@ -23,12 +23,12 @@ section! {
         /// Time that a packet may take from its first to its last byte, within what keep alive allows. It is checked at least every 30 seconds.
         packet_timeout: Duration = "5m", Kind::Time { min_ms: SECOND, max_ms: HOUR };
         /// Maximum total connections; 0 means what the limit on open files allows.
-        max_connections: usize = "0", Kind::Int { min: 0, max: MANY };
+        max_connections: usize = "0", Kind::Int { min: 0, max: MAX_COUNT };
         /// Maximum connections per tenant; the older name of `tenant_limits.connections`, which takes precedence. 0
         /// means no separate limit.
-        max_connections_per_tenant: usize = "0", Kind::Int { min: 0, max: MANY };
+        max_connections_per_tenant: usize = "0", Kind::Int { min: 0, max: MAX_COUNT };
         /// Maximum connections from one IPv4 address or one IPv6 /64 network; 0 means no separate limit.
-        max_connections_per_source: usize = "0", Kind::Int { min: 0, max: MANY };
+        max_connections_per_source: usize = "0", Kind::Int { min: 0, max: MAX_COUNT };
         /// Maximum connections accepted per second, before any handshake.
         accept_rate: u32 = "5000", Kind::Int { min: 1, max: 10_000_000 };
         /// Connections accepted at once beyond the rate.
@@ -48,7 +48,7 @@ section! {
         /// Maximum filters in one SUBSCRIBE; additional filters are refused.
         max_filters_per_subscribe: usize = "65536", Kind::Int { min: 1, max: 65_536 };
         /// Maximum subscriptions per session.
-        max_subscriptions_per_session: usize = "100000", Kind::Int { min: 1, max: MANY };
+        max_subscriptions_per_session: usize = "100000", Kind::Int { min: 1, max: MAX_COUNT };
         /// Maximum levels with `+` in one filter.
         max_plus_per_filter: usize = "16", Kind::Int { min: 0, max: 65_535 };
         /// Maximum nodes of the topic index that the matching of one publish may visit; beyond it the publish is

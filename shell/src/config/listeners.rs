@@ -1,4 +1,4 @@
-//! From the keys of `[listener.*]`, `[tls]` and the defaults to the listeners that are opened.
+//! Builds the listeners from the `[listener.*]` and `[tls]` sections and the defaults.
 
 use std::{
     collections::BTreeMap,
@@ -17,12 +17,12 @@ use super::{
 use crate::listen::{proxy::ProxyPolicy, tls::PemPair};
 use mast_core::authz::Network;
 
-/// Certificate files of a listener, complete.
+/// A listener's TLS files and options, including those inherited from `[tls]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
-    /// In place of these two files.
+    /// A certificate and key held in memory, used instead of the files `cert` and `key`.
     pub given: Option<PemPair>,
     pub client_ca: Option<PathBuf>,
     pub crl: Option<PathBuf>,
@@ -38,7 +38,7 @@ pub struct TlsFiles {
 /// Where a listener listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
-    /// Several addresses of one port. `optional` ones may fail (::1 on a machine without IPv6).
+    /// One or more TCP addresses. With `optional_v6`, binding an IPv6 address may fail, as on a machine without IPv6.
     Tcp {
         addresses: Vec<SocketAddr>,
         optional_v6: bool,
@@ -50,8 +50,8 @@ pub enum Endpoint {
 }
 
 impl Endpoint {
-    /// Whether only one of the two can be open. A port that the system chooses is another one each time.
-    fn excludes(&self, other: &Endpoint) -> bool {
+    /// Whether the two endpoints cannot both be bound. Port 0 never conflicts, because the system picks a free port.
+    fn conflicts_with(&self, other: &Endpoint) -> bool {
         let same = |a: &SocketAddr, b: &SocketAddr| {
             let any = a.ip().is_unspecified() || b.ip().is_unspecified();
             a.port() == b.port() && a.port() > 0 && a.is_ipv4() == b.is_ipv4() && (any || a.ip() == b.ip())
@@ -68,7 +68,7 @@ impl Endpoint {
     }
 }
 
-/// The WebSocket side of a listener.
+/// A listener's WebSocket settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WsSettings {
     pub path: String,
@@ -85,13 +85,13 @@ pub struct Listener {
     pub proxy: Option<ProxyPolicy>,
     /// Trust the client certificate that a PROXY v2 header reports.
     pub proxy_identity: bool,
-    /// 0 means no bound of its own.
+    /// 0 means no limit for this listener.
     pub max_connections: usize,
     pub allow_anonymous: bool,
     pub tenant: Option<String>,
-    /// Who is asked who a client is, in order.
+    /// The authenticator chain, in evaluation order.
     pub authenticators: Vec<Authenticator>,
-    /// Nobody named them: they are all that there are, also those that come while running.
+    /// No chain was configured, so every available authenticator is used, including those added at runtime.
     pub automatic: bool,
     /// Replaces all other users on this listener.
     pub password_file: Option<PathBuf>,
@@ -120,7 +120,7 @@ impl Listener {
     }
 }
 
-/// What the listeners share.
+/// The parts of the configuration that apply to all listeners.
 pub(super) struct Shared<'a> {
     pub auth: &'a Auth,
     pub tls: &'a Tls,
@@ -130,7 +130,7 @@ pub(super) struct Shared<'a> {
     pub sections: &'a BTreeMap<String, Tenant>,
 }
 
-/// Builds all listeners; problems go to `layers.errors`, what works but has no effect to `remarks`.
+/// Builds all listeners. Errors are added to `layers`, and warnings about settings without effect to `remarks`.
 pub(super) fn build(
     layers: &mut Layers,
     shared: &Shared<'_>,
@@ -151,7 +151,7 @@ pub(super) fn build(
         }
     }
     if raw.is_empty() {
-        raw = defaults(shared.tls.cert.is_some(), port_flag.is_some());
+        raw = default_listeners(shared.tls.cert.is_some(), port_flag.is_some());
     }
     for listener in raw.iter_mut().filter(|listener| !listener.has_own_tls()) {
         listener.inherit_tls(layers, shared.tls);
@@ -179,8 +179,8 @@ pub(super) fn build(
         || raw.iter().any(|l| l.proxy.client_identity || l.client_ca().is_some());
     let mut listeners: Vec<Listener> = Vec::new();
     for listener in raw {
-        let Some(listener) = finish(layers, listener, shared, authenticated) else { continue };
-        if let Some(other) = listeners.iter().find(|l| l.endpoint.excludes(&listener.endpoint)) {
+        let Some(listener) = build_listener(layers, listener, shared, authenticated) else { continue };
+        if let Some(other) = listeners.iter().find(|l| l.endpoint.conflicts_with(&listener.endpoint)) {
             let what = format!(
                 "listener \"{}\" already uses this address; give one of them another port",
                 other.name
@@ -239,7 +239,7 @@ impl RawListener {
     }
 }
 
-fn defaults(certificate: bool, port_flag: bool) -> Vec<RawListener> {
+fn default_listeners(certificate: bool, port_flag: bool) -> Vec<RawListener> {
     let listener = |name: &str, kind: &str, secure: bool| {
         let mut layers = Layers::default();
         layers.add_flag("", &["listener", name, "kind"], kind);
@@ -253,7 +253,7 @@ fn defaults(certificate: bool, port_flag: bool) -> Vec<RawListener> {
         })
     };
     let plain = listener("mqtt", "mqtt", false);
-    // With --port a second broker is wanted beside the first: it must not collide on the other ports.
+    // `--port` is typically used to run a second broker, which must not collide with the first on the other ports.
     let rest: [Option<RawListener>; 3] = if port_flag {
         [None, None, None]
     } else {
@@ -266,7 +266,7 @@ fn defaults(certificate: bool, port_flag: bool) -> Vec<RawListener> {
     plain.into_iter().chain(rest.into_iter().flatten()).collect()
 }
 
-fn finish(
+fn build_listener(
     layers: &mut Layers,
     raw: RawListener,
     shared: &Shared<'_>,
@@ -283,8 +283,8 @@ fn finish(
         Switch::Auto => shared.auth.allow_anonymous,
         set @ (Switch::On | Switch::Off) => set,
     };
-    let open = authenticated || anonymous_setting != Switch::Auto;
-    let endpoint = endpoint(layers, &at, &raw.keys, secure, open)?;
+    let all_interfaces = authenticated || anonymous_setting != Switch::Auto;
+    let endpoint = endpoint(layers, &at, &raw.keys, secure, all_interfaces)?;
     let ws = (raw.keys.kind == ListenerKind::Ws)
         .then(|| WsSettings { path: raw.keys.path.clone(), origins: raw.keys.origins.clone() });
     if ws.as_ref().is_some_and(|w| !w.path.is_empty() && !w.path.starts_with('/')) {
@@ -341,7 +341,7 @@ fn endpoint(
     at: &[&str; 2],
     keys: &ListenerKeys,
     secure: bool,
-    open: bool,
+    all_interfaces: bool,
 ) -> Option<Endpoint> {
     if keys.kind == ListenerKind::Unix {
         let Some(path) = keys.socket.clone() else {
@@ -373,7 +373,7 @@ fn endpoint(
             addresses.map_err(|what| problem(layers, &[&at[..], &["bind"]].concat(), what)).ok()?;
         return Some(Endpoint::Tcp { addresses, optional_v6: false });
     }
-    let ips: Vec<IpAddr> = if open {
+    let ips: Vec<IpAddr> = if all_interfaces {
         vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()]
     } else {
         vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
@@ -387,9 +387,9 @@ fn endpoint(
 fn tls_files(layers: &mut Layers, at: &[&str; 2], raw: &RawListener, shared: &Tls) -> Option<TlsFiles> {
     let own = raw.has_own_tls();
     let section = raw.tls_section(shared);
-    let place: Vec<&str> = if own { vec![at[0], at[1], "tls"] } else { vec!["tls"] };
+    let section_path: Vec<&str> = if own { vec![at[0], at[1], "tls"] } else { vec!["tls"] };
     let missing = |layers: &mut Layers, key: &'static str| {
-        let mut path = place.clone();
+        let mut path = section_path.clone();
         path.push(key);
         let name = at.join(".");
         problem(layers, &path, format!("{name} uses TLS and needs both cert and key"));
@@ -399,7 +399,7 @@ fn tls_files(layers: &mut Layers, at: &[&str; 2], raw: &RawListener, shared: &Tl
     let Some(key) = section.key.clone() else { return missing(layers, "key") };
     let tls = &raw.tls;
     if tls.client_ca.is_none() && (tls.crl.is_some() || tls.username_from != UsernameFrom::None) {
-        let mut path = place.clone();
+        let mut path = section_path.clone();
         path.push("client_ca");
         problem(layers, &path, "crl and username_from require client_ca".into());
     }

@@ -1,4 +1,5 @@
-//! Configuration: TOML file, `MAST__SECTION__KEY` environment and flags, strict, with the origin of each value.
+//! Loads the configuration from a TOML file, `MAST__SECTION__KEY` environment variables and flags. Unknown keys are
+//! errors, and each value records its origin.
 
 pub mod bans;
 pub mod cluster;
@@ -52,7 +53,7 @@ use mast_core::tenant::limits::{Limit, Row, TenantLimits};
 /// The exit code for a configuration that cannot be used (`EX_CONFIG`).
 pub const EXIT_CONFIG: u8 = 78;
 
-/// The whole configuration, checked.
+/// The complete, validated configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     pub node: Node,
@@ -72,18 +73,18 @@ pub struct Config {
     /// Addresses of `admin.bind`.
     pub admin_addresses: Vec<std::net::SocketAddr>,
     pub tenants: Vec<String>,
-    /// What is configured for single tenants.
+    /// The `[tenant.<name>]` sections, by tenant name.
     pub tenant_sections: BTreeMap<String, Tenant>,
-    /// Limits of every tenant that has none of its own.
+    /// Default limits for all tenants.
     pub tenant_limits: TenantLimits,
-    /// Limits of single tenants.
+    /// Per-tenant limits, which override the defaults.
     pub own_limits: BTreeMap<String, TenantLimits>,
     pub certificate_rules: Vec<CertificateRule>,
     /// Rules of the node and of tenants.
     pub rules: RuleLists,
     pub jwt: Jwt,
     pub http_auth: HttpAuth,
-    /// Clients that are not let in.
+    /// Client bans.
     pub bans: Vec<Ban>,
     pub flapping: Flapping,
     pub cluster: Cluster,
@@ -92,7 +93,7 @@ pub struct Config {
     pub default_tenant: Option<String>,
     /// The file it was read from, for a reload.
     pub file: Option<PathBuf>,
-    /// What is right by the letter, but hardly meant.
+    /// Warnings about settings that are valid but probably unintended.
     pub remarks: Vec<String>,
 }
 
@@ -104,7 +105,7 @@ pub struct FlagValue {
     pub value: String,
 }
 
-/// Where a configuration comes from. Kept, so that SIGHUP can read it again.
+/// The sources of a configuration. They are kept so that SIGHUP can reload them.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     pub file: Option<PathBuf>,
@@ -112,33 +113,33 @@ pub struct Sources {
     pub flags: Vec<FlagValue>,
     /// `--port`: the plain listener's port.
     pub port: Option<u16>,
-    /// What came from `file` if that can be read only once, such as a pipe.
+    /// The cached contents of `file` if it can be read only once, such as a pipe.
     pub once: Arc<OnceLock<String>>,
 }
 
 impl Config {
-    /// All tenants in the order of their numbers, and whether each is spread over all shards: the default and an only
-    /// one are, others sit on one shard, unless their section says otherwise.
+    /// All tenants in the order of their ids, each with whether it is spread over all shards. Unless its section says
+    /// otherwise, a tenant is spread if it is the default tenant or the only one.
     pub fn placed_tenants(&self) -> Vec<(&str, bool)> {
-        let placed = |name: &String| {
-            let usual = self.tenants.len() == 1 || self.default_tenant.as_ref() == Some(name);
+        let is_spread = |name: &String| {
+            let spread_by_default = self.tenants.len() == 1 || self.default_tenant.as_ref() == Some(name);
             match self.tenant_sections.get(name).map(|t| t.spread) {
                 Some(Switch::On) => true,
                 Some(Switch::Off) => false,
-                Some(Switch::Auto) | None => usual,
+                Some(Switch::Auto) | None => spread_by_default,
             }
         };
-        self.tenants.iter().map(|name| (name.as_str(), placed(name))).collect()
+        self.tenants.iter().map(|name| (name.as_str(), is_spread(name))).collect()
     }
 }
 
 impl Sources {
-    /// Reads and checks everything; reports every mistake at once.
+    /// Reads and validates the configuration. Reports all errors at once.
     pub fn load(&self) -> Result<Config, ConfigErrors> {
         self.load_layers().map(|(config, _)| config)
     }
 
-    /// The same with the origins of all values.
+    /// Like [`Sources::load`], but also returns the origin of each value.
     pub fn load_layers(&self) -> Result<(Config, Layers), ConfigErrors> {
         let text = match &self.file {
             None => None,
@@ -161,7 +162,7 @@ impl Sources {
         Ok(text)
     }
 
-    /// The same with the file's text in hand, whatever [`Sources::file`] names.
+    /// Like [`Sources::load_layers`], but uses the given path and text instead of reading [`Sources::file`].
     pub fn check(&self, file: Option<(&Path, &str)>) -> Result<(Config, Layers), ConfigErrors> {
         let mut layers = Layers::default();
         if let Some((path, text)) = file {
@@ -205,12 +206,12 @@ impl Sources {
         let http_auth = section!(HttpAuth, "http_auth");
         let flapping = section!(Flapping, "flapping");
         let mut cluster = section!(Cluster, "cluster");
-        let beside_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
+        let joins_local_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
         let connector_limits = section!(connector::Connectors, "connectors");
         let (names, tenant_sections) = identity::tenants(layers, &tenants);
         let mut tenant_limits = tenant_limits::build(layers, &["tenant_limits"]);
         if limits.max_connections_per_tenant > 0 {
-            // The older key for the same thing.
+            // `limits.max_connections_per_tenant` is the older name of `tenant_limits.connections`.
             let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
             tenant_limits.rows[Row::Connections as usize].get_or_insert(limit);
         }
@@ -249,10 +250,9 @@ impl Sources {
             true => listeners::build(layers, &shared, self.port, &mut remarks),
             false => Vec::new(),
         };
-        let data_dir = node
-            .data_dir
-            .clone()
-            .or_else(|| self.place.data_dir().map(|dir| if beside_core { dir.join("edge") } else { dir }));
+        let data_dir = node.data_dir.clone().or_else(|| {
+            self.place.data_dir().map(|dir| if joins_local_core { dir.join("edge") } else { dir })
+        });
         if data_dir.is_none() {
             let what = "there is no home directory to put the data in; specify a directory";
             invalid(layers, &["node", "data_dir"], what.into());
@@ -333,7 +333,7 @@ fn invalid(layers: &mut Layers, path: &[&str], problem: String) {
     layers.errors.push(ConfigError::Invalid { origin, key: path.join("."), problem });
 }
 
-/// The configuration file used where `-c` names none: `/etc/mast/mast.toml` if it exists.
+/// The configuration file to use without `-c`: `/etc/mast/mast.toml`, if it exists.
 pub fn default_file() -> Option<PathBuf> {
     let path = PathBuf::from("/etc/mast/mast.toml");
     path.exists().then_some(path)

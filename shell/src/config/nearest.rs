@@ -1,8 +1,8 @@
-//! The valid word nearest to a misspelled one.
+//! Suggests the valid word that is closest to a misspelled one.
 
-/// The candidate with the least distance to `word`, if it is near enough to be what was meant.
+/// The candidate with the smallest edit distance to `word`, if it is close enough to be a likely typo.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    // Client-supplied words may be long; none of ours is.
+    // Input can be arbitrarily long, but no candidate is. Skip the expensive comparison.
     if word.len() > 128 {
         return None;
     }
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typo_finds_its_word() {
+    fn a_typo_suggests_the_closest_word() {
         let words = ["max_packet_size", "receive_maximum", "max_qos"];
         assert_eq!(nearest("max_paket_size", words), Some("max_packet_size"));
         assert_eq!(nearest("recieve_maximum", words), Some("receive_maximum"));

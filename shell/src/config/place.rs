@@ -1,4 +1,4 @@
-//! Facts about the process that the configuration's defaults depend on, as plain data for the tests.
+//! The process environment that configuration defaults depend on. It is plain data, so that tests can supply their own.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -10,10 +10,10 @@ pub struct Place {
 }
 
 impl Place {
-    /// Of the running process.
+    /// Reads the environment of the running process.
     pub fn current() -> Self {
         use std::os::unix::fs::MetadataExt;
-        // Variables that are not text cannot be ours.
+        // Skip variables that are not valid Unicode.
         let variables = std::env::vars_os()
             .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
             .collect();
@@ -25,7 +25,7 @@ impl Place {
         self.variables.get(name).map(String::as_str).filter(|v| !v.is_empty())
     }
 
-    /// The data directory where none is configured; `None` when there is not even a home.
+    /// The default data directory; `None` if even `HOME` is unset.
     pub fn data_dir(&self) -> Option<PathBuf> {
         // systemd may pass several directories, separated by colons; the first is the unit's main one.
         if let Some(dir) = self.get("STATE_DIRECTORY") {
@@ -39,7 +39,7 @@ impl Place {
         state.map(|s| s.join("mast"))
     }
 
-    /// The name of this node where none is configured.
+    /// The default node name: the host name.
     pub fn node_name(&self) -> String {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let host = host.trim();

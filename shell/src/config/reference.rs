@@ -1,4 +1,4 @@
-//! The generated reference of all keys, and `mast config show`.
+//! Generates the configuration reference and the output of `mast config show`.
 
 use std::fmt::Write;
 
@@ -62,7 +62,7 @@ fn push(out: &mut String, text: std::fmt::Arguments<'_>) {
     debug_assert!(written.is_ok());
 }
 
-/// All values as TOML; with `origins`, a comment behind each says where it came from. Secrets are masked.
+/// Formats all values as TOML, with secrets masked. With `origins`, a comment after each value says where it came from.
 pub fn show(layers: &Layers, origins: bool) -> String {
     let mut out = String::new();
     for section in SECTIONS {

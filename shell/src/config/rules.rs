@@ -1,4 +1,4 @@
-//! The keys of rules: who may do what, for the node (`[[rule]]`) and for tenants (`[[tenant.<name>.rule]]`).
+//! Settings for authorization rules, of the node (`[[rule]]`) and of tenants (`[[tenant.<name>.rule]]`).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,21 +15,21 @@ use super::{
 };
 use crate::auth::is_filter;
 
-/// Longest name of a rule, bytes.
-const MAX_NAME: usize = 64;
+/// Maximum length of a rule's name.
+const MAX_NAME_BYTES: usize = 64;
 
 choice! {
-    /// What a rule says.
+    /// Whether a rule allows or denies.
     RuleEffect { Allow = "allow", Deny = "deny" }
 }
 
 choice! {
-    /// What a rule is about.
+    /// The operations that a rule applies to.
     RuleAction { Publish = "publish", Subscribe = "subscribe", Receive = "receive", All = "all", SubscribePattern = "subscribe-pattern", SubscribeLiteral = "subscribe-literal" }
 }
 
 choice! {
-    /// What holds where no rule matches.
+    /// The decision when no rule matches.
     DefaultAccess { Deny = "deny", Allow = "allow" }
 }
 
@@ -71,9 +71,9 @@ section! {
 /// All rules of the configuration.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RuleLists {
-    /// Of the node; `None`: none are configured.
+    /// The node's rules; `None` if there are none.
     pub node: Option<Arc<RuleList>>,
-    /// Of tenants that have some, by name.
+    /// The rules of each tenant that has any, by tenant name.
     pub tenants: BTreeMap<String, Arc<RuleList>>,
 }
 
@@ -88,7 +88,7 @@ pub(super) fn rules(layers: &mut Layers, tenants: &[String]) -> RuleLists {
     lists
 }
 
-/// The list at `path`; `None` if nothing stands there.
+/// Builds the rule list at `path`; `None` if there are no rules.
 fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<RuleList>> {
     let mut numbers = Vec::new();
     for name in layers.children(path) {
@@ -103,20 +103,20 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
     numbers.sort_unstable();
     let mut rules: Vec<OrderedRule> = Vec::new();
     for (_, name) in &numbers {
-        let place = [path, &[name]].concat();
-        let keys = match RuleKeys::build(&layers.section(&place, RuleKeys::KEYS)) {
+        let rule_path = [path, &[name]].concat();
+        let keys = match RuleKeys::build(&layers.section(&rule_path, RuleKeys::KEYS)) {
             Ok(keys) => keys,
             Err(key) => {
-                let at = [&place[..], &[key]].concat();
+                let at = [&rule_path[..], &[key]].concat();
                 invalid(layers, &at, "invalid value for this key".into());
                 continue;
             }
         };
-        match rule(layers, &place, &keys, tenants) {
-            Err((key, problem)) => invalid(layers, &[&place[..], &[key]].concat(), problem),
+        match rule(layers, &rule_path, &keys, tenants) {
+            Err((key, problem)) => invalid(layers, &[&rule_path[..], &[key]].concat(), problem),
             Ok(rule) if rules.iter().any(|r| r.name == rule.name) => {
                 let what = format!("\"{}\" is the name of a rule before it", rule.name);
-                invalid(layers, &[&place[..], &["name"]].concat(), what);
+                invalid(layers, &[&rule_path[..], &["name"]].concat(), what);
             }
             Ok(rule) => rules.push(rule),
         }
@@ -126,21 +126,21 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
 
 type Problem = (&'static str, String);
 
-/// One rule; the error is a key and what is wrong with it.
+/// Builds one rule. The error holds the invalid key and a description of the problem.
 fn rule(
     layers: &Layers,
-    place: &[&str],
+    rule_path: &[&str],
     keys: &RuleKeys,
     tenants: &[String],
 ) -> Result<OrderedRule, Problem> {
-    let set = |key| layers.is_set(&[place, &[key]].concat());
+    let set = |key| layers.is_set(&[rule_path, &[key]].concat());
     if !set("effect") {
         return Err(("effect", "is required: \"allow\" or \"deny\"".into()));
     }
-    let number = place.last().copied().unwrap_or_default();
+    let number = rule_path.last().copied().unwrap_or_default();
     let name = keys.name.as_deref().unwrap_or(number);
-    if name.len() > MAX_NAME || name.chars().any(char::is_control) {
-        return Err(("name", format!("a name has up to {MAX_NAME} bytes and no control characters")));
+    if name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
+        return Err(("name", format!("a name has up to {MAX_NAME_BYTES} bytes and no control characters")));
     }
     let action = match keys.action {
         RuleAction::Publish => Action::Publish,
@@ -161,7 +161,7 @@ fn rule(
     if !keys.qos.is_empty() && action == Action::Receive {
         return Err(("qos", "QoS is a condition of publishes and of SUBSCRIBE, not of deliveries".into()));
     }
-    if !keys.tenants.is_empty() && place.first() == Some(&"tenant") {
+    if !keys.tenants.is_empty() && rule_path.first() == Some(&"tenant") {
         return Err(("tenants", "a tenant's rules apply only to that tenant: remove this key".into()));
     }
     for tenant in keys.tenants.iter().filter(|t| !t.contains(['*', '%', '$'])) {
@@ -170,10 +170,10 @@ fn rule(
             return Err(("tenants", what));
         }
     }
-    let origin = layers.origin(&[place, &["effect"]].concat());
+    let origin = layers.origin(&[rule_path, &["effect"]].concat());
     Ok(OrderedRule {
         name: name.into(),
-        origin: format!("{origin}, {}", place.join(".")).into(),
+        origin: format!("{origin}, {}", rule_path.join(".")).into(),
         effect: match keys.effect {
             RuleEffect::Allow => Effect::Allow,
             RuleEffect::Deny => Effect::Deny,
@@ -226,7 +226,7 @@ fn conditions(keys: &RuleKeys) -> Result<Conditions, Problem> {
     })
 }
 
-/// What is none of the three levels was refused before.
+/// Converts the `qos` key, whose values are already validated. An empty list matches any QoS.
 fn qos(levels: &[String]) -> QosSet {
     let level = |text: &String| text.parse().ok().and_then(QoS::from_bits);
     if levels.is_empty() {

@@ -1,4 +1,4 @@
-//! Tests of the keys of rules, from text to lists.
+//! Tests of parsing authorization rules from the configuration.
 
 use std::path::Path;
 
@@ -10,22 +10,22 @@ fn check(text: &str) -> Result<Config, ConfigErrors> {
     sources.check(Some((Path::new("mast.toml"), text))).map(|(config, _)| config)
 }
 
-fn good(text: &str) -> Config {
+fn load(text: &str) -> Config {
     check(text).unwrap_or_else(|e| panic!("{e}"))
 }
 
-fn mistakes(text: &str) -> String {
+fn errors(text: &str) -> String {
     check(text).err().map(|e| e.to_string()).unwrap_or_default()
 }
 
 #[test]
-fn rules_stand_in_the_order_of_the_file_with_their_places() {
+fn rules_keep_their_file_order_and_record_their_origin() {
     let mut text = "[[rule]]\neffect = \"deny\"\nname = \"ops\"\ntopics = [\"ops/#\"]\n".to_owned();
     for n in 0..11 {
         text += &format!("[[tenant.acme.rule]]\ntopics = [\"t{n}/%c\"]\neffect = \"allow\"\nqos = [0, 1]\n");
     }
-    let config = good(&text);
-    assert!(config.tenants.contains(&"acme".to_owned()), "its rules make a tenant");
+    let config = load(&text);
+    assert!(config.tenants.contains(&"acme".to_owned()), "defining rules for a tenant creates it");
     let node = config.rules.node.expect("rules of the node");
     assert_eq!((&*node.rules()[0].name, &*node.rules()[0].origin), ("ops", "mast.toml:2, rule.1"));
     let own = &config.rules.tenants["acme"];
@@ -34,13 +34,13 @@ fn rules_stand_in_the_order_of_the_file_with_their_places() {
     assert_eq!(&*own.rules()[10].name, "11");
     assert_eq!(&*own.rules()[0].origin, "mast.toml:7, tenant.acme.rule.1");
     assert!(config.rules.tenants.len() == 1);
-    assert_eq!(good("").rules, crate::config::RuleLists::default());
+    assert_eq!(load("").rules, crate::config::RuleLists::default());
 }
 
 #[test]
-fn every_mistake_in_a_rule_names_its_place_and_the_way_out() {
-    let rule = |keys: &str| mistakes(&format!("[[rule]]\neffect = \"deny\"\n{keys}\n"));
-    for (keys, place, words) in [
+fn every_rule_error_gives_its_location_and_a_hint() {
+    let rule = |keys: &str| errors(&format!("[[rule]]\neffect = \"deny\"\n{keys}\n"));
+    for (keys, location, words) in [
         ("topics = [\"a/%x\"]", "mast.toml:3: `rule.1.topics`", "\"%x\" is no placeholder"),
         ("topics = [\"a/#/b\"]", "`rule.1.topics`", "is not a valid topic filter"),
         ("topics = [\"\"]", "`rule.1.topics`", "is not a valid topic filter"),
@@ -57,14 +57,14 @@ fn every_mistake_in_a_rule_names_its_place_and_the_way_out() {
         ("topic = \"a\"", "unknown key `rule.1.topic`", "did you mean `rule.1.topics`"),
         ("[[rule]]\neffect = \"allow\"\nname = \"1\"", "`rule.2.name`", "a rule before it"),
     ] {
-        let said = rule(keys);
-        assert!(said.contains(place) && said.contains(words), "{keys}: {said}");
+        let error = rule(keys);
+        assert!(error.contains(location) && error.contains(words), "{keys}: {error}");
     }
-    assert!(mistakes("[[rule]]\ntopics = [\"a\"]\n").contains("`rule.1.effect`: is required"));
-    assert!(mistakes("[rule.first]\neffect = \"deny\"\n").contains("stand as [[rule]]"));
-    assert!(mistakes("[tenant.a]\nrule = 5\n").contains("`tenant.a.rule` is a section"));
+    assert!(errors("[[rule]]\ntopics = [\"a\"]\n").contains("`rule.1.effect`: is required"));
+    assert!(errors("[rule.first]\neffect = \"deny\"\n").contains("stand as [[rule]]"));
+    assert!(errors("[tenant.a]\nrule = 5\n").contains("`tenant.a.rule` is a section"));
     let tenants = "[[tenant.acme.rule]]\neffect = \"deny\"\ntenants = [\"acme\"]\n";
-    assert!(mistakes(tenants).contains("remove this key"), "{}", mistakes(tenants));
+    assert!(errors(tenants).contains("remove this key"), "{}", errors(tenants));
 }
 
 #[test]

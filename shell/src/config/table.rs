@@ -1,5 +1,5 @@
-//! The declarative table of keys: one macro makes, from one list, the typed section, its parser's rules and
-//! its reference text.
+//! Macros and types for declaring configuration sections. One declaration produces the section's struct, its validation
+//! rules and its reference text.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -10,13 +10,13 @@ use super::kind::{Kind, Raw, Switch, Value};
 pub struct Key {
     pub name: &'static str,
     pub kind: Kind,
-    /// As it would stand in the environment.
+    /// The default, written as it would be in an environment variable.
     pub default: &'static str,
     pub doc: &'static str,
 }
 
 impl Key {
-    /// The checked default. A default that its own kind refuses is a bug that a test finds; `None` then.
+    /// The parsed default. `None` if the default is invalid for the key's kind, which is a bug that a test catches.
     pub fn default_value(&self) -> Option<Value> {
         self.kind.parse(&Raw::Untyped(self.default.to_owned()))
     }
@@ -26,7 +26,7 @@ impl Key {
     }
 }
 
-/// A section: the path of its TOML table, where `*` stands for any name.
+/// A section's definition. In `path`, the path of its TOML table, `*` matches any name.
 #[derive(Debug, Clone, Copy)]
 pub struct SectionDef {
     pub path: &'static [&'static str],
@@ -53,8 +53,8 @@ impl SectionDef {
 /// The values of one section, complete with defaults.
 pub type SectionValues = BTreeMap<&'static str, Value>;
 
-/// A Rust type that a checked value turns into. [`Value`]s were checked by [`Kind`]; what does not fit here is
-/// a mismatch between a key's kind and its field's type, which the test `every_default_builds` finds.
+/// A Rust type that a validated [`Value`] converts to. The conversion fails only if a key's [`Kind`] does not match its
+/// field's type, which is a bug.
 pub trait Field: Sized {
     fn from_value(value: &Value) -> Option<Self>;
 }
@@ -131,7 +131,7 @@ macro_rules! number_fields {
 }
 number_fields!(u8, u16, u32, u64, usize);
 
-/// Declares an enum of words: the `Kind::Choice` list and the conversion come from one place.
+/// Declares an enum of fixed words, together with its `Kind::Choice` list and its conversion from a value.
 macro_rules! choice {
     ($(#[$meta:meta])* $name:ident { $($(#[$vmeta:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
         $(#[$meta])*
@@ -154,8 +154,8 @@ macro_rules! choice {
     };
 }
 
-/// Declares a section's struct together with its table of keys: `field: Type = "default", kind;`, the field's
-/// documentation being the key's.
+/// Declares a section's struct together with its table of keys. Each key is written `field: Type = "default", kind;`,
+/// and its doc comment becomes its description in the reference.
 macro_rules! section {
     ($(#[doc = $sdoc:literal])+ $name:ident { $($(#[doc = $doc:literal])+ $field:ident : $ty:ty = $default:literal, $kind:expr;)+ }) => {
         $(#[doc = $sdoc])+

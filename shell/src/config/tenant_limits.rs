@@ -1,5 +1,5 @@
-//! The sections `[tenant_limits]` and `[tenant.<name>.limits]`: one key for each row of the core's table of limits, and
-//! the list of those that only count.
+//! The sections `[tenant_limits]` and `[tenant.<name>.limits]`. They have one key for each row of the limits table in
+//! `mast-core`, plus `observe`, which lists the limits that are counted but not enforced.
 
 use mast_core::tenant::limits::{LIMITS, Limit, Row, TenantLimits};
 
@@ -21,14 +21,14 @@ pub const DOC_ALL: &str = "Default limits for tenants that do not set their own.
 pub const DOC_OWN: &str = "Limits of one tenant; unset keys are inherited from `[tenant_limits]`. \
      \"none\" removes an inherited limit.";
 
-const OBSERVE: &str = "Limits to observe without enforcing: nothing is refused or throttled, and \
+const OBSERVE_DOC: &str = "Limits to observe without enforcing: nothing is refused or throttled, and \
      `mast_tenant_limit_hits_total{mode=\"observed\"}` counts the violations.";
 
 const KEY_COUNT: usize = LIMITS.len() + 1;
 
 /// The keys of both sections.
 pub const KEYS: [Key; KEY_COUNT] = {
-    let mut keys = [Key { name: "observe", kind: Kind::List, default: "", doc: OBSERVE }; KEY_COUNT];
+    let mut keys = [Key { name: "observe", kind: Kind::List, default: "", doc: OBSERVE_DOC }; KEY_COUNT];
     let mut row = 0;
     while row < LIMITS.len() {
         let def = &LIMITS[row];
@@ -57,11 +57,11 @@ pub(super) fn build(layers: &mut Layers, path: &[&str]) -> TenantLimits {
         match Row::named(name) {
             None => {
                 let names = LIMITS.iter().map(|l| l.name);
-                let meant = nearest(name, names).map_or_else(
+                let suggestion = nearest(name, names).map_or_else(
                     || "`mast limits reference` lists them".to_owned(),
                     |near| format!("did you mean \"{near}\"?"),
                 );
-                invalid(layers, &at, format!("\"{}\" is not a limit; {meant}", name.escape_debug()));
+                invalid(layers, &at, format!("\"{}\" is not a limit; {suggestion}", name.escape_debug()));
             }
             Some(row) if limits.rows[row as usize].is_none() => {
                 let what = format!("{name} is to be observed, but this section sets no value for it");
@@ -73,15 +73,15 @@ pub(super) fn build(layers: &mut Layers, path: &[&str]) -> TenantLimits {
     limits
 }
 
-/// Reads a value as the configuration takes it, such as "64KiB" or "none".
+/// Parses a value of the limit `name` in configuration syntax, such as "64KiB" or "none".
 ///
 /// # Errors
-/// There is no such limit, or it takes other values.
+/// The limit does not exist, or the value is invalid for it.
 pub fn value_of(name: &str, text: &str) -> Result<u64, String> {
     let Some(row) = Row::named(name) else {
-        let meant = nearest(name, LIMITS.iter().map(|l| l.name));
-        let meant = meant.map(|near| format!("; did you mean \"{near}\"?")).unwrap_or_default();
-        return Err(format!("\"{}\" is not a limit{meant}", name.escape_debug()));
+        let suggestion = nearest(name, LIMITS.iter().map(|l| l.name));
+        let suggestion = suggestion.map(|near| format!("; did you mean \"{near}\"?")).unwrap_or_default();
+        return Err(format!("\"{}\" is not a limit{suggestion}", name.escape_debug()));
     };
     let kind = Kind::Limit(LIMITS[row as usize].unit);
     match kind.parse(&Raw::Untyped(text.to_owned())) {
@@ -113,7 +113,7 @@ Metrics, by tenant and limit: `mast_tenant_limit` (what is set), `mast_tenant_us
 below), and `mast_tenant_limit_hits_total` with the mode, `enforced` or `observed`.
 ";
 
-/// `docs/limits.md`.
+/// Generates `docs/limits.md`.
 pub fn reference() -> String {
     let mut out = String::from(INTRODUCTION);
     out.push_str("\n| limit | default | unit | meaning | an MQTT 5 client sees | a 3.1 or 3.1.1 client sees | metric |\n");

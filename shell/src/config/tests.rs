@@ -1,4 +1,4 @@
-//! Tests of the whole way from text to a checked configuration.
+//! Tests of loading and validating a complete configuration.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ fn load(text: &str) -> Config {
     load_with(text, &[], None).map(|(c, _)| c).unwrap_or_else(|e| panic!("{e}"))
 }
 
-fn mistakes(text: &str) -> String {
+fn errors(text: &str) -> String {
     match load_with(text, &[], None) {
         Ok(_) => panic!("accepted: {text}"),
         Err(e) => e.to_string(),
@@ -70,56 +70,54 @@ fn the_port_flag_moves_the_plain_listener_and_opens_no_other_by_default() {
 }
 
 #[test]
-fn two_listeners_at_one_address_are_named() {
+fn two_listeners_on_the_same_address_are_refused() {
     for (a, b, key) in [
         ("port = 5", "port = 5", "port"),
         ("port = 5\nbind = ['127.0.0.1']", "port = 5\nbind = ['0.0.0.0']\nallow_anonymous = true", "port"),
         ("kind = 'unix'\nsocket = '/s'", "kind = 'unix'\nsocket = '/s'", "socket"),
     ] {
-        let told = mistakes(&format!("[listener.a]\n{a}\n[listener.b]\n{b}"));
-        assert!(told.contains(&format!("listener.b.{key}")) && told.contains("listener \"a\""), "{told}");
+        let error = errors(&format!("[listener.a]\n{a}\n[listener.b]\n{b}"));
+        assert!(error.contains(&format!("listener.b.{key}")) && error.contains("listener \"a\""), "{error}");
     }
     load("[listener.a]\nport = 5\nbind = ['127.0.0.1']\n[listener.b]\nport = 5\nbind = ['127.0.0.2']");
     load("[listener.a]\nport = 0\n[listener.b]\nport = 0");
 }
 
 #[test]
-fn an_unknown_key_names_file_line_key_and_the_nearest_valid_one() {
+fn an_unknown_key_is_reported_with_its_file_line_and_a_suggestion() {
     assert_eq!(
-        mistakes("[mqtt]\n\nmax_paket_size = 5\n"),
+        errors("[mqtt]\n\nmax_paket_size = 5\n"),
         "mast.toml:3: unknown key `mqtt.max_paket_size`; did you mean `mqtt.max_packet_size`?"
     );
-    assert_eq!(mistakes("[mqqt]\nmax_qos = 1\n"), "mast.toml:1: unknown key `mqqt`; did you mean `mqtt`?");
+    assert_eq!(errors("[mqqt]\nmax_qos = 1\n"), "mast.toml:1: unknown key `mqqt`; did you mean `mqtt`?");
     assert_eq!(
-        mistakes("[listener.a]\ntls = { cret = \"x\" }"),
+        errors("[listener.a]\ntls = { cret = \"x\" }"),
         "mast.toml:2: unknown key `listener.a.tls.cret`; did you mean `listener.a.tls.cert`?"
     );
     assert_eq!(
-        mistakes("[node]\npassword_file = \"x\""),
+        errors("[node]\npassword_file = \"x\""),
         "mast.toml:2: unknown key `node.password_file`; did you mean `auth.password_file`?"
     );
 }
 
 #[test]
-fn a_wrong_value_names_the_key_what_it_got_and_what_it_accepts() {
+fn an_invalid_value_is_reported_with_its_key_and_the_accepted_values() {
     assert_eq!(
-        mistakes("[mqtt]\nmax_qos = 3"),
+        errors("[mqtt]\nmax_qos = 3"),
         "mast.toml:2: `mqtt.max_qos` is 3; it takes a whole number from 0 to 2"
     );
     assert_eq!(
-        mistakes("[store]\ndurability = \"always\""),
+        errors("[store]\ndurability = \"always\""),
         "mast.toml:2: `store.durability` is \"always\"; it takes one of \"memory\", \"stored\", \"synced\""
     );
-    assert!(
-        mistakes("[node]\nshards = 1.5").contains("`node.shards` is a fraction; it takes a whole number")
-    );
-    assert_eq!(mistakes("mqtt = 3"), "mast.toml:1: `mqtt` is a section, not a value");
-    assert!(mistakes("[mqtt\n").starts_with("mast.toml:1: not valid TOML"));
+    assert!(errors("[node]\nshards = 1.5").contains("`node.shards` is a fraction; it takes a whole number"));
+    assert_eq!(errors("mqtt = 3"), "mast.toml:1: `mqtt` is a section, not a value");
+    assert!(errors("[mqtt\n").starts_with("mast.toml:1: not valid TOML"));
 }
 
 #[test]
-fn all_mistakes_are_reported_at_once() {
-    assert_eq!(mistakes("[mqtt]\nmax_qos = 3\nzzzzzzzzz = 1\n[node]\nshards = \"x\"").lines().count(), 3);
+fn all_errors_are_reported_at_once() {
+    assert_eq!(errors("[mqtt]\nmax_qos = 3\nzzzzzzzzz = 1\n[node]\nshards = \"x\"").lines().count(), 3);
 }
 
 #[test]
@@ -147,7 +145,10 @@ fn a_misspelled_environment_variable_is_an_error() {
         error.to_string(),
         "env MAST__MQTT__MAX_QUS: unknown key `mqtt.max_qus`; did you mean `mqtt.max_qos`?"
     );
-    assert!(load_with("", &[("MAST_HOME", "x")], None).is_ok(), "one underscore is not ours");
+    assert!(
+        load_with("", &[("MAST_HOME", "x")], None).is_ok(),
+        "a variable without the MAST__ prefix is ignored"
+    );
 }
 
 #[test]
@@ -155,19 +156,19 @@ fn a_secret_is_never_shown() {
     let (_, layers) = load_with("[admin]\ntoken = \"hunter2\"", &[], None).unwrap_or_else(|e| panic!("{e}"));
     let shown = reference::show(&layers, true);
     assert!(!shown.contains("hunter2") && shown.contains("token = \"********\""), "{shown}");
-    assert!(!mistakes("[admin]\ntoken = [\"hunter2\"]").contains("hunter2"));
+    assert!(!errors("[admin]\ntoken = [\"hunter2\"]").contains("hunter2"));
 }
 
 #[test]
-fn an_open_address_without_authentication_is_refused_with_the_way_out() {
-    let error = mistakes("[listener.a]\nbind = \"0.0.0.0\"");
+fn a_public_address_without_authentication_is_refused_with_a_hint() {
+    let error = errors("[listener.a]\nbind = \"0.0.0.0\"");
     assert!(error.contains("mast.toml:2") && error.contains("auth.allow_anonymous = true"), "{error}");
     let config = load("[auth]\nallow_anonymous = true\n[listener.a]\nbind = \"0.0.0.0\"");
     assert!(config.listeners[0].allow_anonymous);
 }
 
 #[test]
-fn what_contradicts_itself_is_refused() {
+fn inconsistent_settings_are_refused() {
     for (text, words) in [
         ("[listener.a]\nsecure = true", "needs both cert and key"),
         ("[listener.a]\nkind = \"unix\"", "needs the path of its socket"),
@@ -184,22 +185,22 @@ fn what_contradicts_itself_is_refused() {
         ("[limits]\nmemory_pause_percent = 99", "must precede disconnecting"),
         ("[store]\nmax_bytes = \"100MiB\"", "fewer than four journal files"),
     ] {
-        let error = mistakes(text);
+        let error = errors(text);
         assert!(error.contains(words), "{text}: {error}");
     }
 }
 
 #[test]
-fn a_tenant_named_twice_is_refused_by_its_key() {
-    let text = mistakes("[tenants]\nnames = [\"default\", \"acme\", \"acme\"]");
+fn a_tenant_listed_twice_is_refused() {
+    let text = errors("[tenants]\nnames = [\"default\", \"acme\", \"acme\"]");
     assert!(text.contains("tenants.names") && text.contains("\"acme\" is listed twice"), "{text}");
-    // Named in the list and in a section of its own is one tenant.
+    // A tenant may both be in the list and have its own section.
     let config = load("[tenants]\nnames = [\"default\", \"acme\"]\n[tenant.acme]");
     assert_eq!(config.tenants, ["default", "acme"]);
 }
 
 #[test]
-fn a_certificate_that_no_listener_uses_is_remarked() {
+fn a_certificate_that_no_listener_uses_causes_a_warning() {
     let text = "[tls]\ncert = \"c.pem\"\nkey = \"k.pem\"\n[listener.a]\n";
     assert!(load(text).remarks.iter().any(|r| r.contains("tls.cert") && r.contains("secure = true")));
     for used in ["", "secure = true\n"] {
@@ -209,7 +210,7 @@ fn a_certificate_that_no_listener_uses_is_remarked() {
 }
 
 #[test]
-fn what_show_prints_loads_again_to_the_same_configuration() {
+fn the_output_of_config_show_loads_as_the_same_configuration() {
     let text = "[auth]\nallow_anonymous = true\n[listener.a]\nport = 7\nmax_connections = 3\n[offline]\nmax_age = \"36h\"";
     let (config, layers) = load_with(text, &[], None).unwrap_or_else(|e| panic!("{e}"));
     let printed = reference::show(&layers, true);
@@ -239,7 +240,7 @@ fn the_committed_table_of_limits_is_the_generated_one() {
 }
 
 #[test]
-fn a_tenant_s_limits_are_its_own_before_those_of_all_and_some_only_count() {
+fn a_tenants_own_limits_override_the_defaults_and_limits_can_be_observed() {
     let config = load(
         "[tenant_limits]\nconnections = 5\nretained_bytes = \"1MiB\"\nobserve = [\"connections\"]\n\
          [tenant.acme.limits]\nconnections = \"none\"\nkeep_alive_max = \"1m\"\nretain = false\n",
@@ -255,21 +256,21 @@ fn a_tenant_s_limits_are_its_own_before_those_of_all_and_some_only_count() {
 }
 
 #[test]
-fn a_limit_that_is_none_or_observed_without_a_value_or_out_of_range_is_named() {
-    let text = mistakes("[tenant_limits]\nconections = 5\n");
+fn a_misspelled_limit_an_invalid_value_and_observing_an_unset_limit_are_errors() {
+    let text = errors("[tenant_limits]\nconections = 5\n");
     assert!(text.contains("tenant_limits.connections"), "{text}");
-    let text = mistakes("[tenant.a.limits]\nobserve = [\"subscriptons\"]\n");
+    let text = errors("[tenant.a.limits]\nobserve = [\"subscriptons\"]\n");
     assert!(text.contains("did you mean \"subscriptions\"?"), "{text}");
-    let text = mistakes("[tenant.a.limits]\nobserve = [\"subscriptions\"]\n");
+    let text = errors("[tenant.a.limits]\nobserve = [\"subscriptions\"]\n");
     assert!(text.contains("sets no value"), "{text}");
-    let text = mistakes("[tenant_limits]\nmax_qos = 3\n");
+    let text = errors("[tenant_limits]\nmax_qos = 3\n");
     assert!(text.contains("from 0 to 2"), "{text}");
-    let text = mistakes("[tenant_limits]\nkeep_alive_max = \"1500ms\"\n");
+    let text = errors("[tenant_limits]\nkeep_alive_max = \"1500ms\"\n");
     assert!(text.contains("keep_alive_max"), "{text}");
 }
 
 #[test]
-fn the_default_and_an_only_tenant_are_spread_and_others_sit_on_one_shard_unless_told_otherwise() {
+fn by_default_only_the_default_or_sole_tenant_is_spread_over_all_shards() {
     let placed = |text: &str| {
         let config = load(text);
         let placed = config.placed_tenants().into_iter();
@@ -287,7 +288,7 @@ fn the_default_and_an_only_tenant_are_spread_and_others_sit_on_one_shard_unless_
 }
 
 #[test]
-fn a_pipe_can_be_read_only_once_and_is_the_configuration_all_the_same() {
+fn a_configuration_from_a_pipe_can_be_loaded_repeatedly() {
     use std::io::Write;
     use std::os::fd::AsRawFd;
     let (reader, mut writer) = std::io::pipe().expect("a pipe");
