@@ -1,4 +1,4 @@
-//! The `mast` binary from outside: exit codes and messages of its commands.
+//! Black-box tests of the `mast` binary: the exit codes and messages of its commands.
 
 use std::{
     io::Write,
@@ -30,7 +30,7 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn a_bad_configuration_ends_with_78_and_names_the_place() {
+fn an_invalid_configuration_exits_with_78_and_reports_file_and_line() {
     let dir = tempfile::tempdir().expect("temporary directory");
     std::fs::write(dir.path().join("mast.toml"), "[mqtt]\nmax_qso = 1\n").expect("write");
     for arguments in [&["-c", "mast.toml"][..], &["config", "check", "-c", "mast.toml"]] {
@@ -50,7 +50,7 @@ fn a_bad_configuration_ends_with_78_and_names_the_place() {
 }
 
 #[test]
-fn wrong_usage_ends_with_2() {
+fn a_usage_error_exits_with_2() {
     let dir = tempfile::tempdir().expect("temporary directory");
     assert_eq!(code(&mast(dir.path(), &["--nonsense"], "")), 2);
     assert_eq!(code(&mast(dir.path(), &["pub", "-t", "a"], "")), 2);
@@ -58,7 +58,7 @@ fn wrong_usage_ends_with_2() {
 }
 
 #[test]
-fn an_edge_with_a_secret_but_no_cluster_is_told_how_to_name_one() {
+fn an_edge_with_a_secret_but_no_cluster_address_suggests_join_and_nats() {
     let dir = tempfile::tempdir().expect("temporary directory");
     std::fs::write(dir.path().join("edge.toml"), "[cluster]\nsecret = '0123456789abcdef'").expect("a file");
     for command in [&["--role", "edge"][..], &["config", "check", "--role", "edge"]] {
@@ -86,7 +86,7 @@ fn users_are_added_changed_and_deleted() {
 }
 
 #[test]
-fn what_is_printed_for_machines_goes_to_standard_output() {
+fn machine_readable_output_goes_to_stdout() {
     let dir = tempfile::tempdir().expect("temporary directory");
     for (arguments, words) in [
         (&["config", "reference"][..], "# Configuration reference"),

@@ -1,5 +1,5 @@
-//! The life of the process around an engine: ready, reload, drain. Signals reach the whole process, so this is
-//! one test in a binary of its own.
+//! Tests the process life cycle around an engine: start, reload and drain. Signals reach the whole process, so this
+//! test has its own binary.
 
 use std::{
     collections::BTreeMap,
@@ -13,23 +13,23 @@ use mast::{
 use rustix::process::{Signal, getpid, kill_process};
 
 #[derive(Debug, PartialEq, Eq)]
-enum Seen {
+enum Event {
     Started { listeners: usize },
     Reloaded { durability: String },
     Drained,
 }
 
-struct Recorder(mpsc::Sender<Seen>);
+struct Recorder(mpsc::Sender<Event>);
 
 impl Engine for Recorder {
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
         let durability = config.store.durability.as_str().to_owned();
-        self.0.send(Seen::Reloaded { durability }).expect("the test listens");
+        self.0.send(Event::Reloaded { durability }).expect("the receiver is alive");
         vec![]
     }
 
     async fn drain(&mut self) {
-        self.0.send(Seen::Drained).expect("the test listens");
+        self.0.send(Event::Drained).expect("the receiver is alive");
     }
 
     async fn failed(&mut self) -> String {
@@ -38,10 +38,10 @@ impl Engine for Recorder {
 }
 
 #[test]
-fn signals_reload_and_drain_and_a_bad_reload_changes_nothing() {
+fn sighup_reloads_sigterm_drains_and_an_invalid_reload_changes_nothing() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let file = dir.path().join("mast.toml");
-    // The file is never there half written.
+    // Replace the file atomically, so that a reload never reads half of it.
     let write = |text: &str| {
         let new = dir.path().join("new");
         std::fs::write(&new, text).expect("write");
@@ -54,35 +54,35 @@ fn signals_reload_and_drain_and_a_bad_reload_changes_nothing() {
     ]);
     let place = Place { variables, is_root: false };
     let sources = Sources { file: Some(file.clone()), place, port: Some(0), ..Sources::default() };
-    let (sender, seen) = mpsc::channel();
+    let (sender, events) = mpsc::channel();
     let broker = std::thread::spawn(move || {
         let config = sources.load().expect("a good configuration");
         run(&sources, config, |context: Context| {
             let listeners = context.listeners.len();
-            sender.send(Seen::Started { listeners }).expect("the test listens");
+            sender.send(Event::Started { listeners }).expect("the receiver is alive");
             Ok(Recorder(sender))
         })
     });
-    let next = || seen.recv().expect("the broker lives");
-    assert_eq!(next(), Seen::Started { listeners: 1 });
+    let next = || events.recv().expect("the broker is running");
+    assert_eq!(next(), Event::Started { listeners: 1 });
     assert!(dir.path().join("data").is_dir());
     write("[store]\ndurability = \"stored\"\n");
     kill_process(getpid(), Signal::HUP).expect("a signal");
-    assert_eq!(next(), Seen::Reloaded { durability: "stored".into() });
-    // The broken file brings no event; the good one after it shows that the broker went on. Whichever of the
-    // two the first signal finds, nothing else than "memory" may come of it.
+    assert_eq!(next(), Event::Reloaded { durability: "stored".into() });
+    // The invalid file causes no event, and the valid one after it shows that the broker is still running. The first
+    // signal may see either file, so the only possible event is a reload with "memory".
     write("[store]\ndurability = 7\n");
     kill_process(getpid(), Signal::HUP).expect("a signal");
     write("[store]\ndurability = \"memory\"\n");
     kill_process(getpid(), Signal::HUP).expect("a signal");
-    assert_eq!(next(), Seen::Reloaded { durability: "memory".into() });
+    assert_eq!(next(), Event::Reloaded { durability: "memory".into() });
     kill_process(getpid(), Signal::TERM).expect("a signal");
     loop {
         match next() {
-            // Signals may coalesce or not: the last file may be read twice.
-            Seen::Reloaded { durability } => assert_eq!(durability, "memory"),
-            Seen::Drained => break,
-            other @ Seen::Started { .. } => panic!("{other:?}"),
+            // Signals may or may not coalesce, so the last file may be read twice.
+            Event::Reloaded { durability } => assert_eq!(durability, "memory"),
+            Event::Drained => break,
+            other @ Event::Started { .. } => panic!("{other:?}"),
         }
     }
     assert!(broker.join().expect("no panic").is_ok());

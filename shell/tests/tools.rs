@@ -1,4 +1,4 @@
-//! `mast doctor` and `mast bench` from outside.
+//! Black-box tests of `mast doctor` and `mast bench`.
 
 mod support;
 
@@ -20,7 +20,7 @@ fn bench(broker: &Broker, arguments: &[&str]) -> serde_json::Value {
 }
 
 #[test]
-fn bench_counts_and_measures_what_comes() {
+fn bench_counts_delivered_messages_and_measures_latency() {
     let dir = dir();
     let broker = Broker::start(dir.path(), "");
     for (arguments, per_message) in [
@@ -58,7 +58,7 @@ fn bench_counts_and_measures_what_comes() {
 }
 
 #[test]
-fn bench_tells_when_the_broker_is_not_there_and_when_it_is_used_wrongly() {
+fn bench_exits_with_1_without_a_broker_and_with_2_on_a_usage_error() {
     let dir = dir();
     let port = support::free_port().to_string();
     assert_eq!(run(dir.path(), &["bench", "-h", "127.0.0.1", "-p", &port]).status.code(), Some(1));
@@ -74,7 +74,7 @@ fn doctor(dir: &Path, config: &str) -> (i32, String) {
 }
 
 /// A configuration whose ports nobody else uses.
-fn quiet(more: &str) -> String {
+fn config_on_free_port(more: &str) -> String {
     let port = support::free_port();
     format!(
         "[node]\ndata_dir = \"data\"\n[admin]\nbind = []\n[listener.main]\nbind = [\"127.0.0.1\"]\nport = {port}\n{more}"
@@ -82,16 +82,16 @@ fn quiet(more: &str) -> String {
 }
 
 #[test]
-fn doctor_finds_nothing_wrong_where_nothing_is() {
+fn doctor_passes_a_valid_setup_without_creating_files() {
     let dir = dir();
-    let (code, out) = doctor(dir.path(), &quiet(""));
+    let (code, out) = doctor(dir.path(), &config_on_free_port(""));
     assert_eq!(code, 0, "{out}");
     assert!(out.contains("is free") && out.contains("will be created at the first start"), "{out}");
-    assert!(!dir.path().join("data").exists(), "looking makes nothing");
+    assert!(!dir.path().join("data").exists(), "doctor must not create the data directory");
 }
 
 #[test]
-fn doctor_names_the_holder_of_a_port_and_open_doors_and_wrong_keys() {
+fn doctor_reports_a_port_in_use_an_open_listener_and_an_unknown_key() {
     let dir = dir();
     let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
     let port = socket.local_addr().expect("address").port();
@@ -104,7 +104,8 @@ fn doctor_names_the_holder_of_a_port_and_open_doors_and_wrong_keys() {
         out.contains(&format!("(process {})", std::process::id())) && out.contains("listener.main"),
         "{out}"
     );
-    let open = quiet("allow_anonymous = true\n").replace("127.0.0.1\"]\nport", "0.0.0.0\"]\nport");
+    let open =
+        config_on_free_port("allow_anonymous = true\n").replace("127.0.0.1\"]\nport", "0.0.0.0\"]\nport");
     let (_, out) = doctor(dir.path(), &open);
     assert!(out.contains("anyone who can reach listener main may connect"), "{out}");
     let (code, out) = doctor(dir.path(), "[mqtt]\nmax_qso = 1\n");
@@ -112,7 +113,7 @@ fn doctor_names_the_holder_of_a_port_and_open_doors_and_wrong_keys() {
 }
 
 #[test]
-fn doctor_reads_the_dates_of_certificates_and_finds_keys_that_do_not_match() {
+fn doctor_reports_an_expired_certificate_and_a_mismatched_key() {
     let dir = dir();
     let write = |name: &str, years: (i32, i32)| {
         let key = rcgen::KeyPair::generate().expect("key");
@@ -126,7 +127,7 @@ fn doctor_reads_the_dates_of_certificates_and_finds_keys_that_do_not_match() {
     write("old", (2020, 2021));
     write("good", (2020, 2990));
     let config = |cert: &str, key: &str| {
-        quiet(&format!("secure = true\n[tls]\ncert = \"{cert}.pem\"\nkey = \"{key}.key\"\n"))
+        config_on_free_port(&format!("secure = true\n[tls]\ncert = \"{cert}.pem\"\nkey = \"{key}.key\"\n"))
     };
     let (code, out) = doctor(dir.path(), &config("old", "old"));
     assert!(code == 1 && out.contains("ended"), "{out}");
@@ -137,20 +138,20 @@ fn doctor_reads_the_dates_of_certificates_and_finds_keys_that_do_not_match() {
 }
 
 #[test]
-fn doctor_reads_the_store_through_and_names_what_is_damaged() {
+fn doctor_verifies_the_store_and_reports_a_damaged_file() {
     let dir = dir();
     let mut broker = Broker::start(dir.path(), "");
-    let (code, out) = doctor(dir.path(), &quiet(""));
+    let (code, out) = doctor(dir.path(), &config_on_free_port(""));
     assert!(code == 0 && out.contains("is in use"), "{out}");
     broker.signal(rustix::process::Signal::TERM);
     assert_eq!(broker.wait().code(), Some(0));
-    let (code, out) = doctor(dir.path(), &quiet(""));
+    let (code, out) = doctor(dir.path(), &config_on_free_port(""));
     assert!(code == 0 && out.contains("all intact"), "{out}");
     let store = dir.path().join("data/store");
     let files = std::fs::read_dir(&store).expect("the store").flatten();
     let names: Vec<_> = files.filter_map(|f| f.file_name().into_string().ok()).collect();
     let journal = names.iter().find(|n| mast::store::segment::id_of(n).is_some()).expect("a journal file");
     std::fs::write(store.join(journal), b"nonsense").expect("write");
-    let (code, out) = doctor(dir.path(), &quiet(""));
+    let (code, out) = doctor(dir.path(), &config_on_free_port(""));
     assert!(code == 1 && out.contains(journal.as_str()), "{out}");
 }

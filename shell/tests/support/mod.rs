@@ -1,6 +1,6 @@
-//! A broker of the built binary in a directory of its own, and a raw MQTT client.
+//! Test helpers: the built `mast` binary running in its own directory, and a raw MQTT client.
 
-// Each test binary uses its part of this.
+// Each test binary uses only some of these helpers.
 #![allow(dead_code)]
 
 use std::{
@@ -20,8 +20,8 @@ use mast_core::{
     message::QoS,
 };
 
-/// How long anything may take before a test gives up.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a test waits for anything before it fails.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Broker {
     child: Child,
@@ -37,7 +37,7 @@ pub fn free_port() -> u16 {
     socket.local_addr().expect("address").port()
 }
 
-/// The binary, with nothing of this environment.
+/// A command that runs the binary in `dir` with a clean environment.
 pub fn mast(dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mast"));
     command.env_clear().env("HOME", dir).current_dir(dir);
@@ -53,7 +53,8 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 impl Broker {
-    /// Starts with this configuration (`[node]`, `[admin]` and the port are given) and waits until it is ready.
+    /// Starts a broker and waits until it is ready. `config` must not contain `[node]` or `[admin]`, which are added
+    /// here.
     pub fn start(dir: &Path, config: &str) -> Broker {
         let admin = free_port();
         let file = dir.join("mast.toml");
@@ -86,7 +87,7 @@ impl Broker {
                 log.push('\n');
             }
         });
-        let port = ports.recv_timeout(PATIENCE);
+        let port = ports.recv_timeout(TEST_TIMEOUT);
         let broker = Broker { child, dir: dir.to_owned(), port: port.unwrap_or_default(), admin, log };
         assert!(broker.port != 0, "{}", broker.log());
         broker.until("ready", || broker.get("/readyz").starts_with("HTTP/1.1 200"));
@@ -117,26 +118,28 @@ impl Broker {
         self.log.lock().expect("the log").clone()
     }
 
-    pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        for _ in 0..PATIENCE.as_millis() / 20 {
-            if holds() {
+    /// Polls until `condition` is true. On timeout, panics with `what` and the broker's log.
+    pub fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
+        for _ in 0..TEST_TIMEOUT.as_millis() / 20 {
+            if condition() {
                 return;
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        panic!("never: {what}\n{}", self.log());
+        panic!("timed out waiting for: {what}\n{}", self.log());
     }
 
-    /// GET over HTTP; headers and all.
+    /// Sends a GET request to the admin endpoint. Returns the raw response with its headers, or an empty string on
+    /// failure.
     pub fn get(&self, path: &str) -> String {
         let Ok(mut socket) = TcpStream::connect(("127.0.0.1", self.admin)) else { return String::new() };
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-        let mut answer = String::new();
-        let done = socket.write_all(request.as_bytes()).and_then(|()| socket.read_to_string(&mut answer));
-        if done.is_ok() { answer } else { String::new() }
+        let mut response = String::new();
+        let done = socket.write_all(request.as_bytes()).and_then(|()| socket.read_to_string(&mut response));
+        if done.is_ok() { response } else { String::new() }
     }
 
-    /// A metric by its name with labels.
+    /// The value of a metric, given its name and labels; 0 if it is absent.
     pub fn metric(&self, name: &str) -> f64 {
         let text = self.get("/metrics");
         let line = text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(' '));
@@ -155,9 +158,9 @@ impl Drop for Broker {
     }
 }
 
-/// What a CONNECT says.
+/// The fields of a CONNECT packet that tests vary.
 #[derive(Clone, Default)]
-pub struct Hello<'a> {
+pub struct ConnectOptions<'a> {
     pub v3: bool,
     pub id: &'a str,
     pub keep_session: bool,
@@ -175,25 +178,25 @@ pub struct Client {
 impl Client {
     pub fn to(port: u16) -> Client {
         let socket = TcpStream::connect(("127.0.0.1", port)).expect("connect");
-        socket.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("timeout");
         Client { socket, input: Vec::new(), version: Version::V5 }
     }
 
     pub fn send(&mut self, packet: &Packet<'_>) {
         let mut bytes = Vec::new();
         packet.encode(self.version, &mut bytes).expect("encode");
-        // The peer may have closed: the test reads what it said.
+        // Ignore errors: the broker may have closed the connection, and the test then reads its last packets.
         self.socket.write_all(&bytes).unwrap_or_default();
     }
 
-    /// Sends CONNECT and gives the bytes of what comes.
-    pub fn hello(&mut self, hello: &Hello<'_>) -> Vec<u8> {
-        self.version = if hello.v3 { Version::V311 } else { Version::V5 };
+    /// Sends CONNECT and returns the bytes of the response packet.
+    pub fn connect(&mut self, options: &ConnectOptions<'_>) -> Vec<u8> {
+        self.version = if options.v3 { Version::V311 } else { Version::V5 };
         let mut props = PropsBuf::new();
-        if hello.keep_session && !hello.v3 {
+        if options.keep_session && !options.v3 {
             props.push(&Property::SessionExpiry(1000)).expect("fits");
         }
-        let will = hello.will.map(|payload| Will {
+        let will = options.will.map(|payload| Will {
             qos: QoS::AtMostOnce,
             retain: false,
             props: Props::EMPTY,
@@ -203,20 +206,20 @@ impl Client {
         self.send(&Packet::Connect(Connect {
             version: self.version,
             bridge: false,
-            clean_start: !hello.keep_session,
-            keep_alive: hello.keep_alive,
+            clean_start: !options.keep_session,
+            keep_alive: options.keep_alive,
             props: props.as_props(),
-            client_id: hello.id,
+            client_id: options.id,
             will,
-            username: hello.user,
+            username: options.user,
             password: None,
         }));
         self.packet().unwrap_or_default()
     }
 
-    /// The reason code of the CONNACK; 256 if none came.
-    pub fn connack(&mut self, hello: &Hello<'_>) -> u16 {
-        let bytes = self.hello(hello);
+    /// Sends CONNECT and returns the CONNACK reason code, or 256 if there was no CONNACK.
+    pub fn connack(&mut self, options: &ConnectOptions<'_>) -> u16 {
+        let bytes = self.connect(options);
         if bytes.first() == Some(&0x20) { bytes.get(3).map_or(256, |c| u16::from(*c)) } else { 256 }
     }
 
@@ -225,8 +228,8 @@ impl Client {
         filters.push(filter, SubOptions::new(qos)).expect("fits");
         let filters = filters.as_filters();
         self.send(&Packet::Subscribe(Subscribe { packet_id: 1, props: Props::EMPTY, filters }));
-        let answer = self.packet().expect("SUBACK");
-        assert_eq!(answer.first(), Some(&0x90), "{answer:x?}");
+        let response = self.packet().expect("SUBACK");
+        assert_eq!(response.first(), Some(&0x90), "{response:x?}");
     }
 
     pub fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS) {
@@ -243,7 +246,7 @@ impl Client {
         }));
     }
 
-    /// The next packet, whole; `None` at the end of the stream.
+    /// Reads the next complete packet; `None` at the end of the stream.
     pub fn packet(&mut self) -> Option<Vec<u8>> {
         loop {
             if let Some(frame) = cut(&self.input, u32::MAX).expect("a packet") {
@@ -254,7 +257,9 @@ impl Client {
             match self.socket.read(&mut block) {
                 Ok(0) => return None,
                 Ok(n) => self.input.extend_from_slice(&block[..n]),
-                Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => panic!("the broker says nothing"),
+                Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => {
+                    panic!("timed out waiting for a packet")
+                }
                 Err(_) => return None,
             }
         }
