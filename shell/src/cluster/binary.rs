@@ -1,4 +1,4 @@
-//! Finding nats-server, and whether it is new enough.
+//! Finds the nats-server binary and checks that its version is supported.
 
 use super::embedded::Embedded;
 use crate::config::Config;
@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const NAME: &str = "nats-server";
-const GET: &str = "run `mast install-nats-server`, or get it from https://github.com/nats-io/nats-server/releases and \
+const INSTALL_HINT: &str = "run `mast install-nats-server`, or get it from https://github.com/nats-io/nats-server/releases and \
                    put it beside mast or on the PATH, or name it with --nats-server (cluster.server)";
 
-/// The server for this configuration: `cluster.server`, else the embedded one, else as [`find`] does.
+/// Finds the binary for this configuration: `cluster.server`, else the embedded one, else as [`find`] does.
 pub(crate) fn find_for(config: &Config) -> Result<PathBuf, String> {
     let configured = config.cluster.server.as_deref();
     let Some(embedded) = Embedded::find().filter(|_| configured.is_none()) else { return find(configured) };
@@ -21,30 +21,35 @@ pub(crate) fn find_for(config: &Config) -> Result<PathBuf, String> {
     checked(embedded.to_memory()).or_else(|_| checked(embedded.to_dir(&config.data_dir)))
 }
 
-/// The server's binary: `configured`, else beside this process's own, else from the `PATH`.
+/// Finds the binary: `configured`, else the one next to mast's executable, else one on the `PATH`.
 ///
 /// # Errors
-/// There is none, or it is too old. Each says how to get one.
+/// No binary was found, or it is too old. The message says how to install one.
 pub fn find(configured: Option<&Path>) -> Result<PathBuf, String> {
     let path = match configured {
         Some(path) if path.is_file() => path.to_owned(),
-        Some(path) => return Err(format!("cluster.server: {} is not a file; {GET}", path.display())),
+        Some(path) => {
+            return Err(format!("cluster.server: {} is not a file; {INSTALL_HINT}", path.display()));
+        }
         None => {
             let own = std::env::current_exe().ok().and_then(|exe| exe.parent().map(Path::to_owned));
             let paths = std::env::var_os("PATH").unwrap_or_default();
-            let mut places = own.into_iter().chain(std::env::split_paths(&paths)).map(|dir| dir.join(NAME));
-            places.find(|path| path.is_file()).ok_or_else(|| format!("{NAME} not found; {GET}"))?
+            let mut candidates =
+                own.into_iter().chain(std::env::split_paths(&paths)).map(|dir| dir.join(NAME));
+            candidates
+                .find(|path| path.is_file())
+                .ok_or_else(|| format!("{NAME} not found; {INSTALL_HINT}"))?
         }
     };
     let place = path.display();
-    let said = Command::new(&path).arg("--version").output();
-    let said = said.map_err(|e| format!("{place} cannot be started: {e}; {GET}"))?;
-    let text = String::from_utf8_lossy(&said.stdout);
+    let output = Command::new(&path).arg("--version").output();
+    let output = output.map_err(|e| format!("{place} cannot be started: {e}; {INSTALL_HINT}"))?;
+    let text = String::from_utf8_lossy(&output.stdout);
     let version = text
         .trim()
         .strip_prefix("nats-server: ")
-        .ok_or_else(|| format!("{place} does not report a {NAME} version; {GET}"))?;
-    check_version(version).map_err(|error| format!("{place}: {error}; {GET}"))?;
+        .ok_or_else(|| format!("{place} does not report a {NAME} version; {INSTALL_HINT}"))?;
+    check_version(version).map_err(|error| format!("{place}: {error}; {INSTALL_HINT}"))?;
     tracing::debug!(%place, version, "nats-server found");
     Ok(path)
 }

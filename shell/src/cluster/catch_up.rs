@@ -1,4 +1,5 @@
-//! Whether a core's server has caught up since it started. Until then, stopping another core could cost the quorum or data.
+//! Checks whether a core's replicas have caught up since its server started. Until they have, stopping another core
+//! could lose the quorum or data.
 
 use crate::nats::api::Api;
 use async_nats::HeaderMap;
@@ -7,15 +8,16 @@ use serde_json::Value;
 
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
-    /// The ID of the server process that has caught up. It is not asked again, because replicas lag briefly under load.
+    /// The ID of the server process that has caught up. That process is not checked again, because replicas lag briefly
+    /// under load.
     done: Option<String>,
 }
 
 impl CatchUp {
-    /// Asks the server over `system`, a connection of the system account.
+    /// Queries the server's health over `system`, a connection of the system account.
     ///
     /// # Errors
-    /// What the server is still waiting for.
+    /// Describes what the server is still waiting for.
     pub async fn check(&mut self, system: &Api) -> Result<(), String> {
         let id = system.client.server_info().server_id;
         if self.done.as_ref() == Some(&id) {
@@ -46,7 +48,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn streams_and_metadata_count_and_consumers_do_not() {
+    fn stream_and_metadata_errors_delay_readiness_and_consumer_errors_do_not() {
         let errors = json!([
             { "type": "JETSTREAM", "error": "metadata" },
             { "type": "STREAM", "stream": "S", "error": "stream" },

@@ -1,5 +1,5 @@
-//! How a process becomes nats-server so that it cannot outlive mast: it asks the kernel for a signal at its parent's
-//! death, which stays asked for when the program is replaced.
+//! Starts nats-server so that it cannot outlive mast. mast runs a hidden subcommand of itself, which sets the
+//! parent-death signal and then executes nats-server. The signal setting survives the `exec`.
 
 use clap::Args;
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
@@ -18,13 +18,14 @@ pub struct ChildArgs {
     config: PathBuf,
 }
 
-/// The command that becomes nats-server. It has to be started by a thread that stays: the kernel means that thread's death.
+/// The command that starts nats-server. Spawn it from a long-lived thread: the kernel sends the parent-death signal
+/// when that thread exits.
 #[must_use]
 pub fn command(program: &Path, config: &Path) -> Command {
-    // Not by its path: that may have another version by now.
+    // Do not use the executable's path, because an upgrade may have replaced the file.
     let mut command = Command::new("/proc/self/exe");
     command.arg(NAME).arg(std::process::id().to_string()).arg(program).arg(config);
-    // Ctrl-C is for mast, which then ends the server in order.
+    // A separate process group keeps Ctrl-C from reaching the server, so that mast can stop it gracefully.
     command.process_group(0);
     command
 }
@@ -32,13 +33,13 @@ pub fn command(program: &Path, config: &Path) -> Command {
 /// Name of the hidden command.
 const NAME: &str = "nats-server";
 
-/// Replaces this process; returns only if that fails, with the reason.
+/// Replaces this process with nats-server. Returns only on failure, with the reason.
 #[must_use]
 pub fn become_server(args: &ChildArgs) -> String {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         return format!("failed to tie nats-server's lifetime to mast: {error}");
     }
-    // Its parent may have ended before the line above.
+    // The parent may have exited before the signal was set.
     if getppid().map(|pid| pid.as_raw_nonzero().get().unsigned_abs()) != Some(args.parent) {
         return "the mast process that started nats-server has exited".to_owned();
     }

@@ -1,4 +1,4 @@
-//! The configuration of nats-server, made from mast's.
+//! Generates the nats-server configuration from mast's, and manages the server's directory.
 
 use super::credentials::{Credentials, User};
 use super::members::token_of;
@@ -9,29 +9,30 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Room on the disk for what JetStream keeps beside the stream.
-const BESIDE: u64 = 1 << 30;
-/// Bytes of a line beside its subject.
-const BESIDE_SUBJECT: usize = 256;
+/// Disk space for JetStream's own data, on top of the streams.
+const STORE_OVERHEAD_BYTES: u64 = 1 << 30;
+/// Bytes of a NATS protocol line other than its subject.
+const CONTROL_LINE_OVERHEAD_BYTES: usize = 256;
 
-/// JetStream keeps the length of a subject in 16 bits. It does not refuse a longer one: it loses the batch, again and
-/// again.
-const STORED_SUBJECT: usize = 65_535;
+/// JetStream stores a subject's length in 16 bits. It does not refuse a longer subject, but loses the batch on every
+/// attempt.
+const MAX_STORED_SUBJECT_BYTES: usize = 65_535;
 
-/// Longest subject: a byte of a topic takes up to three.
+/// The maximum subject length. Encoding can expand each byte of a topic to three.
 #[must_use]
 pub fn max_subject(config: &Config) -> usize {
-    let wanted = (3 * usize::from(config.mqtt.max_topic_bytes) + 1024).max(8192) - BESIDE_SUBJECT;
-    wanted.min(STORED_SUBJECT)
+    let wanted =
+        (3 * usize::from(config.mqtt.max_topic_bytes) + 1024).max(8192) - CONTROL_LINE_OVERHEAD_BYTES;
+    wanted.min(MAX_STORED_SUBJECT_BYTES)
 }
 
-/// Name of this node's server: what NATS takes in a name, of `node.name`.
+/// The name of this node's server: `node.name`, with characters that NATS does not allow replaced.
 #[must_use]
 pub fn server_name(config: &Config) -> String {
     token_of(&config.node_name)
 }
 
-/// Where mast itself reaches the server.
+/// The URL at which mast connects to its own server.
 #[must_use]
 pub fn own_url(cluster: &Cluster) -> String {
     let host = match cluster.client_bind.as_str() {
@@ -70,16 +71,17 @@ fn tls(cluster: &Cluster) -> String {
     }
 }
 
-/// Login that a listener for members asks for.
+/// The `authorization` block of a route or leaf node listener.
 fn login(credentials: &Credentials, user: User, more: &str) -> String {
     let (name, password) = credentials.login(user);
     format!("  authorization {{ user: {name}, password: {}, timeout: 5{more} }}\n", quoted(&password))
 }
 
-/// What core and edge have in common. A server that is silent for 4 to 6 s counts as gone: no sooner than its group elects
-/// another leader, for one that is merely slow would be slower still with all links made anew. Clients are of the account
-/// MAST, and who watches of SYS.
-fn common(config: &Config, credentials: &Credentials, name: &str, jetstream: &str) -> String {
+/// The configuration that cores and edges share. Clients use the account MAST, and monitoring uses SYS.
+///
+/// A server that does not answer pings for 4 to 6 s is disconnected. That is no shorter than a leader election, because
+/// reconnecting would make a merely slow server even slower.
+fn common_config(config: &Config, credentials: &Credentials, name: &str, jetstream: &str) -> String {
     let [(client, client_pw), (system, system_pw)] =
         [User::Client, User::System].map(|user| credentials.login(user));
     let cluster = &config.cluster;
@@ -92,18 +94,18 @@ fn common(config: &Config, credentials: &Credentials, name: &str, jetstream: &st
         quoted(name),
         listen(&cluster.client_bind, cluster.client_port),
         max_payload(&config.mqtt),
-        max_subject(config) + BESIDE_SUBJECT,
+        max_subject(config) + CONTROL_LINE_OVERHEAD_BYTES,
         quoted(&system_pw),
         quoted(&client_pw),
     )
 }
 
-/// Configuration of a core's server, which keeps what it has in `dir`.
+/// The configuration of a core's server, which stores its data in `dir`.
 #[must_use]
 pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
     let cluster = &config.cluster;
-    let mut text = common(config, credentials, &server_name(config), "jetstream: enabled, ");
-    // The server syncs before it acknowledges. As many batches may be under way as many nodes have lanes.
+    let mut text = common_config(config, credentials, &server_name(config), "jetstream: enabled, ");
+    // The server syncs before it acknowledges. The batch limits must cover the commit queues of many edges at once.
     text += &format!(
         "jetstream {{\n  store_dir: {}, domain: {}, sync_interval: always\n  \
          max_memory_store: 256MB, max_file_store: {}\n  \
@@ -111,7 +113,7 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
         quoted(&dir.display().to_string()),
         quoted(&cluster.name),
         // A migration needs room for a copy.
-        cluster.max_bytes.saturating_mul(2).saturating_add(BESIDE),
+        cluster.max_bytes.saturating_mul(2).saturating_add(STORE_OVERHEAD_BYTES),
     );
     text +=
         &format!("server_tags: [ {} ]\n", quoted(&crate::nats::log::placement::tag(&server_name(config))));
@@ -130,12 +132,13 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
     text
 }
 
-/// Configuration of an edge's server, which keeps nothing. `run` is a random number: the cores cut off whoever has the name
-/// of a newer server, and it is not for a wrong `node.name` to stop an edge that works.
+/// The configuration of an edge's server, which stores nothing. The random number `run` makes its name unique. The
+/// cores disconnect a server when a newer one has the same name, so a duplicate `node.name` would otherwise stop a
+/// working edge.
 #[must_use]
 pub fn edge(config: &Config, credentials: &Credentials, run: u64) -> String {
     let name = format!("edge-{}-{run:08x}", server_name(config));
-    let mut text = common(config, credentials, &name, "");
+    let mut text = common_config(config, credentials, &name, "");
     let cores = urls("nats-leaf", credentials, User::Leaf, &config.cluster.leaf_addresses());
     // The server reconnects only after its last write has ended. By default, a write to a silent core blocks twice for 10 s.
     text += &format!(
@@ -145,19 +148,22 @@ pub fn edge(config: &Config, credentials: &Credentials, run: u64) -> String {
     text
 }
 
-/// The directory of the server. No other mast uses it meanwhile.
-pub struct Home {
-    /// Its path.
+// Released path.
+pub use ServerDir as Home;
+
+/// The server's directory, locked against other mast processes.
+pub struct ServerDir {
+    /// The directory's path.
     pub dir: PathBuf,
     _lock: File,
 }
 
-impl Home {
-    /// Makes and locks `nats/` in the data directory.
+impl ServerDir {
+    /// Creates and locks `nats/` in the data directory.
     ///
     /// # Errors
-    /// It cannot be used, or is in use.
-    pub fn open(data_dir: &Path) -> Result<Home, String> {
+    /// The directory cannot be created, or another process has locked it.
+    pub fn open(data_dir: &Path) -> Result<ServerDir, String> {
         let dir = data_dir.join("nats");
         let bad = |e: std::io::Error| format!("{}: {e}; choose another with node.data_dir", dir.display());
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(bad)?;
@@ -170,13 +176,13 @@ impl Home {
                 return Err(format!("{place} is in use by another mast: give each its own node.data_dir"));
             }
         }
-        Ok(Home { dir, _lock: lock })
+        Ok(ServerDir { dir, _lock: lock })
     }
 
-    /// Writes the configuration; nobody else may read it.
+    /// Writes the configuration file and returns its path. Only its owner can read it, because it contains passwords.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     pub fn write(&self, text: &str) -> Result<PathBuf, String> {
         let path = self.dir.join("nats-server.conf");
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);

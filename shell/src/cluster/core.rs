@@ -1,12 +1,13 @@
-//! The role core: a nats-server with JetStream, watched, and ended so that the other cores take over at once.
+//! Runs a core node: starts and monitors a nats-server with JetStream, and on shutdown hands leadership to the other
+//! cores first.
 
-use super::conf::{self, Home};
+use super::conf::{self, ServerDir};
 use super::credentials::{Credentials, User};
 use super::members::{Answerer, Member, Members, Part, Question, Reply};
+use super::monitor::Monitor;
 use super::process::Server;
 use super::status::{NodeState, NodeView};
-use super::watch::Watch;
-use super::{Login, PATIENCE, binary, connect};
+use super::{Login, REQUEST_TIMEOUT, binary, connect};
 use crate::config::Config;
 use crate::listen::bind;
 use crate::listen::holder::holder_of;
@@ -24,21 +25,21 @@ use tokio::task::JoinHandle;
 // Released path.
 pub use crate::engine::core_role::Core;
 
-/// How long others may take to become leaders before the server ends all the same.
-const HAND_OVER: Duration = Duration::from_secs(3);
+/// How long shutdown waits for other cores to take over leadership.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A core's server.
+/// A core's nats-server, with the tasks that monitor it.
 pub struct CoreServer {
     server: Arc<Server>,
-    watch: Arc<Watch>,
+    monitor: Arc<Monitor>,
     account: Api,
     has_peers: bool,
     members: Arc<Members>,
     tasks: Vec<JoinHandle<()>>,
-    _home: Home,
+    _home: ServerDir,
 }
 
-/// Looks whether a port can be had, for an error that names its key.
+/// Checks that a port can be bound, so that the error can name the configuration key to change.
 pub(super) fn check_port(key: &str, host: &str, port: u16) -> Result<(), String> {
     let ip: IpAddr = host.parse().map_err(|_| format!("{host} is not an IP address"))?;
     let address = SocketAddr::new(ip, port);
@@ -48,8 +49,12 @@ pub(super) fn check_port(key: &str, host: &str, port: u16) -> Result<(), String>
     Err(format!("cannot listen on {address}: {error}{who}; change cluster.{key}"))
 }
 
-/// Connects to the server that was just started.
-pub(super) async fn reach(server: &Server, url: String, login: &Login) -> Result<Client, String> {
+/// Connects to a server that was just started. Retries until it responds or exits.
+pub(super) async fn connect_when_ready(
+    server: &Server,
+    url: String,
+    login: &Login,
+) -> Result<Client, String> {
     let urls = [url];
     let connected = async {
         let mut pause = Pause::default();
@@ -67,21 +72,21 @@ pub(super) async fn reach(server: &Server, url: String, login: &Login) -> Result
     }
 }
 
-/// Lets the other members know of this core, and says how it is when they ask.
-async fn meet_others(
+/// Announces this core to the other members and serves their requests.
+async fn join_members(
     config: &Config,
     client: Client,
-    watch: Arc<Watch>,
+    monitor: Arc<Monitor>,
     health: Health,
 ) -> Result<(Arc<Members>, Vec<JoinHandle<()>>), String> {
     let me = Member { name: config.node_name.clone(), part: Part::Core };
     let (name, limit) = (me.name.clone(), config.cluster.max_bytes);
-    let seen = Arc::clone(&watch);
+    let view_monitor = Arc::clone(&monitor);
     let view = move || {
         let mut problems = health.problems();
         let state = if health.is_ready() { NodeState::Ready } else { NodeState::NotReady };
-        problems.extend(seen.surplus());
-        let (disk_used, disk_limit) = (Some(seen.seen().bytes), Some(limit));
+        problems.extend(view_monitor.surplus());
+        let (disk_used, disk_limit) = (Some(view_monitor.seen().bytes), Some(limit));
         NodeView { disk_used, disk_limit, problems, ..NodeView::new(&name, Part::Core, state) }
     };
     let answerer = |members: &Arc<Members>| -> Answerer {
@@ -92,9 +97,9 @@ async fn meet_others(
                 Box::pin(std::future::ready(reply))
             }
             Question::RemoveCore { name } => {
-                let (watch, members) = (Arc::clone(&watch), Weak::clone(&members));
+                let (monitor, members) = (Arc::clone(&monitor), Weak::clone(&members));
                 Box::pin(async move {
-                    if let Err(problem) = watch.remove(&name).await {
+                    if let Err(problem) = monitor.remove(&name).await {
                         return Reply { status: problem.status, body: json!(problem) };
                     }
                     if let Some(members) = members.upgrade() {
@@ -103,7 +108,7 @@ async fn meet_others(
                     Reply { status: 204, body: Value::Null }
                 })
             }
-            // Only edges are asked.
+            // These requests are sent only to edges.
             Question::Api(_) | Question::EndTenant { .. } | Question::Connectors(_) => {
                 Box::pin(std::future::ready(Reply { status: 404, body: Value::Null }))
             }
@@ -114,16 +119,16 @@ async fn meet_others(
 }
 
 impl CoreServer {
-    /// Starts the server and waits until it answers. The cluster may have no leader yet: `health` tells.
+    /// Starts the server and waits until it responds. The cluster may not have a leader yet; `health` reports that.
     ///
     /// # Errors
-    /// What is in the way, and the way out.
+    /// Describes why the server cannot start, and how to fix it.
     pub async fn start(config: &Config, metrics: &Metrics, health: &Health) -> Result<CoreServer, String> {
         let cluster = &config.cluster;
         let program = binary::find_for(config)?;
         let credentials = Credentials::of(cluster)?;
         let component = health.register("cluster");
-        let home = Home::open(&config.data_dir)?;
+        let home = ServerDir::open(&config.data_dir)?;
         check_port("client_port", &cluster.client_bind, cluster.client_port)?;
         check_port("leaf_port", cluster.members_bind(), cluster.leaf_port)?;
         if cluster.cores.is_empty() {
@@ -145,35 +150,35 @@ impl CoreServer {
         let file = home.write(&conf::core(config, &credentials, &home.dir))?;
         let server = Server::start(program, file).map_err(|e| format!("cannot start a thread: {e}"))?;
         let url = || conf::own_url(cluster);
-        let system = reach(&server, url(), &credentials.login(User::System)).await?;
-        let client = reach(&server, url(), &credentials.login(User::Client)).await?;
+        let system = connect_when_ready(&server, url(), &credentials.login(User::System)).await?;
+        let client = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;
         let server = Arc::new(server);
-        let watch =
-            Arc::new(Watch::new(system, conf::server_name(config), cluster.clone(), home.dir.clone()));
-        watch.register(metrics, server.deaths());
-        let answers = Arc::clone(&watch).answer_edges(client.clone());
+        let monitor =
+            Arc::new(Monitor::new(system, conf::server_name(config), cluster.clone(), home.dir.clone()));
+        monitor.register(metrics, server.deaths());
+        let answers = Arc::clone(&monitor).answer_edges(client.clone());
         let (members, mut tasks) =
-            meet_others(config, client.clone(), Arc::clone(&watch), health.clone()).await?;
+            join_members(config, client.clone(), Arc::clone(&monitor), health.clone()).await?;
         tasks.extend([
-            tokio::spawn(Arc::clone(&watch).run(Arc::clone(&server), component)),
+            tokio::spawn(Arc::clone(&monitor).run(Arc::clone(&server), component)),
             tokio::spawn(async {
                 if let Err(error) = answers.await {
                     tracing::error!(error, "this core cannot respond to joining edges");
                 }
             }),
         ]);
-        let account = Api::new(client, None, "", Patience::fixed(PATIENCE));
+        let account = Api::new(client, None, "", Patience::fixed(REQUEST_TIMEOUT));
         tasks.extend(growth.map(|growth| {
             tokio::spawn(growth.run(
                 account.clone(),
-                watch.name.clone(),
-                watch.replicas(),
+                monitor.name.clone(),
+                monitor.replicas(),
                 health.register("growth"),
             ))
         }));
         Ok(CoreServer {
             server,
-            watch,
+            monitor,
             members,
             account,
             tasks,
@@ -182,41 +187,42 @@ impl CoreServer {
         })
     }
 
-    /// Resolves, with the reason, when the server cannot go on.
+    /// Resolves, with the reason, when the server has exited and will not be restarted.
     pub async fn gone(&self) -> String {
         self.server.gone().await
     }
 
-    /// Hands over what is led from here, and ends the server. Without it others would wait for seconds until they elect.
+    /// Hands over this core's leaderships, then stops the server. Without the handover, the other cores would wait
+    /// several seconds before holding an election.
     pub async fn drain(&self) {
         self.members.say_goodbye().await;
         self.tasks.iter().for_each(JoinHandle::abort);
-        if tokio::time::timeout(HAND_OVER, self.hand_over()).await.is_err() {
+        if tokio::time::timeout(HANDOVER_TIMEOUT, self.hand_over()).await.is_err() {
             tracing::warn!("no other core took over in time");
         }
         if self.has_peers {
-            ordered::evacuate(&self.account.client, &self.watch.name).await;
+            ordered::evacuate(&self.account.client, &self.monitor.name).await;
         }
         self.server.stop().await;
     }
 
     async fn hand_over(&self) {
-        let own = &self.watch.name;
-        let mut asked = false;
-        while let Ok(seen) = self.watch.look().await {
-            let streams: Vec<_> = seen.streams.iter().filter(|(_, leader)| leader == own).collect();
-            // Alone there is nobody to hand over to.
-            if seen.cores < 2 || (streams.is_empty() && seen.leader != *own) {
+        let own = &self.monitor.name;
+        let mut stepdown_requested = false;
+        while let Ok(status) = self.monitor.look().await {
+            let streams: Vec<_> = status.streams.iter().filter(|(_, leader)| leader == own).collect();
+            // Done if this is the only core, or if it no longer leads anything.
+            if status.cores < 2 || (streams.is_empty() && status.leader != *own) {
                 return;
             }
-            if !asked {
+            if !stepdown_requested {
                 for (stream, _) in streams {
                     self.step_down(&self.account, &format!("STREAM.LEADER.STEPDOWN.{stream}")).await;
                 }
-                if seen.leader == *own {
-                    self.step_down(&self.watch.system, "META.LEADER.STEPDOWN").await;
+                if status.leader == *own {
+                    self.step_down(&self.monitor.system, "META.LEADER.STEPDOWN").await;
                 }
-                asked = true;
+                stepdown_requested = true;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -225,7 +231,7 @@ impl CoreServer {
     async fn step_down(&self, api: &Api, verb: &str) {
         match api.ask(verb, &Value::Null).await {
             Ok(_) => tracing::info!(verb, "leadership handed over"),
-            // Its other copies may be away: then nobody can take over.
+            // This fails if the other replicas are offline.
             Err(error) => tracing::warn!(verb, %error, "leadership was not handed over"),
         }
     }
@@ -233,7 +239,7 @@ impl CoreServer {
 
 impl Drop for CoreServer {
     fn drop(&mut self) {
-        // They hold the server, which ends when nobody does.
+        // The tasks hold references to the server, which stops when the last one is dropped.
         self.tasks.iter().for_each(JoinHandle::abort);
     }
 }

@@ -1,21 +1,21 @@
-//! What the members of a cluster know each other by: passwords that all of them derive from the shared secret, which
-//! itself is never sent nor written down.
+//! The passwords with which cluster members authenticate. Each member derives them from the shared secret, which itself
+//! is never sent or written to disk.
 
 use crate::config::Cluster;
 use crate::user_file::{self, Limit};
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
 use std::fmt::Write;
 
-/// Users of the members' servers.
+/// The users configured on the members' NATS servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum User {
     /// Another core.
     Route,
     /// An edge's server.
     Leaf,
-    /// What uses the cluster: mast, and operators.
+    /// NATS clients of the cluster: mast itself and operators' tools.
     Client,
-    /// What watches it.
+    /// The system account's user, for monitoring.
     System,
 }
 
@@ -36,7 +36,7 @@ impl User {
 pub struct Credentials(Key);
 
 impl Credentials {
-    /// Reads the secret. Without one all is on loopback, and the passwords are known to everybody there.
+    /// Reads the secret. Without one, the cluster runs on loopback and any local user can derive the passwords.
     ///
     /// # Errors
     /// The secret is unreadable or too short, or a credential for external NATS is unusable.
@@ -45,7 +45,7 @@ impl Credentials {
         for (key, path) in
             [("tls_cert", &cluster.tls_cert), ("tls_key", &cluster.tls_key), ("tls_ca", &cluster.tls_ca)]
         {
-            // nats-server reads these without a limit.
+            // nats-server would read these files without a size limit.
             if let Some(path) = path
                 && path.metadata().is_ok_and(|file| !file.is_file() || file.len() > Limit::TEXT.bytes())
             {
@@ -57,7 +57,7 @@ impl Credentials {
             }
         }
         let read = |path: &std::path::PathBuf| {
-            // UTF-8 is taken as it is: running nodes have derived their passwords from these bytes.
+            // Do not normalize valid UTF-8: running nodes have derived their passwords from exactly these bytes.
             let text = Limit::SMALL
                 .read(path)
                 .and_then(|bytes| {
@@ -82,7 +82,7 @@ impl Credentials {
         Ok(Credentials(Key::new(HMAC_SHA256, secret.as_bytes())))
     }
 
-    /// The password of a user, in hexadecimal digits.
+    /// The user's password, in hexadecimal.
     #[must_use]
     pub fn password(&self, user: User) -> String {
         let tag = sign(&self.0, format!("mast cluster user {}", user.name()).as_bytes());

@@ -35,7 +35,7 @@ impl Embedded {
         io::copy(&mut flate2::read::GzDecoder::new(from.take(self.len)), &mut to).map(drop)
     }
 
-    /// Unpacks it into memory. The path is valid in this process and its children.
+    /// Unpacks the server into a memory file. The returned path is valid in this process and its children.
     pub fn to_memory(&self) -> io::Result<PathBuf> {
         let file = File::from(rustix::fs::memfd_create("nats-server", MemfdFlags::ALLOW_SEALING)?);
         self.unpack(&file)?;
@@ -43,11 +43,11 @@ impl Embedded {
             &file,
             SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE,
         )?;
-        // It stays open, because the server is restarted from it.
+        // The file stays open, because the server is restarted from it.
         Ok(format!("/proc/self/fd/{}", file.into_raw_fd()).into())
     }
 
-    /// Unpacks it into a directory.
+    /// Unpacks the server into `dir`.
     pub fn to_dir(&self, dir: &Path) -> io::Result<PathBuf> {
         install(dir, |file| self.unpack(file))
     }

@@ -1,5 +1,6 @@
-//! Turns a lone core into the first of several. A clustered nats-server does not serve the streams that it had alone, and soon
-//! deletes them, unless they are created again on that server. Hard links protect their files until that has happened.
+//! Grows a single core into a cluster of several. Once clustered, nats-server does not serve the streams that it
+//! created while alone, and soon deletes them, unless they are adopted: created again on that same server. Hard links
+//! protect their files until then.
 
 use crate::nats::api::{Api, ApiError};
 use serde_json::{Value, json};
@@ -7,9 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-/// A growing core responds here, so that a starting edge does not take the cluster for a new one.
-pub(super) const GROWING: &str = "mast.core.growing";
+/// The subject on which a growing core responds, so that a starting edge does not mistake the cluster for a new one.
+pub(super) const GROWING_SUBJECT: &str = "mast.core.growing";
 const ADOPTED_BY: &str = "mast.adopted_by";
+/// JetStream's error code.
+const STREAM_NOT_FOUND: u64 = 10059;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +62,8 @@ fn link_atomically(from: &Path, to: &Path, home: &Path) -> io::Result<()> {
 }
 
 impl Growth {
-    /// Call before starting a clustered server in `home`. `None` unless it has streams from running alone.
+    /// Saves the streams before a clustered server starts in `home`. Returns `None` unless there are streams from
+    /// running alone.
     pub fn prepare(home: &Path) -> io::Result<Option<Growth>> {
         let (live, saved) = (home.join("jetstream/MAST/streams"), home.join("before-growth"));
         if !saved.exists() {
@@ -94,7 +98,7 @@ impl Growth {
         Ok(Some(Growth { live, saved, configs }))
     }
 
-    /// Call before starting a lone server in `home`. Undoes an unfinished growth.
+    /// Undoes an unfinished growth. Call it before starting an unclustered server in `home`.
     pub fn abandon(home: &Path) -> io::Result<()> {
         if home.join("before-growth").exists()
             && let Some(growth) = Growth::prepare(home)?
@@ -108,12 +112,14 @@ impl Growth {
         Ok(())
     }
 
-    /// The copy is renamed first, so that it is never restored when partly deleted.
+    /// Deletes the saved streams. They are renamed first, so that a partly deleted copy is never restored.
     fn delete_copy(&self) -> io::Result<()> {
         let obsolete = self.saved.with_file_name("partial");
         fs::rename(&self.saved, &obsolete).and_then(|()| fs::remove_dir_all(obsolete))
     }
 
+    /// Recreates one stream on this core, where nats-server finds its existing files, and then raises its replica
+    /// count.
     async fn adopt(
         &self,
         api: &Api,
@@ -128,7 +134,7 @@ impl Growth {
                 return Err(AdoptionError::Taken);
             }
             Ok(_) => {}
-            Err(ApiError::Refused { code: 10059, .. }) => {
+            Err(ApiError::Refused { code: STREAM_NOT_FOUND, .. }) => {
                 if original["sealed"] != true && !self.live.join(api.stream()).exists() {
                     return Err(AdoptionError::Discarded);
                 }
@@ -160,7 +166,7 @@ impl Growth {
             }
         };
         let respond = async {
-            let mut requests = account.client.subscribe(GROWING).await.ok()?;
+            let mut requests = account.client.subscribe(GROWING_SUBJECT).await.ok()?;
             while let Some(reply) = futures_util::StreamExt::next(&mut requests).await?.reply {
                 account.client.publish(reply, "{}".into()).await.ok()?;
             }

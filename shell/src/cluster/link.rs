@@ -1,11 +1,11 @@
-//! An edge's link to the cluster: where its engine finds the stream.
+//! Connects an edge to the cluster's NATS: through its own core, through a leaf node server, or to an external NATS.
 
-use super::conf::{self, Home};
-use super::core::{CoreServer, check_port, reach};
+use super::conf::{self, ServerDir};
+use super::core::{CoreServer, check_port, connect_when_ready};
 use super::credentials::{Credentials, User};
-use super::members::asks_for_namesake;
+use super::members::duplicate_name_request;
 use super::process::Server;
-use super::{INFO, Login, PATIENCE, binary, connect};
+use super::{INFO_SUBJECT, Login, REQUEST_TIMEOUT, binary, connect};
 use crate::config::cluster::max_payload;
 use crate::config::{Config, Role};
 use crate::entropy::entropy;
@@ -21,23 +21,23 @@ use serde_json::Value;
 use std::fmt;
 use std::time::Duration;
 
-/// Between two questions whether the cluster is there.
-const BEAT: Duration = Duration::from_millis(500);
+/// The pause between attempts to reach the cluster.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a store on JetStream is to be opened with: the fields of `NatsOptions` of the same names.
+/// The settings for opening the JetStream store. The fields correspond to those of `NatsOptions`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Link {
-    /// Addresses of servers.
+    /// Server URLs.
     pub servers: Vec<String>,
     /// User and password.
     pub login: Option<Login>,
     /// JetStream domain of the cores.
     pub domain: Option<String>,
-    /// Copies of the stream.
+    /// Number of replicas of each stream.
     pub replicas: u8,
-    /// Bytes that the stream may take on each core.
+    /// Maximum bytes stored on each core.
     pub max_bytes: u64,
-    /// Length of a subject that the servers take.
+    /// Maximum subject length that the servers accept.
     pub max_subject: usize,
     /// The NATS server's limit on a message, in bytes.
     pub max_payload: usize,
@@ -45,7 +45,7 @@ pub struct Link {
 
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Without the password.
+        // Omit the password.
         let Link { servers, login: _, domain, replicas, max_bytes, max_subject, max_payload } = self;
         f.debug_struct("Link")
             .field("servers", servers)
@@ -58,51 +58,51 @@ impl fmt::Debug for Link {
     }
 }
 
-/// What the link needs to go on. Dropping it ends the server, if there is one.
-pub struct Guard(Part);
+/// Keeps the link's local nats-server running, if it has one. Dropping the guard stops that server.
+pub struct Guard(Backend);
 
-enum Part {
+enum Backend {
     /// The server of this process's own core.
     Core(Box<CoreServer>),
-    /// A server that joins the cores.
-    Leaf { server: Server, _home: Home },
-    /// A NATS that others run.
-    Foreign,
+    /// A leaf node server that connects to the cores.
+    Leaf { server: Server, _home: ServerDir },
+    /// An external NATS, which mast does not run.
+    External,
 }
 
 impl Guard {
-    /// Ends the server in order. The store has to be closed before.
+    /// Stops the server gracefully. Close the store first.
     pub async fn drain(&self) {
         match &self.0 {
-            Part::Core(core) => core.drain().await,
-            Part::Leaf { server, .. } => server.stop().await,
-            Part::Foreign => {}
+            Backend::Core(core) => core.drain().await,
+            Backend::Leaf { server, .. } => server.stop().await,
+            Backend::External => {}
         }
     }
 
-    /// Resolves, with the reason, when the link cannot go on.
+    /// Resolves, with the reason, when the local server has exited and will not be restarted.
     pub async fn failed(&self) -> String {
         match &self.0 {
-            Part::Core(core) => core.gone().await,
-            Part::Leaf { server, .. } => server.gone().await,
-            Part::Foreign => std::future::pending().await,
+            Backend::Core(core) => core.gone().await,
+            Backend::Leaf { server, .. } => server.gone().await,
+            Backend::External => std::future::pending().await,
         }
     }
 
     fn hint(&self) -> Option<String> {
         match &self.0 {
-            Part::Leaf { server, .. } => server.hint(),
-            // A core's own watch tells its hints.
-            Part::Core(_) | Part::Foreign => None,
+            Backend::Leaf { server, .. } => server.hint(),
+            // A core reports its hints through its own monitor.
+            Backend::Core(_) | Backend::External => None,
         }
     }
 }
 
-/// Starts what the link of an edge needs (role `edge` or `core,edge`), and waits until the cluster answers: for ever, since
-/// cores may be started later. The log and `health` tell what it waits for.
+/// Starts the link of an edge (role `edge` or `core,edge`) and waits until the cluster is ready. There is no timeout,
+/// because the cores may be started later. The log and `health` report what it is waiting for.
 ///
 /// # Errors
-/// What is in the way, and the way out.
+/// Describes why the link cannot start, and how to fix it.
 pub async fn start_link(
     config: &Config,
     metrics: &Metrics,
@@ -122,51 +122,51 @@ pub async fn start_link(
     let (client, guard) = if cluster.nats.is_some() {
         link.servers = cluster.nats_urls();
         link.domain.clone_from(&cluster.nats_domain);
-        link.login = foreign_login(config)?;
+        link.login = external_login(config)?;
         let access = crate::nats::external::access(cluster).map_err(|e| e.to_string())?;
-        let client = foreign(&link, access, &component).await?;
-        // Nobody told how long its lines may be: the server's default.
+        let client = connect_external(&link, access, &component).await?;
+        // An external server's line length limit is unknown, so assume the default.
         link.max_subject = 3840;
         link.max_payload = client.server_info().max_payload;
-        (client, Guard(Part::Foreign))
+        (client, Guard(Backend::External))
     } else {
         let login = Credentials::of(cluster)?.login(User::Client);
         link.login = Some(login.clone());
         if cluster.role == Role::CoreEdge {
             let core = CoreServer::start(config, metrics, health).await?;
             let client = connect(&link.servers, Some(&login)).await?;
-            (client, Guard(Part::Core(Box::new(core))))
+            (client, Guard(Backend::Core(Box::new(core))))
         } else {
-            let (server, home) = leaf(config)?;
-            let client = reach(&server, conf::own_url(cluster), &login).await?;
-            (client, Guard(Part::Leaf { server, _home: home }))
+            let (server, home) = start_leaf_server(config)?;
+            let client = connect_when_ready(&server, conf::own_url(cluster), &login).await?;
+            (client, Guard(Backend::Leaf { server, _home: home }))
         }
     };
-    let api = Api::new(client, link.domain.as_deref(), "", Patience::fixed(PATIENCE));
-    let mut last = String::new();
+    let api = Api::new(client, link.domain.as_deref(), "", Patience::fixed(REQUEST_TIMEOUT));
+    let mut last_logged = String::new();
     loop {
-        let asked = tokio::select! {
-            asked = ask(&api, &mut link, config) => asked,
+        let result = tokio::select! {
+            result = check_cluster(&api, &mut link, config) => result,
             reason = guard.failed() => return Err(reason),
         };
-        let Err(trouble) = asked else { break };
-        let trouble = guard.hint().unwrap_or(trouble);
-        component.not_ready(&trouble);
-        if trouble != last {
-            tracing::warn!("waiting for the cluster: {trouble}");
-            last = trouble;
+        let Err(problem) = result else { break };
+        let problem = guard.hint().unwrap_or(problem);
+        component.not_ready(&problem);
+        if problem != last_logged {
+            tracing::warn!("waiting for the cluster: {problem}");
+            last_logged = problem;
         }
-        tokio::time::sleep(BEAT).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     component.ready();
     tracing::info!(servers = link.servers.join(", "), replicas = link.replicas, "connected to the cluster");
     Ok((link, guard))
 }
 
-fn leaf(config: &Config) -> Result<(Server, Home), String> {
+fn start_leaf_server(config: &Config) -> Result<(Server, ServerDir), String> {
     let cluster = &config.cluster;
     let program = binary::find_for(config)?;
-    let home = Home::open(&config.data_dir)?;
+    let home = ServerDir::open(&config.data_dir)?;
     check_port("client_port", &cluster.client_bind, cluster.client_port)?;
     let run = entropy().map_err(|e| format!("no random bytes: {e}"))? >> 32;
     let file = home.write(&conf::edge(config, &Credentials::of(cluster)?, run))?;
@@ -174,7 +174,7 @@ fn leaf(config: &Config) -> Result<(Server, Home), String> {
     Ok((server, home))
 }
 
-fn foreign_login(config: &Config) -> Result<Option<Login>, String> {
+fn external_login(config: &Config) -> Result<Option<Login>, String> {
     let (Some(user), Some(path)) = (&config.cluster.nats_user, &config.cluster.nats_password_file) else {
         return Ok(None);
     };
@@ -183,33 +183,38 @@ fn foreign_login(config: &Config) -> Result<Option<Login>, String> {
     Ok(Some((user.clone(), password.trim_end().to_owned())))
 }
 
-/// Connects to a NATS that others run, as soon as it is there.
-async fn foreign(link: &Link, access: ConnectOptions, component: &Component) -> Result<Client, String> {
-    let mut last = String::new();
+/// Connects to an external NATS, retrying until it is reachable.
+async fn connect_external(
+    link: &Link,
+    access: ConnectOptions,
+    component: &Component,
+) -> Result<Client, String> {
+    let mut last_logged = String::new();
     loop {
         match super::connect_with(access.clone(), &link.servers, link.login.as_ref()).await {
             Ok(client) => {
                 check_version(&client.server_info().version).map_err(|e| e.to_string())?;
                 return Ok(client);
             }
-            Err(error) if error != last => {
+            Err(error) if error != last_logged => {
                 tracing::warn!("waiting for {}: {error}", link.servers.join(", "));
                 component.not_ready(&error);
-                last = error;
+                last_logged = error;
             }
             Err(_) => {}
         }
-        tokio::time::sleep(BEAT).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Asks the cores how large the cluster is, and JetStream whether it works; says what is missing.
-async fn ask(api: &Api, link: &mut Link, config: &Config) -> Result<(), String> {
+/// Checks that the cluster is ready for this edge, and updates `link` with the cores' settings. The error says what is
+/// missing.
+async fn check_cluster(api: &Api, link: &mut Link, config: &Config) -> Result<(), String> {
     let cluster = &config.cluster;
     let mut small_packets = false;
     if cluster.nats.is_none() {
-        let told = api.publish(INFO.to_owned(), HeaderMap::new(), Bytes::new()).await;
-        let told = told.map_err(|error| match error {
+        let info = api.publish(INFO_SUBJECT.to_owned(), HeaderMap::new(), Bytes::new()).await;
+        let info = info.map_err(|error| match error {
             ApiError::Nobody | ApiError::Silence => {
                 format!(
                     "no core of {} responds; check that one is running and reachable",
@@ -218,24 +223,24 @@ async fn ask(api: &Api, link: &mut Link, config: &Config) -> Result<(), String> 
             }
             error => error.to_string(),
         })?;
-        let name = told["name"].as_str().unwrap_or_default();
+        let name = info["name"].as_str().unwrap_or_default();
         if name != cluster.name {
             return Err(format!("the cores belong to the cluster \"{name}\": set cluster.name to it"));
         }
-        if told["ready"] != true {
+        if info["ready"] != true {
             return Err("JetStream has no leader: a majority of the cores must be running".to_owned());
         }
-        if api.publish(super::growth::GROWING.to_owned(), HeaderMap::new(), Bytes::new()).await
+        if api.publish(super::growth::GROWING_SUBJECT.to_owned(), HeaderMap::new(), Bytes::new()).await
             != Err(ApiError::Nobody)
         {
             return Err("the first core is handing its data to the new cores".to_owned());
         }
-        let replicas = told["replicas"].as_u64().and_then(|n| u8::try_from(n).ok()).unwrap_or(1);
+        let replicas = info["replicas"].as_u64().and_then(|n| u8::try_from(n).ok()).unwrap_or(1);
         link.replicas = if cluster.replicas == 0 { replicas } else { cluster.replicas };
-        link.max_bytes = told["max_bytes"].as_u64().unwrap_or(cluster.max_bytes);
-        let (ours, theirs) = (max_payload(&config.mqtt), told["max_payload"].as_u64().unwrap_or(0));
+        link.max_bytes = info["max_bytes"].as_u64().unwrap_or(cluster.max_bytes);
+        let (ours, theirs) = (max_payload(&config.mqtt), info["max_payload"].as_u64().unwrap_or(0));
         if ours > theirs {
-            // A core ends the link at a message that is larger.
+            // A core would close the connection on receiving a larger message.
             return Err(format!(
                 "the cores' maximum payload is {theirs} bytes, but this edge accepts larger packets: \
                  set mqtt.max_packet_size to the same value on all members, on the cores first"
@@ -250,9 +255,10 @@ async fn ask(api: &Api, link: &mut Link, config: &Config) -> Result<(), String> 
         ));
     }
     let name = &config.node_name;
-    let (subject, question) = asks_for_namesake(&cluster.name, name)?;
-    // One that died just now may still be expected to answer.
-    if api.publish(subject, HeaderMap::new(), question).await.is_ok() {
+    let (subject, request) = duplicate_name_request(&cluster.name, name)?;
+    // Only a response counts as a duplicate. A request to an edge that has just died may time out instead of finding no
+    // responders.
+    if api.publish(subject, HeaderMap::new(), request).await.is_ok() {
         return Err(format!("another edge is called {name} and is running: give each its own node.name"));
     }
     if small_packets {

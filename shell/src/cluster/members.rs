@@ -1,7 +1,7 @@
-//! Who is in the cluster: members introduce themselves again and again over core NATS, and answer each other's questions.
-//! It is for people and for administration; nothing that clients were promised depends on it.
+//! Tracks the cluster's members through heartbeats over Core NATS, and carries requests between them. This serves
+//! status reports and administration only; no guarantee to MQTT clients depends on it.
 
-use super::PATIENCE;
+use super::REQUEST_TIMEOUT;
 use crate::driver::clock::Clock;
 use crate::entropy::entropy;
 use async_nats::{Client, Subscriber};
@@ -17,10 +17,9 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// How often a member introduces itself.
-const BEAT: Duration = Duration::from_secs(5);
-/// A member that was not heard of for so long is no longer spoken of.
-const FORGOTTEN: Duration = Duration::from_secs(3600);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// A member is removed from the list after this long without a heartbeat.
+const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
 /// What a member does. A process of the role `core,edge` is two members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
@@ -32,116 +31,126 @@ pub enum Part {
     Edge,
 }
 
-/// A member.
+/// Identifies a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Member {
     /// `node.name`.
     pub name: String,
-    /// What it does.
+    /// The member's role.
     pub part: Part,
 }
 
-/// What one member asks others.
+/// A request from one member to others.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Question {
-    /// How are you? Answered with a `NodeView`.
+    /// Asks for the member's status, as a `NodeView`.
     Status,
-    /// A request to the API of an edge.
+    /// An admin API request forwarded to an edge.
     Api(ApiRequest),
-    /// Has this edge done its part of a tenant's end? 200: yes, with the number of its `node`; 202: not yet.
+    /// Asks whether the edge has finished a step of a tenant's deletion. The response is 200 with the edge's `node`
+    /// number if so, and 202 if not yet.
     EndTenant {
-        /// Of the tenant.
+        /// The tenant's name.
         name: String,
-        /// Which part.
+        /// The step in question.
         step: EndStep,
     },
-    /// A core is gone for good. The core that leads JetStream answers; others: 404.
+    /// Permanently removes a core. Only the JetStream leader does this; other cores respond with 404.
     RemoveCore {
-        /// As `mast cluster status` shows it.
+        /// The core's name, as `mast cluster status` shows it.
         name: String,
     },
-    /// The sender runs these connectors, each a tenant and a name. An edge answers with those that it runs.
+    /// The connectors that the sender runs, as tenant and name. An edge responds with those that it runs.
     Connectors(Vec<(String, String)>),
 }
 
-/// The steps of a tenant's end that all edges do together: nobody begins the next before all have done the one before.
+/// The steps of a tenant's deletion. All edges must finish one step before any of them starts the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EndStep {
-    /// Its sessions have ended, and none comes back.
+    /// The tenant's sessions have ended, and no new one can start.
     End,
-    /// Nothing of it is held in memory.
+    /// The edge holds no state of the tenant in memory.
     Forget,
 }
 
-/// A request to the API, passed on by the edge that got it.
+/// An admin API request, forwarded by the edge that received it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ApiRequest {
     /// HTTP method.
     pub method: String,
     /// Path and query.
     pub uri: String,
-    /// Id of the token with which it came: the other edge looks for itself what that may do.
+    /// The id of the token that authenticated the request. The receiving edge checks its permissions again.
     pub token: String,
-    /// Null: none.
+    /// `Null` if there is no body.
     pub body: Value,
 }
 
-/// An answer.
+/// The response to a [`Question`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Reply {
-    /// As of HTTP.
+    /// An HTTP status code.
     pub status: u16,
-    /// Null: none.
+    /// `Null` if there is no body.
     pub body: Value,
 }
 
-/// How a member introduces itself.
+/// A heartbeat or other announcement about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Hello {
-    /// It knows nobody yet: the others introduce themselves too.
+enum Announcement {
+    /// The member has just started. The others respond with a heartbeat, so that it learns of them immediately.
     New,
-    Here,
-    Stops,
-    /// The core that leads says so of a core that was removed.
+    /// A regular heartbeat.
+    #[serde(rename = "here")]
+    Alive,
+    /// The member is shutting down.
+    #[serde(rename = "stops")]
+    Stopping,
+    /// Sent by the JetStream leader on behalf of a core that was removed.
     Removed,
 }
 
-/// A process: when it started, in milliseconds since 1970, and a random number.
-type Run = (u64, u64);
+/// Identifies a process: its start time in Unix milliseconds, and a random number. Older processes sort first.
+type ProcessId = (u64, u64);
 
-fn new_run() -> Result<Run, String> {
+fn new_process_id() -> Result<ProcessId, String> {
     entropy().map(|random| (Clock::wall().0, random)).map_err(|e| format!("no random bytes: {e}"))
 }
 
-/// What is said to others.
+/// A message between members, with its sender.
 #[derive(Debug, Serialize, Deserialize)]
-struct Letter<T> {
+struct Envelope<T> {
     from: Member,
-    /// Two processes may have the same name.
-    run: Run,
-    said: T,
+    /// Distinguishes two processes with the same name.
+    #[serde(rename = "run")]
+    process: ProcessId,
+    #[serde(rename = "said")]
+    content: T,
 }
 
-/// Answers questions.
+/// The handler for requests from other members.
 pub type Answerer =
     Box<dyn Fn(Question) -> Pin<Box<dyn Future<Output = Reply> + Send>> + Send + Sync + 'static>;
 
-/// What came of a question.
+// Released path.
+pub use {Responses as Heard, duplicate_name_request as asks_for_namesake};
+
+/// The responses to a request.
 #[derive(Debug, Default)]
-pub struct Heard {
-    /// Answers, by member.
+pub struct Responses {
+    /// The responses, by member.
     pub replies: BTreeMap<Member, Reply>,
-    /// Members that should have answered and did not.
+    /// Members that were expected to respond but did not.
     pub silent: Vec<Member>,
 }
 
-/// Whom to ask.
+/// The recipients of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Whom<'a> {
-    /// All others.
+    /// All other members.
     All,
     /// All other edges.
     Edges,
@@ -150,24 +159,24 @@ pub enum Whom<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Known {
-    heard: Instant,
-    /// It said that it stops.
+struct Peer {
+    last_heard: Instant,
+    /// The member has announced its shutdown.
     stopped: bool,
 }
 
-/// The question whether another edge of this name runs: subject and text. Only that one would answer.
+/// Builds the subject and payload of a request that gets a response only if another edge named `name` is running.
 ///
 /// # Errors
-/// The system has no random bytes.
-pub fn asks_for_namesake(root: &str, name: &str) -> Result<(String, bytes::Bytes), String> {
+/// The random number generator failed.
+pub fn duplicate_name_request(root: &str, name: &str) -> Result<(String, bytes::Bytes), String> {
     let me = Member { name: name.to_owned(), part: Part::Edge };
-    let letter = Letter { from: me, run: new_run()?, said: Question::Status };
-    let text = serde_json::to_vec(&letter).map_err(|e| e.to_string())?;
+    let envelope = Envelope { from: me, process: new_process_id()?, content: Question::Status };
+    let text = serde_json::to_vec(&envelope).map_err(|e| e.to_string())?;
     Ok((subject_of(root, Some(Whom::Edge(name))), text.into()))
 }
 
-/// Where members introduce themselves (`None`), or are asked.
+/// The subject for requests to `whom`, or for announcements if it is `None`.
 fn subject_of(root: &str, whom: Option<Whom<'_>>) -> String {
     match whom {
         None => format!("{root}.member"),
@@ -177,32 +186,33 @@ fn subject_of(root: &str, whom: Option<Whom<'_>>) -> String {
     }
 }
 
-/// See the module.
+/// This process's view of the cluster's members, and its client for requests to them.
 pub struct Members {
     client: Client,
     root: String,
-    /// This one.
+    /// The local member.
     pub me: Member,
-    /// An edge that was not heard of for so long has lost its sessions to others.
+    /// After this long without a heartbeat, other edges have taken over an edge's sessions.
     gone_after: Duration,
-    known: Mutex<BTreeMap<Member, Known>>,
-    run: Run,
-    /// Another process of this name was there before.
-    elder: AtomicBool,
+    known: Mutex<BTreeMap<Member, Peer>>,
+    process: ProcessId,
+    /// Set when an older process with the same name is found.
+    has_older_duplicate: AtomicBool,
 }
 
-/// A name as a token of a subject.
+/// Turns a name into a NATS subject token by replacing disallowed characters with `-`.
 #[must_use]
 pub fn token_of(name: &str) -> String {
-    let fits = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '_' { c } else { '-' };
-    name.chars().map(fits).collect()
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '_' { c } else { '-' };
+    name.chars().map(sanitize).collect()
 }
 
 impl Members {
-    /// Joins the others over `client`. The tasks run until they are aborted or the connection is closed for good.
+    /// Joins the cluster over `client`, and starts the tasks that send heartbeats and serve requests. They run until
+    /// they are aborted or the connection closes permanently.
     ///
     /// # Errors
-    /// The server does not take the subscriptions, or the system has no random bytes.
+    /// Subscribing failed, or the random number generator did.
     pub async fn join(
         client: Client,
         root: &str,
@@ -210,21 +220,30 @@ impl Members {
         gone_after: Duration,
         answerer: impl FnOnce(&Arc<Members>) -> Answerer,
     ) -> Result<(Arc<Members>, Vec<JoinHandle<()>>), String> {
-        let (known, run, elder) = (Mutex::default(), new_run()?, AtomicBool::default());
-        let members = Arc::new(Members { client, root: root.to_owned(), me, gone_after, known, run, elder });
+        let (known, process, has_older_duplicate) =
+            (Mutex::default(), new_process_id()?, AtomicBool::default());
+        let members = Arc::new(Members {
+            client,
+            root: root.to_owned(),
+            me,
+            gone_after,
+            known,
+            process,
+            has_older_duplicate,
+        });
         let mut subjects = vec![members.subject(None), members.subject(Some(Whom::All))];
         if members.me.part == Part::Edge {
             subjects.extend([Whom::Edges, Whom::Edge(&members.me.name)].map(|w| members.subject(Some(w))));
         }
-        let mut heard = Vec::new();
+        let mut subscriptions = Vec::new();
         for subject in subjects {
-            heard.push(members.client.subscribe(subject).await.map_err(|e| e.to_string())?);
+            subscriptions.push(members.client.subscribe(subject).await.map_err(|e| e.to_string())?);
         }
         members.client.flush().await.map_err(|e| e.to_string())?;
         let answerer = Arc::new(answerer(&members));
         let tasks = vec![
-            tokio::spawn(Arc::clone(&members).hear(heard, answerer)),
-            tokio::spawn(Arc::clone(&members).introduce()),
+            tokio::spawn(Arc::clone(&members).receive(subscriptions, answerer)),
+            tokio::spawn(Arc::clone(&members).send_heartbeats()),
         ];
         Ok((members, tasks))
     }
@@ -233,113 +252,116 @@ impl Members {
         subject_of(&self.root, whom)
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Member, Known>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<Member, Peer>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn introduce(self: Arc<Self>) {
-        let mut hello = Hello::New;
+    async fn send_heartbeats(self: Arc<Self>) {
+        let mut announcement = Announcement::New;
         loop {
-            self.say_hello(hello).await;
-            hello = Hello::Here;
-            tokio::time::sleep(BEAT).await;
-            self.known().retain(|_, known| known.heard.elapsed() < FORGOTTEN);
+            self.announce(announcement).await;
+            announcement = Announcement::Alive;
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+            self.known().retain(|_, known| known.last_heard.elapsed() < FORGET_AFTER);
         }
     }
 
-    fn letter<T: Serialize>(&self, from: &Member, said: T) -> Result<bytes::Bytes, String> {
-        let letter = Letter { from: from.clone(), run: self.run, said };
-        serde_json::to_vec(&letter).map(bytes::Bytes::from).map_err(|e| e.to_string())
+    fn encode<T: Serialize>(&self, from: &Member, content: T) -> Result<bytes::Bytes, String> {
+        let envelope = Envelope { from: from.clone(), process: self.process, content };
+        serde_json::to_vec(&envelope).map(bytes::Bytes::from).map_err(|e| e.to_string())
     }
 
-    async fn say_hello(&self, hello: Hello) {
-        self.say_of(&self.me, hello).await;
+    async fn announce(&self, announcement: Announcement) {
+        self.announce_for(&self.me, announcement).await;
     }
 
-    /// Lets all forget a core that was removed.
+    /// Tells all members to forget a removed core.
     pub async fn say_removed(&self, core: &str) {
-        self.say_of(&Member { name: core.to_owned(), part: Part::Core }, Hello::Removed).await;
+        self.announce_for(&Member { name: core.to_owned(), part: Part::Core }, Announcement::Removed).await;
     }
 
-    async fn say_of(&self, member: &Member, hello: Hello) {
-        let Ok(hello) = self.letter(member, hello) else { return };
-        if let Err(error) = self.client.publish(self.subject(None), hello).await {
+    async fn announce_for(&self, member: &Member, announcement: Announcement) {
+        let Ok(announcement) = self.encode(member, announcement) else { return };
+        if let Err(error) = self.client.publish(self.subject(None), announcement).await {
             tracing::debug!(%error, "failed to announce this member");
         }
     }
 
-    /// Tells the others that this member stops, so that they do not wait for it.
+    /// Announces that this member is stopping, so that the others do not wait for its responses.
     pub async fn say_goodbye(&self) {
-        self.say_hello(Hello::Stops).await;
-        if !matches!(tokio::time::timeout(PATIENCE, self.client.flush()).await, Ok(Ok(()))) {
+        self.announce(Announcement::Stopping).await;
+        if !matches!(tokio::time::timeout(REQUEST_TIMEOUT, self.client.flush()).await, Ok(Ok(()))) {
             tracing::debug!("failed to announce that this member is leaving");
         }
     }
 
-    async fn hear(self: Arc<Self>, heard: Vec<Subscriber>, answerer: Arc<Answerer>) {
-        let mut heard = select_all(heard);
-        while let Some(message) = heard.next().await {
+    async fn receive(self: Arc<Self>, subscriptions: Vec<Subscriber>, answerer: Arc<Answerer>) {
+        let mut subscriptions = select_all(subscriptions);
+        while let Some(message) = subscriptions.next().await {
             let Some(reply) = message.reply else {
-                if let Ok(letter) = serde_json::from_slice::<Letter<Hello>>(&message.payload) {
-                    self.hear_hello(letter).await;
+                if let Ok(envelope) = serde_json::from_slice::<Envelope<Announcement>>(&message.payload) {
+                    self.on_announcement(envelope).await;
                 }
                 continue;
             };
-            let Ok(Letter { from, run, said }) = serde_json::from_slice::<Letter<Question>>(&message.payload)
+            let Ok(Envelope { from, process, content }) =
+                serde_json::from_slice::<Envelope<Question>>(&message.payload)
             else {
                 tracing::debug!("another member sent a request that this version does not support");
                 continue;
             };
-            if from == self.me && run == self.run {
+            if from == self.me && process == self.process {
                 continue;
             }
             let (members, answerer) = (Arc::clone(&self), Arc::clone(&answerer));
-            tokio::spawn(async move { members.answer(reply, answerer(said).await).await });
+            tokio::spawn(async move { members.answer(reply, answerer(content).await).await });
         }
     }
 
-    async fn hear_hello(&self, Letter { from, run, said }: Letter<Hello>) {
-        if said == Hello::Removed {
-            let is_it = |member: &Member| member.part == Part::Core && token_of(&member.name) == from.name;
-            self.known().retain(|member, _| !is_it(member));
+    async fn on_announcement(&self, Envelope { from, process, content }: Envelope<Announcement>) {
+        if content == Announcement::Removed {
+            let is_removed =
+                |member: &Member| member.part == Part::Core && token_of(&member.name) == from.name;
+            self.known().retain(|member, _| !is_removed(member));
             return;
         }
         if from == self.me {
-            // One that says goodbye leaves the name to this one.
-            if run < self.run && said != Hello::Stops {
-                self.elder.store(true, Ordering::Relaxed);
+            // An older process that is stopping frees the name, so it is not a conflict.
+            if process < self.process && content != Announcement::Stopping {
+                self.has_older_duplicate.store(true, Ordering::Relaxed);
             }
             return;
         }
-        self.known().insert(from, Known { heard: Instant::now(), stopped: said == Hello::Stops });
-        if said == Hello::New {
-            self.say_hello(Hello::Here).await;
+        self.known()
+            .insert(from, Peer { last_heard: Instant::now(), stopped: content == Announcement::Stopping });
+        if content == Announcement::New {
+            self.announce(Announcement::Alive).await;
         }
     }
 
     /// Whether another running edge has this edge's name.
     pub(crate) async fn has_namesake(&self) -> bool {
-        let Ok(question) = self.letter(&self.me, Question::Status) else { return true };
+        let Ok(question) = self.encode(&self.me, Question::Status) else { return true };
         let request = self.client.request(self.subject(Some(Whom::Edge(&self.me.name))), question);
         matches!(tokio::time::timeout(Duration::from_millis(500), request).await, Ok(Ok(_)))
     }
 
-    /// Why this one has to end: another edge of its name runs, and was there before.
+    /// An error message if an older edge with the same name is running, in which case this process must exit.
     pub fn elder(&self) -> Option<String> {
         let name = &self.me.name;
-        let there = self.elder.load(Ordering::Relaxed);
-        there.then(|| format!("another edge is called {name} and is running: give each its own node.name"))
+        let found = self.has_older_duplicate.load(Ordering::Relaxed);
+        found.then(|| format!("another edge is called {name} and is running: give each its own node.name"))
     }
 
     async fn answer(&self, to: async_nats::Subject, reply: Reply) {
         let largest = self.client.server_info().max_payload;
-        let mut answer = self.letter(&self.me, &reply);
+        let mut answer = self.encode(&self.me, &reply);
         if answer.as_ref().is_ok_and(|answer| answer.len() > largest) {
             let body = serde_json::json!({
                 "code": "too_large", "what": "the response exceeds the maximum inter-node message size",
                 "way_out": "request fewer entries (limit)",
             });
-            answer = self.letter(&self.me, Reply { status: 413, body });
+            answer = self.encode(&self.me, Reply { status: 413, body });
         }
         let Ok(answer) = answer else { return };
         if let Err(error) = self.client.publish(to, answer).await {
@@ -347,21 +369,23 @@ impl Members {
         }
     }
 
-    /// Other members that have something to say to `whom`.
+    /// The other members that are expected to respond to a request to `whom`.
     fn expected(&self, whom: Whom<'_>) -> BTreeSet<Member> {
         let known = self.known();
-        // Where nobody is heard it is this member that is cut off, and nothing is known of the others.
-        let hears = known.values().any(|known| known.heard.elapsed() < 3 * BEAT);
-        let is_meant = |member: &Member| match whom {
+        // If no heartbeats arrive at all, this member is probably the one that is cut off, so assume that the others
+        // are alive.
+        let is_connected = known.values().any(|known| known.last_heard.elapsed() < 3 * HEARTBEAT_INTERVAL);
+        let is_recipient = |member: &Member| match whom {
             Whom::All => true,
             Whom::Edges => member.part == Part::Edge,
             Whom::Edge(name) => member.part == Part::Edge && member.name == name,
         };
-        let is_there = |known: &Known| !known.stopped && (!hears || known.heard.elapsed() < self.gone_after);
-        known.iter().filter(|(m, k)| is_meant(m) && is_there(k)).map(|(m, _)| m.clone()).collect()
+        let is_alive =
+            |known: &Peer| !known.stopped && (!is_connected || known.last_heard.elapsed() < self.gone_after);
+        known.iter().filter(|(m, k)| is_recipient(m) && is_alive(k)).map(|(m, _)| m.clone()).collect()
     }
 
-    /// Names of the edges that are there, this one among them.
+    /// The names of the live edges, including this one.
     pub fn edges(&self) -> BTreeSet<String> {
         let mut edges: BTreeSet<String> =
             self.expected(Whom::Edges).into_iter().map(|member| member.name).collect();
@@ -369,44 +393,44 @@ impl Members {
         edges
     }
 
-    /// Members that were there not long ago, and since when they are silent; `true`: they said that they stop.
+    /// The known members, each with the time since its last announcement and whether it has announced its shutdown.
     pub fn remembered(&self) -> Vec<(Member, Duration, bool)> {
-        self.known().iter().map(|(m, k)| (m.clone(), k.heard.elapsed(), k.stopped)).collect()
+        self.known().iter().map(|(m, k)| (m.clone(), k.last_heard.elapsed(), k.stopped)).collect()
     }
 
-    /// Asks other members, and waits until all have answered, at most for `patience`.
-    pub async fn ask(&self, whom: Whom<'_>, question: &Question, patience: Duration) -> Heard {
-        let mut waits = self.expected(whom);
-        let mut heard = Heard::default();
-        let asked = async {
+    /// Sends a request to other members, and waits until all have responded or `timeout` has passed.
+    pub async fn ask(&self, whom: Whom<'_>, question: &Question, timeout: Duration) -> Responses {
+        let mut pending = self.expected(whom);
+        let mut responses = Responses::default();
+        let send = async {
             let inbox = self.client.new_inbox();
             let answers = self.client.subscribe(inbox.clone()).await.map_err(|e| e.to_string())?;
-            let question = self.letter(&self.me, question)?;
+            let question = self.encode(&self.me, question)?;
             let sent = self.client.publish_with_reply(self.subject(Some(whom)), inbox, question).await;
             sent.map(|()| answers).map_err(|e| e.to_string())
         };
-        if !waits.is_empty() {
-            match asked.await {
+        if !pending.is_empty() {
+            match send.await {
                 Ok(mut answers) => {
                     let collect = async {
-                        while !waits.is_empty()
+                        while !pending.is_empty()
                             && let Some(message) = answers.next().await
                         {
-                            // Without subscribers the server says so, and there is nothing to read.
-                            let letter = serde_json::from_slice::<Letter<Reply>>(&message.payload);
-                            if let Ok(Letter { from, said, .. }) = letter {
-                                waits.remove(&from);
-                                heard.replies.insert(from, said);
+                            // This skips the server's "no responders" status, which has no payload.
+                            let envelope = serde_json::from_slice::<Envelope<Reply>>(&message.payload);
+                            if let Ok(Envelope { from, content, .. }) = envelope {
+                                pending.remove(&from);
+                                responses.replies.insert(from, content);
                             }
                         }
                     };
-                    // Those that are still waited for are named below.
-                    tokio::time::timeout(patience, collect).await.unwrap_or_default();
+                    // A timeout is not an error: the members that have not responded are listed in `silent`.
+                    tokio::time::timeout(timeout, collect).await.unwrap_or_default();
                 }
                 Err(error) => tracing::warn!(error, "failed to send a request to other members"),
             }
         }
-        heard.silent = waits.into_iter().collect();
-        heard
+        responses.silent = pending.into_iter().collect();
+        responses
     }
 }

@@ -1,8 +1,10 @@
-//! The roles of a cluster: a core runs nats-server with JetStream, an edge has a link to the cores.
+//! The cluster roles: a core runs nats-server with JetStream, and an edge connects to the cores.
 //!
-//! [`binary`] finds nats-server, [`conf`] writes its configuration, [`process`] keeps it running and [`lines`] passes on
-//! what it says; [`core`] makes a core of it and [`watch`] looks how the cluster is. [`link`](mod@link) is what an
-//! edge's engine is given, and [`edge`] runs it. By [`members`] all know and ask each other.
+//! - [`binary`] finds nats-server, [`conf`] writes its configuration, [`process`] keeps it running and [`server_log`]
+//!   forwards its log.
+//! - [`core`] runs a core node, and [`monitor`] tracks JetStream's health.
+//! - [`link`](mod@link) connects an edge to the cluster.
+//! - [`members`] carries heartbeats and requests between nodes.
 
 pub mod binary;
 mod catch_up;
@@ -12,15 +14,19 @@ pub mod core;
 pub mod credentials;
 pub(crate) mod embedded;
 mod growth;
-pub mod lines;
 pub mod link;
 pub mod members;
+pub mod monitor;
 pub mod process;
+pub mod server_log;
 pub(crate) mod status;
-pub mod watch;
 
 // Released path.
 pub use crate::engine::edge_role as edge;
+// Released path.
+pub use monitor as watch;
+// Released path.
+pub use server_log as lines;
 
 pub use core::Core;
 pub use edge::Edge;
@@ -29,15 +35,15 @@ pub use link::{Guard, Link, start_link};
 use async_nats::{Client, ConnectOptions};
 use std::time::Duration;
 
-/// Where a core answers edges that ask how large the cluster is.
-const INFO: &str = "mast.core.info";
-/// How long an answer of a server is waited for.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The subject on which cores give joining edges the cluster's settings.
+const INFO_SUBJECT: &str = "mast.core.info";
+/// The timeout for connecting to a NATS server and for requests to it.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// User and password.
 pub type Login = (String, String);
 
-/// Tries once to connect; afterwards the connection is made again whenever it breaks.
+/// Makes one attempt to connect. Once connected, the client reconnects automatically.
 async fn connect(servers: &[String], login: Option<&Login>) -> Result<Client, String> {
     connect_with(ConnectOptions::new(), servers, login).await
 }
@@ -50,7 +56,7 @@ async fn connect_with(
     let mut options = options
         .name("mast")
         .ping_interval(Duration::from_secs(1))
-        .connection_timeout(PATIENCE)
+        .connection_timeout(REQUEST_TIMEOUT)
         .max_reconnects(None)
         .reconnect_delay_callback(|tries| Duration::from_millis((20 << tries.min(5)) as u64));
     if let Some((user, password)) = login {

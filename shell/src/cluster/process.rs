@@ -1,7 +1,8 @@
-//! A nats-server that is kept running: started by a thread of its own, started again when it dies, and ended with mast.
+//! Supervises nats-server: a dedicated thread starts it, restarts it when it exits unexpectedly, and stops it with
+//! mast.
 
 use super::child;
-use super::lines::Lines;
+use super::server_log::ServerLog;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{self, BufRead, BufReader};
 use std::path::PathBuf;
@@ -13,37 +14,39 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Between a death and the next start; it doubles with each death that comes soon, up to the second one.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(15));
-/// Whoever lived so long did not die of its start: the pause begins anew.
-const LONG_LIFE: Duration = Duration::from_secs(60);
-/// How long dropping waits before it kills.
-const END: Duration = Duration::from_secs(5);
+/// The restart delay starts at the minimum, and doubles up to the maximum while the server keeps crashing.
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(250);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(15);
+/// After this much uptime, the restart delay returns to the minimum.
+const STABLE_UPTIME: Duration = Duration::from_secs(60);
+/// How long `drop` waits for a graceful exit before it sends SIGKILL.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A running server. Dropping it ends it.
+/// A supervised nats-server. Dropping it stops the server.
 pub struct Server {
     shared: Arc<Shared>,
-    /// `Some` once it is not started again, with the reason.
+    /// The reason, once the server has exited and will not be restarted.
     gone: watch::Receiver<Option<String>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The pause after a life of this length, behind the `former` one.
-fn pause_after(former: Option<Duration>, lived: Duration) -> Duration {
-    match former {
-        Some(former) if lived < LONG_LIFE => (former * 2).min(PAUSE.1),
-        Some(_) | None => PAUSE.0,
+/// The next restart delay, given the previous one and how long the server ran.
+fn restart_delay(previous: Option<Duration>, uptime: Duration) -> Duration {
+    match previous {
+        Some(previous) if uptime < STABLE_UPTIME => (previous * 2).min(MAX_RESTART_DELAY),
+        Some(_) | None => MIN_RESTART_DELAY,
     }
 }
 
 struct Shared {
     program: PathBuf,
     config: PathBuf,
-    lines: Lines,
-    /// The process, until it is reaped: its number cannot mean another one meanwhile.
+    log: ServerLog,
+    /// The process id. It is cleared before the process is reaped, so a signal can never reach a reused id.
     running: Mutex<Option<Pid>>,
-    /// It has worked, so that a death is no mistake of its configuration.
-    worked: AtomicBool,
+    /// Whether the server has ever accepted a connection. If not, an exit is taken as a configuration error and is not
+    /// followed by a restart.
+    has_started: AtomicBool,
     stopping: AtomicBool,
     deaths: AtomicU64,
 }
@@ -58,8 +61,8 @@ impl Shared {
         }
     }
 
-    /// One life.
-    fn live(&self) -> io::Result<ExitStatus> {
+    /// Starts the server and forwards its log until it exits.
+    fn run_once(&self) -> io::Result<ExitStatus> {
         let mut command = child::command(&self.program, &self.config);
         let mut child = {
             let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -72,29 +75,29 @@ impl Shared {
         };
         if let Some(errors) = child.stderr.take() {
             for line in BufReader::new(errors).split(b'\n').map_while(Result::ok) {
-                self.lines.tell(&String::from_utf8_lossy(&line));
+                self.log.tell(&String::from_utf8_lossy(&line));
             }
         }
-        // It has closed its log, so it is ending.
+        // The server has closed its standard error, so it is exiting.
         *self.running.lock().unwrap_or_else(PoisonError::into_inner) = None;
         child.wait()
     }
 
-    /// All its lives; gives the reason why there is no further one.
+    /// Runs the server, restarting it after each crash. Returns the reason for not restarting it again.
     fn run(&self) -> String {
         let mut pause = None;
         loop {
-            let begun = Instant::now();
-            let ended = self.live().map_or_else(|e| e.to_string(), |status| status.to_string());
+            let started = Instant::now();
+            let ended = self.run_once().map_or_else(|e| e.to_string(), |status| status.to_string());
             if self.stopping.load(Ordering::Acquire) {
                 return "it was stopped".to_owned();
             }
-            let last = self.lines.hint().unwrap_or_else(|| self.lines.last());
-            if !self.worked.load(Ordering::Acquire) {
+            let last = self.log.hint().unwrap_or_else(|| self.log.last());
+            if !self.has_started.load(Ordering::Acquire) {
                 return format!("nats-server exited during startup ({ended}): {last}");
             }
             self.deaths.fetch_add(1, Ordering::Relaxed);
-            let wait = pause_after(pause, begun.elapsed());
+            let wait = restart_delay(pause, started.elapsed());
             tracing::error!(ended, last, pause = ?wait, "nats-server died; restarting it");
             std::thread::park_timeout(wait);
             pause = Some(wait);
@@ -106,14 +109,14 @@ impl Server {
     /// Starts `program` with the configuration file `config`.
     ///
     /// # Errors
-    /// There is no thread to be had.
+    /// The supervisor thread cannot be spawned.
     pub fn start(program: PathBuf, config: PathBuf) -> io::Result<Server> {
         let shared = Arc::new(Shared {
             program,
             config,
-            lines: Lines::default(),
+            log: ServerLog::default(),
             running: Mutex::default(),
-            worked: AtomicBool::new(false),
+            has_started: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             deaths: AtomicU64::new(0),
         });
@@ -125,12 +128,12 @@ impl Server {
         Ok(Server { shared, gone, thread: Some(thread) })
     }
 
-    /// From now on it is started again when it dies.
+    /// Marks the startup as successful, so that the server is restarted if it exits from now on.
     pub fn worked(&self) {
-        self.shared.worked.store(true, Ordering::Release);
+        self.shared.has_started.store(true, Ordering::Release);
     }
 
-    /// Resolves, with the reason, when it has ended and is not started again.
+    /// Resolves, with the reason, when the server has exited and will not be restarted.
     pub async fn gone(&self) -> String {
         let mut gone = self.gone.clone();
         match gone.wait_for(Option::is_some).await {
@@ -139,13 +142,13 @@ impl Server {
         }
     }
 
-    /// Ends it in order, and waits for its end.
+    /// Stops the server gracefully and waits until it has exited.
     pub async fn stop(&self) {
-        self.ask_to_end();
+        self.request_stop();
         self.gone().await;
     }
 
-    fn ask_to_end(&self) {
+    fn request_stop(&self) {
         self.shared.stopping.store(true, Ordering::Release);
         self.shared.signal(Signal::TERM);
         if let Some(thread) = &self.thread {
@@ -153,18 +156,18 @@ impl Server {
         }
     }
 
-    /// What it complains of, if that can be put right.
+    /// A hint for the operator, if the server has logged a known problem.
     #[must_use]
     pub fn hint(&self) -> Option<String> {
-        self.shared.lines.hint()
+        self.shared.log.hint()
     }
 
-    /// All is well: what it complained of is of no interest.
+    /// Clears the hint. Called when the cluster is healthy.
     pub fn forget_hint(&self) {
-        self.shared.lines.forget();
+        self.shared.log.forget();
     }
 
-    /// Its deaths so far, to be asked at any time.
+    /// Returns a function that reads the number of unexpected exits.
     pub fn deaths(&self) -> impl Fn() -> u64 + Send + Sync + 'static {
         let shared = Arc::clone(&self.shared);
         move || shared.deaths.load(Ordering::Relaxed)
@@ -173,11 +176,11 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.ask_to_end();
+        self.request_stop();
         let Some(thread) = self.thread.take() else { return };
         let step = Duration::from_millis(10);
         let mut waited = Duration::ZERO;
-        while !thread.is_finished() && waited < END {
+        while !thread.is_finished() && waited < STOP_TIMEOUT {
             std::thread::sleep(step);
             waited += step;
         }
@@ -193,10 +196,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pause_grows_with_deaths_that_come_soon_and_begins_anew_after_a_long_life() {
-        let soon = |former| Some(pause_after(former, Duration::from_secs(1)));
-        let pauses: Vec<Duration> = std::iter::successors(soon(None), |p| soon(Some(*p))).take(9).collect();
-        assert_eq!((pauses[0], pauses[1], pauses[8]), (PAUSE.0, 2 * PAUSE.0, PAUSE.1));
-        assert_eq!(pause_after(Some(PAUSE.1), LONG_LIFE), PAUSE.0);
+    fn the_restart_delay_doubles_after_quick_crashes_and_resets_after_a_stable_run() {
+        let after_quick_crash = |previous| Some(restart_delay(previous, Duration::from_secs(1)));
+        let delays: Vec<Duration> =
+            std::iter::successors(after_quick_crash(None), |p| after_quick_crash(Some(*p))).take(9).collect();
+        assert_eq!(
+            (delays[0], delays[1], delays[8]),
+            (MIN_RESTART_DELAY, 2 * MIN_RESTART_DELAY, MAX_RESTART_DELAY)
+        );
+        assert_eq!(restart_delay(Some(MAX_RESTART_DELAY), STABLE_UPTIME), MIN_RESTART_DELAY);
     }
 }

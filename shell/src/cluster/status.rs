@@ -37,7 +37,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// One with a name and nothing else.
+    /// A status with this binary's version and no role-specific details.
     pub fn new(name: &str, role: Part, state: NodeState) -> NodeView {
         NodeView {
             name: name.to_owned(),

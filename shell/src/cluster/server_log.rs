@@ -1,39 +1,42 @@
-//! What nats-server says, passed on to mast's log. What it says again and again is held back, and what an operator can
-//! put right is said in the words of mast's configuration.
+//! Forwards nats-server's log to mast's. Repeated lines are rate-limited, and known problems get a hint in terms of
+//! mast's configuration.
 
 use crate::driver::clock::Clock;
 use crate::obs::log::RateLimited;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// What is said of itself at every start, and is as mast wants it.
+/// Warnings that are normal at every start with mast's configuration.
 const EXPECTED: [&str; 2] = ["Plaintext passwords detected", "Waiting for routing to be established"];
 
+// Released path.
+pub use ServerLog as Lines;
+
 /// The log of one server.
-pub struct Lines {
+pub struct ServerLog {
     limit: RateLimited<String>,
     clock: Clock,
     hint: Mutex<Option<String>>,
     last: Mutex<String>,
 }
 
-impl Default for Lines {
-    fn default() -> Lines {
+impl Default for ServerLog {
+    fn default() -> ServerLog {
         let limit = RateLimited::new(Duration::from_secs(60), 256);
-        Lines { limit, clock: Clock::new(), hint: Mutex::default(), last: Mutex::default() }
+        ServerLog { limit, clock: Clock::new(), hint: Mutex::default(), last: Mutex::default() }
     }
 }
 
-/// Level and text of a line such as `[123] [ERR] text`.
+/// Splits a line such as `[123] [ERR] text` into level and text.
 fn split(line: &str) -> (&str, &str) {
     let rest = line.split_once("] [").map(|(_, rest)| rest);
     rest.and_then(|rest| rest.split_once(']'))
         .map_or(("ERR", line), |(level, text)| (level, text.trim_start()))
 }
 
-/// What an operator can do about it; `None` if nothing is known.
+/// A hint for the operator, if the line reports a known problem.
 fn hint(text: &str) -> Option<String> {
-    // Without the port: that of one who connected is another each time.
+    // Omit the peer's port, which differs for each incoming connection.
     let peer = text.split_once(" - ").and_then(|(peer, _)| peer.rsplit_once(':'));
     let peer = peer.map_or_else(|| "another member".to_owned(), |(ip, _)| format!("a member at {ip}"));
     if text.contains("cluster name") && text.contains("does not match") {
@@ -53,8 +56,8 @@ fn hint(text: &str) -> Option<String> {
         .then(|| format!("{text}; stop the process that uses the port, or change the port in [cluster]"))
 }
 
-impl Lines {
-    /// Takes a line.
+impl ServerLog {
+    /// Logs one line of the server's output.
     pub fn tell(&self, line: &str) {
         let (level, text) = split(line.trim_end());
         if matches!(level, "INF" | "DBG" | "TRC") || EXPECTED.iter().any(|known| text.starts_with(known)) {
@@ -63,7 +66,7 @@ impl Lines {
         }
         text.clone_into(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner));
         let hint = hint(text);
-        // Numbers of ports, connections and tries make no other cause.
+        // Ignore digits, so that lines that differ only in a port, connection id or attempt count share a rate limit.
         let cause = hint.as_deref().unwrap_or(text).chars().filter(|c| !c.is_ascii_digit()).collect();
         let now = Duration::from_micros(self.clock.mono().0);
         let permitted = self.limit.permit(cause, now).is_some();
@@ -72,7 +75,7 @@ impl Lines {
                 if permitted {
                     tracing::error!(said = text, "{hint}");
                 }
-                // The first one stays: what follows from it would only take turns.
+                // Keep the first hint. Later ones are usually consequences, and would keep replacing each other.
                 self.hint.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(hint);
             }
             None if permitted && level == "FTL" => tracing::error!("nats-server: {text}"),
@@ -81,17 +84,17 @@ impl Lines {
         }
     }
 
-    /// What an operator can put right.
+    /// The first hint since the last call of [`ServerLog::forget`].
     pub fn hint(&self) -> Option<String> {
         self.hint.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// All is well: what was said before is of no interest.
+    /// Clears the hint. Called when the cluster is healthy.
     pub fn forget(&self) {
         *self.hint.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// The latest complaint.
+    /// The most recent warning or error.
     pub fn last(&self) -> String {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -102,13 +105,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn complaints_are_said_in_the_words_of_the_configuration() {
-        let said = |line: &str| hint(split(line).1);
+    fn known_server_errors_get_a_hint_that_names_the_configuration_key() {
+        let hint_for = |line: &str| hint(split(line).1);
         let name = "[1] [ERR] 10.0.0.1:6222 - rid:14 - Rejecting connection, cluster name \"b\" does not match \"a\"";
-        assert!(said(name).is_some_and(|h| h.contains("at 10.0.0.1 has") && h.contains("cluster.name")));
+        assert!(hint_for(name).is_some_and(|h| h.contains("at 10.0.0.1 has") && h.contains("cluster.name")));
         let secret = "[1] [ERR] 10.0.0.1:6222 - rid:12 - Route Error 'Authorization Violation'";
-        assert!(said(secret).is_some_and(|h| h.contains("cluster.secret")));
-        assert_eq!(said("[1] [WRN] JetStream has not established contact with a meta leader"), None);
+        assert!(hint_for(secret).is_some_and(|h| h.contains("cluster.secret")));
+        assert_eq!(hint_for("[1] [WRN] JetStream has not established contact with a meta leader"), None);
         assert_eq!(split("mast: no such file"), ("ERR", "mast: no such file"));
     }
 }

@@ -1,8 +1,9 @@
-//! How the cluster is, as a core's own server sees it: for `/readyz`, for metrics, and for edges that ask.
+//! Monitors JetStream through a core's own server. The result feeds `/readyz`, the metrics and the responses to joining
+//! edges.
 
 use super::catch_up::CatchUp;
 use super::process::Server;
-use super::{INFO, PATIENCE};
+use super::{INFO_SUBJECT, REQUEST_TIMEOUT};
 use crate::config::Cluster;
 use crate::model::problem::Problem;
 use crate::nats::api::{Api, ApiError};
@@ -22,83 +23,85 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// How often it is looked.
-const BEAT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A core that was silent for longer is away. JetStream hears of each every second, and says `offline` of one that said goodbye
-/// at once, but of one that was killed only after minutes.
-const SILENCE: Duration = Duration::from_secs(10);
+/// A core that has been silent for longer is considered offline. JetStream exchanges heartbeats every second, and marks
+/// a core `offline` at once after a graceful stop, but only after minutes if it was killed.
+const OFFLINE_AFTER: Duration = Duration::from_secs(10);
 
-/// Cores, by what JetStream calls them, of which this one has heard nothing since it leads, and since when. JetStream has no age
-/// for that and says 0: so it is with a leader that died, at its successor.
-type Unheard = HashMap<String, Instant>;
+/// The cores that this one has not heard from since it became the leader, by peer id, with the time when that was first
+/// noticed. JetStream reports an idle time of 0 for these, for example for the previous leader after it died.
+type SilentSince = HashMap<String, Instant>;
 
-/// JetStream changes its members one at a time.
-const CHANGING: u64 = 10202;
+/// JetStream's error code when another membership change is in progress.
+const MEMBERSHIP_CHANGE_IN_PROGRESS: u64 = 10202;
 
-/// A core that JetStream counts for the majority and that does not run.
+// Released path.
+pub use {JetStreamStatus as Seen, Monitor as Watch, OfflineCore as Away};
+
+/// A core that counts toward JetStream's quorum but is not running.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Away {
-    /// Name of its server. Empty: it was never heard of since the others started.
+pub struct OfflineCore {
+    /// Its server name. Empty if it has not been seen since the other cores started.
     pub name: String,
-    /// What JetStream calls it.
+    /// Its JetStream peer id.
     pub peer: String,
 }
 
-impl Away {
-    fn read(replica: &Value, unheard: &mut Unheard, now: Instant) -> Option<Away> {
+impl OfflineCore {
+    fn read(replica: &Value, silent_since: &mut SilentSince, now: Instant) -> Option<OfflineCore> {
         let text = |key: &str| replica[key].as_str().unwrap_or_default().to_owned();
         let name = Some(text("name")).filter(|name| !name.contains(' ')).unwrap_or_default();
         let peer = text("peer");
         let silence = match replica["active"].as_u64() {
-            Some(0) => now.duration_since(*unheard.entry(peer.clone()).or_insert(now)),
+            Some(0) => now.duration_since(*silent_since.entry(peer.clone()).or_insert(now)),
             Some(nanoseconds) => {
-                unheard.remove(&peer);
+                silent_since.remove(&peer);
                 Duration::from_nanos(nanoseconds)
             }
             None => Duration::ZERO,
         };
-        (replica["offline"] == true || silence > SILENCE).then_some(Away { name, peer })
+        (replica["offline"] == true || silence > OFFLINE_AFTER).then_some(OfflineCore { name, peer })
     }
 
-    /// What people call it.
-    fn called(&self) -> &str {
+    /// The name to show to operators.
+    fn display_name(&self) -> &str {
         if self.name.is_empty() { &self.peer } else { &self.name }
     }
 
-    fn is(&self, core: &str) -> bool {
-        [self.called(), &self.peer].contains(&core) || peer_of(core) == self.peer
+    fn has_name(&self, core: &str) -> bool {
+        [self.display_name(), &self.peer].contains(&core) || peer_id_of(core) == self.peer
     }
 }
 
-/// What JetStream calls a server of this name (nats-server, `getHash`).
-fn peer_of(name: &str) -> String {
+/// The peer id that JetStream derives from a server name (`getHash` in nats-server).
+fn peer_id_of(name: &str) -> String {
     const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     let hash = digest::digest(&digest::SHA256, name.as_bytes());
     hash.as_ref().iter().take(8).map(|byte| char::from(DIGITS[usize::from(byte % 62)])).collect()
 }
 
-/// What was seen last.
+/// The state of JetStream as one core sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
-    /// Name of the core that leads JetStream; empty = none does.
+pub struct JetStreamStatus {
+    /// The name of the core that leads JetStream; empty if there is no leader.
     pub leader: String,
     /// Cores that JetStream knows of, running or not.
     pub cores: u64,
-    /// Those of them that are away, as the core that leads JetStream sees it; others do not know.
-    pub away: Vec<Away>,
-    /// Streams that have a copy here, and their leaders; empty = none leads.
+    /// The cores that are offline. Only the JetStream leader knows this; on other cores the list is empty.
+    pub away: Vec<OfflineCore>,
+    /// The streams with a replica on this core, each with its leader's name, which is empty if it has none.
     pub streams: Vec<(String, String)>,
-    /// Bytes kept here, and messages.
+    /// Bytes stored on this core.
     pub bytes: u64,
-    /// Messages kept here.
+    /// Messages stored on this core.
     pub messages: u64,
 }
 
-impl Seen {
-    /// From a server's description of its JetStream. One without a cluster leads all that it has.
-    fn read(answer: &Value, name: &str, unheard: &mut Unheard, now: Instant) -> Seen {
-        let data = &answer["data"];
+impl JetStreamStatus {
+    /// Parses a server's JSZ response. An unclustered server counts as the leader of everything that it stores.
+    fn read(response: &Value, name: &str, silent_since: &mut SilentSince, now: Instant) -> JetStreamStatus {
+        let data = &response["data"];
         let meta = data.get("meta_cluster").filter(|meta| meta.is_object());
         let leader = |cluster: &Value| cluster["leader"].as_str().unwrap_or_default().to_owned();
         let of_account = |account: &Value| account["stream_detail"].as_array().cloned().unwrap_or_default();
@@ -107,20 +110,24 @@ impl Seen {
             let leads = if meta.is_some() { leader(&stream["cluster"]) } else { name.to_owned() };
             (stream["name"].as_str().unwrap_or_default().to_owned(), leads)
         };
-        let leader_of_all = match meta {
+        let meta_leader = match meta {
             Some(meta) => leader(meta),
             None if data["disabled"] == true => String::new(),
             None => name.to_owned(),
         };
-        // Others may not have heard yet that one is back.
-        let replicas = meta.filter(|_| leader_of_all == name).and_then(|meta| meta["replicas"].as_array());
+        // Trust only the leader's list: other cores may not know yet that a core is back.
+        let replicas = meta.filter(|_| meta_leader == name).and_then(|meta| meta["replicas"].as_array());
         if replicas.is_none() {
-            unheard.clear();
+            silent_since.clear();
         }
-        Seen {
-            leader: leader_of_all,
+        JetStreamStatus {
+            leader: meta_leader,
             cores: meta.and_then(|meta| meta["cluster_size"].as_u64()).unwrap_or(1),
-            away: replicas.into_iter().flatten().filter_map(|core| Away::read(core, unheard, now)).collect(),
+            away: replicas
+                .into_iter()
+                .flatten()
+                .filter_map(|core| OfflineCore::read(core, silent_since, now))
+                .collect(),
             streams: streams.map(stream).collect(),
             bytes: data["storage"].as_u64().unwrap_or(0),
             messages: data["messages"].as_u64().unwrap_or(0),
@@ -132,60 +139,60 @@ impl Seen {
     }
 }
 
-/// Asks a core's server, and remembers the answer.
-pub struct Watch {
-    /// Connection of the system account, for which there is no JetStream.
+/// Polls a core's server and keeps its latest status.
+pub struct Monitor {
+    /// A connection of the system account, which has no JetStream access.
     pub system: Api,
     /// Name of the server.
     pub name: String,
     cluster: Cluster,
-    /// What it keeps is here.
+    /// The server's data directory.
     dir: PathBuf,
-    seen: Mutex<Seen>,
-    unheard: Mutex<Unheard>,
+    status: Mutex<JetStreamStatus>,
+    silent_since: Mutex<SilentSince>,
 }
 
-impl Watch {
-    /// Over `system`, a connection of the system account to the server that keeps its files in `dir`.
+impl Monitor {
+    /// `system` is a system account connection to the server, and `dir` is that server's data directory.
     #[must_use]
-    pub fn new(system: Client, name: String, cluster: Cluster, dir: PathBuf) -> Watch {
-        Watch {
-            system: Api::new(system, None, "", Patience::fixed(PATIENCE)),
+    pub fn new(system: Client, name: String, cluster: Cluster, dir: PathBuf) -> Monitor {
+        Monitor {
+            system: Api::new(system, None, "", Patience::fixed(REQUEST_TIMEOUT)),
             name,
             cluster,
             dir,
-            seen: Mutex::default(),
-            unheard: Mutex::default(),
+            status: Mutex::default(),
+            silent_since: Mutex::default(),
         }
     }
 
-    /// What was seen last.
-    pub fn seen(&self) -> Seen {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// The status from the last poll.
+    pub fn seen(&self) -> JetStreamStatus {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Looks.
+    /// Polls the server and stores its status.
     ///
     /// # Errors
-    /// The server does not answer.
-    pub async fn look(&self) -> Result<Seen, String> {
+    /// The server does not respond.
+    pub async fn look(&self) -> Result<JetStreamStatus, String> {
         let id = self.system.client.server_info().server_id;
         let what = Bytes::from_static(br#"{"accounts":true,"streams":true}"#);
-        let answer = self.system.publish(format!("$SYS.REQ.SERVER.{id}.JSZ"), HeaderMap::new(), what).await;
-        let answer = answer.map_err(|e| format!("nats-server: {e}"))?;
-        let mut unheard = self.unheard.lock().unwrap_or_else(PoisonError::into_inner);
-        let seen = Seen::read(&answer, &self.name, &mut unheard, Instant::now());
-        seen.clone_into(&mut self.seen.lock().unwrap_or_else(PoisonError::into_inner));
-        Ok(seen)
+        let response = self.system.publish(format!("$SYS.REQ.SERVER.{id}.JSZ"), HeaderMap::new(), what).await;
+        let response = response.map_err(|e| format!("nats-server: {e}"))?;
+        let mut silent_since = self.silent_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let status = JetStreamStatus::read(&response, &self.name, &mut silent_since, Instant::now());
+        status.clone_into(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
+        Ok(status)
     }
 
-    /// Why the cluster takes nothing at present; `None` if it does.
-    async fn trouble(&self, server: &Server) -> Option<String> {
-        let seen = match self.look().await {
-            Ok(seen) => seen,
+    /// Polls the server, and returns why the cluster cannot accept messages, or `None` if it can.
+    async fn check_for_outage(&self, server: &Server) -> Option<String> {
+        let status = match self.look().await {
+            Ok(status) => status,
             Err(error) => return Some(error),
         };
-        // The server goes on for a while with the files that it has open.
+        // If the directory is gone, the server keeps running for a while on its open files.
         if !self.dir.is_dir() {
             let dir = self.dir.display();
             return Some(format!(
@@ -193,51 +200,51 @@ impl Watch {
                  it again"
             ));
         }
-        let streams = seen.without_leader();
-        if !seen.leader.is_empty() && streams.is_empty() {
+        let streams = status.without_leader();
+        if !status.leader.is_empty() && streams.is_empty() {
             return None;
         }
-        let what = if seen.leader.is_empty() {
+        let what = if status.leader.is_empty() {
             "JetStream has no leader".to_owned()
         } else {
             format!("stream {} has no leader", streams.join(", "))
         };
         let routes = self.cluster.routes();
         let reached = join_all(routes.iter().map(|core| {
-            let connect = tokio::time::timeout(BEAT, TcpStream::connect(core));
+            let connect = tokio::time::timeout(POLL_INTERVAL, TcpStream::connect(core));
             async move { matches!(connect.await, Ok(Ok(_))) }
         }));
         let reached = reached.await;
         let missing =
             routes.iter().zip(reached).filter(|(_, reached)| !reached).map(|(core, _)| core.as_str());
         let missing: Vec<&str> = missing.collect();
-        let waits = match (server.hint(), missing.is_empty()) {
+        let reason = match (server.hint(), missing.is_empty()) {
             (Some(hint), _) => hint,
             (None, false) => format!("it waits for {}", missing.join(", ")),
             (None, true) => "the cores are electing one".to_owned(),
         };
-        Some(format!("{what}; a majority of the {} cores must be running: {waits}", seen.cores))
+        Some(format!("{what}; a majority of the {} cores must be running: {reason}", status.cores))
     }
 
-    /// A core counts for the majority that `cluster.cores` does not have: it came once under another name.
+    /// A warning if the quorum has more cores than `cluster.cores` lists and some are offline. This happens, for
+    /// example, when a core was once started under another name.
     pub fn surplus(&self) -> Option<String> {
-        let (seen, listed) = (self.seen(), self.cluster.cores.len().max(1) as u64);
-        if seen.cores <= listed || seen.away.is_empty() {
+        let (status, listed) = (self.seen(), self.cluster.cores.len().max(1) as u64);
+        if status.cores <= listed || status.away.is_empty() {
             return None;
         }
-        let names = seen.away.iter().map(Away::called).collect::<Vec<_>>().join(", ");
+        let names = status.away.iter().map(OfflineCore::display_name).collect::<Vec<_>>().join(", ");
         Some(format!(
             "{} cores count toward the quorum, but cluster.cores has {listed}: {names} does not run; \
              if it is permanently gone or has a new node.name, remove it with `mast cluster remove`",
-            seen.cores
+            status.cores
         ))
     }
 
-    /// Takes a core that is gone for good out of those that count for the majority. JetStream then copies what it had to
-    /// another one.
+    /// Permanently removes an offline core from the quorum. JetStream then copies its replicas to another core.
     pub async fn remove(&self, core: &str) -> Result<(), Problem> {
-        let seen = self.look().await.map_err(|error| Problem::new(503, "no_answer", error, "try again"))?;
-        if seen.leader != self.name {
+        let status = self.look().await.map_err(|error| Problem::new(503, "no_answer", error, "try again"))?;
+        if status.leader != self.name {
             return Err(Problem::new(
                 404,
                 "not_leading",
@@ -245,8 +252,8 @@ impl Watch {
                 "send the request to the leader",
             ));
         }
-        let Some(away) = seen.away.iter().find(|away| away.is(core)) else {
-            let away = seen.away.iter().map(Away::called).collect::<Vec<_>>().join(", ");
+        let Some(away) = status.away.iter().find(|away| away.has_name(core)) else {
+            let away = status.away.iter().map(OfflineCore::display_name).collect::<Vec<_>>().join(", ");
             let way_out = if away.is_empty() {
                 "all voting cores are running; stop a core before removing it".to_owned()
             } else {
@@ -262,7 +269,7 @@ impl Watch {
         let which = json!({ "peer": away.name, "peer_id": away.peer });
         let removed = self.system.ask("SERVER.REMOVE", &which).await;
         removed.map_err(|error| match error {
-            ApiError::Refused { code: CHANGING, .. } => {
+            ApiError::Refused { code: MEMBERSHIP_CHANGE_IN_PROGRESS, .. } => {
                 let what = "another core is being added or removed";
                 Problem::new(409, "changing", what, "try again in a few seconds")
             }
@@ -272,14 +279,14 @@ impl Watch {
         Ok(())
     }
 
-    /// Looks for ever, and tells `health`.
+    /// Polls the server and updates `health`. Never returns.
     pub async fn run(self: Arc<Self>, server: Arc<Server>, health: Component) {
         let mut last = Some(String::new());
         let mut surplus = None;
         let mut catch_up = CatchUp::default();
         loop {
-            let trouble = self.trouble(&server).await;
-            match &trouble {
+            let outage = self.check_for_outage(&server).await;
+            match &outage {
                 None => {
                     server.forget_hint();
                     match catch_up.check(&self.system).await {
@@ -289,32 +296,32 @@ impl Watch {
                 }
                 Some(why) => health.not_ready(why),
             }
-            if trouble != last {
-                match &trouble {
+            if outage != last {
+                match &outage {
                     None => {
-                        let seen = self.seen();
+                        let status = self.seen();
                         tracing::info!(
-                            leader = seen.leader,
-                            cores = seen.cores,
+                            leader = status.leader,
+                            cores = status.cores,
                             "the cluster accepts messages"
                         );
                     }
                     Some(why) => tracing::warn!("the cluster is not accepting messages: {why}"),
                 }
-                last = trouble;
+                last = outage;
             }
             let now = self.surplus();
             if let Some(what) = now.as_ref().filter(|_| surplus != now) {
                 tracing::warn!("{what}");
             }
             surplus = now;
-            tokio::time::sleep(BEAT).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Copies that streams should have.
+    /// The number of replicas that streams should have.
     pub(super) fn replicas(&self) -> u8 {
-        // JetStream counts only those cores that it has met, the configuration those that are to come.
+        // JetStream counts only the cores that have joined so far, so also count those in the configuration.
         let cores = self.seen().cores.max(self.cluster.cores.len() as u64);
         match (self.cluster.replicas, cores) {
             (0, cores) if cores >= 3 => 3,
@@ -323,67 +330,67 @@ impl Watch {
         }
     }
 
-    /// Tells edges about the cluster, for ever.
+    /// Responds to the info requests of joining edges.
     ///
     /// # Errors
-    /// The connection was closed for good.
+    /// The connection was closed permanently.
     pub async fn answer_edges(self: Arc<Self>, client: Client) -> Result<(), String> {
-        let asked = client.queue_subscribe(INFO, "cores".to_owned()).await;
-        let mut asked = asked.map_err(|e| e.to_string())?;
-        while let Some(question) = asked.next().await {
-            let Some(reply) = question.reply else { continue };
-            let seen = self.seen();
-            let answer = json!({
+        let requests = client.queue_subscribe(INFO_SUBJECT, "cores".to_owned()).await;
+        let mut requests = requests.map_err(|e| e.to_string())?;
+        while let Some(request) = requests.next().await {
+            let Some(reply) = request.reply else { continue };
+            let status = self.seen();
+            let response = json!({
                 "name": self.cluster.name,
-                "ready": !seen.leader.is_empty(),
+                "ready": !status.leader.is_empty(),
                 "replicas": self.replicas(),
                 "max_bytes": self.cluster.max_bytes,
                 "max_payload": client.server_info().max_payload,
             });
-            client.publish(reply, Bytes::from(answer.to_string())).await.map_err(|e| e.to_string())?;
+            client.publish(reply, Bytes::from(response.to_string())).await.map_err(|e| e.to_string())?;
         }
         Ok(())
     }
 
     /// Registers the cluster's metrics.
     pub fn register(self: &Arc<Self>, metrics: &Metrics, deaths: impl Fn() -> u64 + Send + Sync + 'static) {
-        let watch = Arc::clone(self);
+        let monitor = Arc::clone(self);
         metrics.register(move |out| {
-            let seen = watch.seen();
-            let led = u64::from(!seen.leader.is_empty());
+            let status = monitor.seen();
+            let led = u64::from(!status.leader.is_empty());
             out.gauge("mast_cluster_leader", "1 while JetStream has a leader.", &[], led);
             out.gauge(
                 "mast_cluster_cores",
                 "Cores that JetStream knows of, running or not.",
                 &[],
-                seen.cores,
+                status.cores,
             );
             out.gauge(
                 "mast_cluster_replicas",
                 "Replicas that each stream should have.",
                 &[],
-                u64::from(watch.replicas()),
+                u64::from(monitor.replicas()),
             );
             let help = "Voting cores that are offline, as seen by the JetStream leader.";
-            out.gauge("mast_cluster_cores_away", help, &[], seen.away.len() as u64);
+            out.gauge("mast_cluster_cores_away", help, &[], status.away.len() as u64);
             let help = "Streams with a replica on this core that have no leader.";
-            out.gauge("mast_cluster_streams_without_leader", help, &[], seen.without_leader().len() as u64);
+            out.gauge("mast_cluster_streams_without_leader", help, &[], status.without_leader().len() as u64);
             let help = "Streams whose leader is this core.";
-            let own = seen.streams.iter().filter(|(_, leader)| *leader == watch.name).count();
+            let own = status.streams.iter().filter(|(_, leader)| *leader == monitor.name).count();
             out.gauge("mast_cluster_streams_led", help, &[], own as u64);
             out.gauge(
                 "mast_cluster_bytes",
                 "Bytes that JetStream stores on this core's disk.",
                 &[],
-                seen.bytes,
+                status.bytes,
             );
             let help = "Bytes that the cluster may store on this core's disk.";
-            out.gauge("mast_cluster_max_bytes", help, &[], watch.cluster.max_bytes);
+            out.gauge("mast_cluster_max_bytes", help, &[], monitor.cluster.max_bytes);
             out.gauge(
                 "mast_cluster_messages",
                 "Messages that JetStream stores on this core.",
                 &[],
-                seen.messages,
+                status.messages,
             );
             out.counter("mast_nats_server_deaths_total", "Unexpected exits of nats-server.", &[], deaths());
         });
@@ -395,8 +402,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_counts_for_jetstream_and_for_each_stream() {
-        let answer = json!({ "data": {
+    fn a_jsz_response_yields_the_leaders_and_the_offline_cores() {
+        let response = json!({ "data": {
             "storage": 7, "messages": 2, "meta_cluster": { "leader": "a", "cluster_size": 3,
                 "replicas": [ { "name": "b", "peer": "x0", "active": 900_000_000 },
                     { "name": "old", "peer": "x1", "offline": true }, { "name": "dead", "peer": "x2", "active": 12_000_000_000u64 },
@@ -404,20 +411,24 @@ mod tests {
             "account_details": [ { "stream_detail": [
                 { "name": "S", "cluster": { "leader": "b" } }, { "name": "T", "cluster": {} } ] } ],
         } });
-        let (mut unheard, now) = (Unheard::new(), Instant::now());
-        let mut read = |answer: &Value, name: &str, after: u64| {
-            Seen::read(answer, name, &mut unheard, now + Duration::from_secs(after))
+        let (mut silent_since, now) = (SilentSince::new(), Instant::now());
+        let mut read = |response: &Value, name: &str, after: u64| {
+            JetStreamStatus::read(response, name, &mut silent_since, now + Duration::from_secs(after))
         };
-        let seen = read(&answer, "a", 0);
-        assert_eq!((seen.leader.as_str(), seen.cores, seen.bytes), ("a", 3, 7));
-        assert_eq!(seen.without_leader(), ["T"]);
-        assert_eq!(peer_of("core3"), "1Ewam4Ft", "as nats-server 2.15.1 calls it");
-        let away = |name: &str, peer: &str| Away { name: name.to_owned(), peer: peer.to_owned() };
+        let status = read(&response, "a", 0);
+        assert_eq!((status.leader.as_str(), status.cores, status.bytes), ("a", 3, 7));
+        assert_eq!(status.without_leader(), ["T"]);
+        assert_eq!(peer_id_of("core3"), "1Ewam4Ft", "the peer id in nats-server 2.15.1");
+        let away = |name: &str, peer: &str| OfflineCore { name: name.to_owned(), peer: peer.to_owned() };
         let [old, dead, led] = [away("old", "x1"), away("dead", "x2"), away("led", "x3")];
-        assert_eq!(seen.away, [old.clone(), dead.clone()], "nothing was heard of `led` yet");
-        assert_eq!(read(&answer, "a", 11).away, [old.clone(), dead.clone(), led]);
-        assert!(read(&answer, "c", 12).away.is_empty(), "only the leader knows");
-        assert_eq!(read(&answer, "a", 13).away, [old, dead], "it leads again, and waits again");
+        assert_eq!(status.away, [old.clone(), dead.clone()], "`led` has not been silent for long enough yet");
+        assert_eq!(read(&response, "a", 11).away, [old.clone(), dead.clone(), led]);
+        assert!(read(&response, "c", 12).away.is_empty(), "only the leader knows");
+        assert_eq!(
+            read(&response, "a", 13).away,
+            [old, dead],
+            "regaining leadership restarts the silence timer"
+        );
         let alone = json!({ "data": { "account_details": [ { "stream_detail": [ { "name": "S" } ] } ] } });
         let alone = read(&alone, "c", 14);
         assert!(alone.leader == "c" && alone.without_leader().is_empty());
