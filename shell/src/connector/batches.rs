@@ -25,7 +25,7 @@ pub(super) trait Sink: Send + Sized {
             loop {
                 if batch.is_empty() {
                     link.set_state(State::Connected);
-                    *batch = link.wait(|session| take(session, link, target)).await;
+                    *batch = link.wait(|session| next_batch(session, link, target)).await;
                 }
                 let sent = self.send(batch).await;
                 link.update(|session| settle(session, batch));
@@ -35,7 +35,7 @@ pub(super) trait Sink: Send + Sized {
     }
 }
 
-fn take(session: &Session, link: &Link, target: &Target) -> Option<Vec<Record>> {
+fn next_batch(session: &Session, link: &Link, target: &Target) -> Option<Vec<Record>> {
     let (mut batch, mut bytes, now) = (Vec::new(), 0, link.now());
     for delivery in session.pending().iter().take(target.connector.keys.batch) {
         let record = Record::new(&target.connector, delivery, now);
@@ -48,7 +48,7 @@ fn take(session: &Session, link: &Link, target: &Target) -> Option<Vec<Record>> 
     (!batch.is_empty()).then_some(batch)
 }
 
-/// Advances the session over the finished records at the front of the batch.
+/// Reports the finished records at the front of the batch to the session, and removes them from the batch.
 fn settle(session: &mut Session, batch: &mut Vec<Record>) {
     let finished = batch.iter().take_while(|record| !record.is_pending()).count();
     for record in batch.drain(..finished) {
@@ -63,13 +63,14 @@ fn settle(session: &mut Session, batch: &mut Vec<Record>) {
 
 /// Sends one group of records in a single request.
 pub(super) trait Request: Send {
-    /// Returns the reason if the target will never accept this group.
+    /// Sends the records. Returns `Some(reason)` if the target rejects the group permanently, and an error if it should
+    /// be retried.
     fn request(
         &mut self,
         records: &[&mut Record],
     ) -> impl Future<Output = Result<Option<String>, Failure>> + Send;
 
-    /// Sends `records` in order, `size` at a time. A rejected group is halved until the culprits are found.
+    /// Sends `records` in order, `size` at a time. A rejected group is halved until the offending records are isolated.
     fn send_all(
         &mut self,
         mut records: Vec<&mut Record>,
@@ -95,19 +96,21 @@ pub(super) trait Request: Send {
     }
 }
 
-/// Divides the pending records among `lanes`, and sends those concurrently.
-pub(super) async fn send_in_lanes<R: Request>(
-    lanes: &mut [R],
+/// Distributes the pending records over `senders` by `hash`, and runs the senders concurrently. If several fail,
+/// returns the failure with the longest retry delay.
+pub(super) async fn send_concurrently<R: Request>(
+    senders: &mut [R],
     batch: &mut [Record],
     size: usize,
     hash: impl Fn(&Record) -> usize,
 ) -> Result<(), Failure> {
-    let mut groups: Vec<Vec<&mut Record>> = lanes.iter().map(|_| Vec::new()).collect();
+    let mut groups: Vec<Vec<&mut Record>> = senders.iter().map(|_| Vec::new()).collect();
     for record in batch.iter_mut().filter(|record| record.is_pending()) {
-        groups[hash(record) % lanes.len()].push(record);
+        groups[hash(record) % senders.len()].push(record);
     }
-    let sends =
-        Vec::from_iter(lanes.iter_mut().zip(groups).map(|(lane, records)| lane.send_all(records, size)));
+    let sends = Vec::from_iter(
+        senders.iter_mut().zip(groups).map(|(sender, records)| sender.send_all(records, size)),
+    );
     let failures = futures_util::future::join_all(sends).await.into_iter().filter_map(Result::err);
     failures.max_by_key(|failure| failure.retry_after).map_or(Ok(()), Err)
 }

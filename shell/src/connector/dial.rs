@@ -15,9 +15,9 @@ use tokio::net::TcpStream;
 /// The destinations that a connector may reach.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reach {
-    /// The global operator chose its addresses.
+    /// No restriction, because the global operator configured the connector.
     Anywhere,
-    /// A tenant chose them.
+    /// Only these destinations, because a tenant configured the connector.
     Only(Vec<Destination>),
 }
 
@@ -46,6 +46,7 @@ impl Reach {
     }
 }
 
+/// Loads the PEM setting `key` from its inline text or else from its file. `None` if neither is set.
 fn load<T>(
     key: &str,
     (text, file): (&Option<String>, &Option<PathBuf>),
@@ -63,7 +64,8 @@ pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
     ServerName::try_from(host.to_owned()).map_err(|_| Failure::new("the host name is not valid for TLS"))
 }
 
-/// `expected` is the name to verify if the client library is given an IP address in its place.
+/// Builds the TLS configuration. `expected` is the host name to verify if the client library connects by IP address
+/// instead.
 pub(super) fn tls_config(
     keys: &ConnectorKeys,
     expected: Option<ServerName<'static>>,

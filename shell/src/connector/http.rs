@@ -1,6 +1,6 @@
 //! Webhooks. Redirects are not followed, and only the configured URL is requested.
 
-use super::batches::{Request, Sink, send_in_lanes};
+use super::batches::{Request, Sink, send_concurrently};
 use super::record::{Record, is_json};
 use super::{Failure, Target, dial};
 use crate::config::connector::Address;
@@ -23,39 +23,39 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 pub(super) struct Webhook {
-    lanes: Vec<Lane>,
-    /// Records per request.
-    size: usize,
+    senders: Vec<Sender>,
+    records_per_request: usize,
 }
 
-/// One connection, with one request at a time.
-struct Lane {
+/// Sends requests over one connection, one at a time.
+struct Sender {
     target: Arc<Target>,
     address: Address,
     connection: Option<Connection>,
 }
 
-/// The set holds the connection's task, which ends with it.
+/// The request handle, and a set that owns the connection's task and aborts it on drop.
 type Connection = (SendRequest<Full<Bytes>>, JoinSet<hyper::Result<()>>);
 
 impl Webhook {
     pub async fn open(target: &Arc<Target>, address: &Address) -> Result<Webhook, Failure> {
         let keys = &target.connector.keys;
-        let lane = |_| Lane { target: Arc::clone(target), address: address.clone(), connection: None };
-        let mut lanes: Vec<Lane> = (0..keys.concurrency).map(lane).collect();
-        target.timed(lanes[0].connect()).await?;
-        Ok(Webhook { lanes, size: if is_json(&target.connector) { keys.batch } else { 1 } })
+        let new_sender =
+            |_| Sender { target: Arc::clone(target), address: address.clone(), connection: None };
+        let mut senders: Vec<Sender> = (0..keys.concurrency).map(new_sender).collect();
+        target.timed(senders[0].connect()).await?;
+        Ok(Webhook { senders, records_per_request: if is_json(&target.connector) { keys.batch } else { 1 } })
     }
 }
 
 impl Sink for Webhook {
     async fn send(&mut self, batch: &mut [Record]) -> Result<(), Failure> {
         let hash = |record: &Record| crc32fast::hash(record.order_key().as_bytes()) as usize;
-        send_in_lanes(&mut self.lanes, batch, self.size, hash).await
+        send_concurrently(&mut self.senders, batch, self.records_per_request, hash).await
     }
 }
 
-impl Lane {
+impl Sender {
     async fn connect(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, Failure> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
@@ -102,7 +102,7 @@ impl Lane {
             headers.insert("mast-signature", signature(secret, Clock::wall().0 / 1000, &body).try_into()?);
         }
         for (name, value) in keys.headers.iter().filter_map(|text| crate::auth::http::header(text)) {
-            // Only the body decides how the request is framed.
+            // Configured headers must not change how the body is framed.
             if !["content-length", "transfer-encoding"].contains(&name.as_str()) {
                 headers.insert(name, value);
             }
@@ -126,7 +126,7 @@ impl Lane {
     }
 }
 
-impl Request for Lane {
+impl Request for Sender {
     async fn request(&mut self, records: &[&mut Record]) -> Result<Option<String>, Failure> {
         let Ok(request) = self.build(records) else {
             return Ok(Some("its properties do not fit into HTTP headers".into()));
@@ -145,7 +145,8 @@ impl Request for Lane {
         let (status, headers) = target.timed(exchange).await?;
         match status.as_u16() {
             200..300 => Ok(None),
-            // These are about the message. Other statuses are about the endpoint, so its messages must wait.
+            // These statuses reject the message itself. Any other is a problem of the endpoint, so the message is
+            // retried.
             400 | 413 | 415 | 422 | 431 => Ok(Some(format!("HTTP status {status}"))),
             _ => Err(Failure {
                 message: format!("HTTP status {status}"),

@@ -1,6 +1,6 @@
 //! A Kafka producer. It waits for all in-sync replicas, and has one request per partition at a time.
 
-use super::batches::{Request, Sink, send_in_lanes};
+use super::batches::{Request, Sink, send_concurrently};
 use super::record::Record;
 use super::socks::Relay;
 use super::{Failure, Reach, Target, dial};
@@ -23,7 +23,7 @@ pub(super) struct Producer {
     relay: Option<Relay>,
 }
 
-/// Connects to its leader when it gets its first record.
+/// The producer for one partition. It connects to the partition's leader on the first record.
 struct Partition {
     target: Arc<Target>,
     cluster: Arc<Client>,
@@ -35,6 +35,7 @@ fn topic(target: &Target) -> &str {
     target.connector.keys.kafka_topic.as_deref().unwrap_or_default()
 }
 
+/// The Kafka key: the topic's level number `level`, counted from 1, or else the record's ordering key.
 fn key(record: &Record, level: usize) -> &str {
     let chosen = level
         .checked_sub(1)
@@ -93,6 +94,7 @@ impl Producer {
         Ok(producer)
     }
 
+    /// Prefers the relay's error, because the Kafka client sees only a closed socket.
     fn cause_of(&self, failure: Failure) -> Failure {
         self.relay.as_ref().and_then(Relay::take_failure).unwrap_or(failure)
     }
@@ -101,7 +103,8 @@ impl Producer {
 impl Sink for Producer {
     async fn send(&mut self, batch: &mut [Record]) -> Result<(), Failure> {
         let (level, size) = (self.key_level, batch.len());
-        let sent = send_in_lanes(&mut self.partitions, batch, size, |record| hash(key(record, level))).await;
+        let sent =
+            send_concurrently(&mut self.partitions, batch, size, |record| hash(key(record, level))).await;
         sent.map_err(|failure| self.cause_of(failure))
     }
 }

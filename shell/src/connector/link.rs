@@ -25,13 +25,13 @@ pub(crate) enum LinkError {
 
 pub(crate) struct Link {
     session: Mutex<Session>,
-    /// The broker has sent or accepted something.
+    /// Signalled when the socket to the broker has made progress.
     changed: watch::Sender<()>,
-    /// The session may have output.
+    /// Wakes the socket's task, because the session may have new output.
     updated: Notify,
     status: Arc<Status>,
     clock: Clock,
-    /// For log lines.
+    /// `tenant/name`, for log lines.
     name: String,
     state_topic: Option<String>,
 }
@@ -57,6 +57,7 @@ impl Link {
         read(&mut self.session.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Changes the session and wakes the socket's task.
     pub fn update<T>(&self, change: impl FnOnce(&mut Session) -> T) -> T {
         let result = self.with(change);
         self.updated.notify_one();
@@ -79,7 +80,7 @@ impl Link {
         }
     }
 
-    /// Moves the session's bytes until the connection ends.
+    /// Moves bytes between the session and the broker's socket until the connection ends.
     pub async fn pump(&self, mut stream: UnixStream) -> LinkError {
         let (mut reader, mut writer) = stream.split();
         let (mut input, mut output) = (BytesMut::new(), Bytes::new());
@@ -119,7 +120,8 @@ impl Link {
         }
     }
 
-    /// A write fails if the broker has closed the connection, and its DISCONNECT may still be unread.
+    /// Finds the cause of a failed write. The broker may have closed the connection after a DISCONNECT that is still
+    /// unread.
     async fn reason_for(
         &self,
         error: std::io::Error,
@@ -131,6 +133,7 @@ impl Link {
             .map_or_else(LinkError::Session, |()| error.into())
     }
 
+    /// Copies the session's counters and latest warning to the connector's status.
     fn report(&self, session: &mut Session) {
         let ((counts, warning), now) = (session.take_counts(), self.clock.now());
         let mut status = self.status.lock();
@@ -146,7 +149,7 @@ impl Link {
     }
 
     /// The number of messages that the connector has finished in either direction.
-    pub(super) fn moved(&self) -> u64 {
+    pub(super) fn finished_count(&self) -> u64 {
         self.with(|session| self.report(session));
         let counts = self.status.lock().counts;
         counts.delivered + counts.received + counts.dead_lettered + counts.dropped
@@ -185,7 +188,7 @@ impl Link {
     }
 }
 
-/// Errors can quote topics and remote systems.
+/// Truncates an error message, which can quote topics and text from remote systems.
 fn shortened(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(500));
     text

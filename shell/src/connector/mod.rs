@@ -1,7 +1,7 @@
 //! The I/O of connectors: MQTT bridges, webhooks, Kafka and NATS.
 //!
-//! A [`Link`] holds a connector's session with this broker. [`deliver`] moves its messages to and from the target,
-//! and reconnects for as long as the link lives.
+//! A [`Link`] holds a connector's session with this broker. [`deliver`] moves its messages to and from the target, and
+//! reconnects for as long as the link exists.
 
 mod batches;
 mod dial;
@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
-/// A stored Kafka connector reports this and keeps its backlog.
+/// The error of a Kafka connector in a build without Kafka. The connector keeps its backlog.
 const NO_KAFKA: &str = "this build of mast has no Kafka client: rebuild it with the `kafka` feature";
 
 /// Connectors have their own threads, so that a large backlog does not delay logins.
@@ -58,7 +58,7 @@ pub(crate) struct Target {
 #[error("{message}")]
 pub(crate) struct Failure {
     message: String,
-    /// The pause that the target asked for.
+    /// The retry delay that the target requested.
     retry_after: Duration,
 }
 
@@ -69,7 +69,7 @@ impl Failure {
 }
 
 impl Target {
-    /// Bounds one step of talking to the target by the connector's timeout.
+    /// Applies the connector's timeout to one operation on the target.
     async fn timed<T>(&self, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let outcome = tokio::time::timeout(self.connector.keys.timeout, step).await;
         outcome.unwrap_or_else(|_| Err(Failure::new("timed out")))
@@ -105,7 +105,7 @@ impl Target {
     }
 }
 
-/// What outlives an attempt.
+/// State that is kept across connection attempts.
 struct Progress {
     /// The messages being sent, with the outcomes so far.
     batch: Vec<record::Record>,
@@ -146,17 +146,18 @@ pub(crate) async fn deliver(link: &Link, target: &Arc<Target>) -> Infallible {
     loop {
         let mut retry_after = Duration::ZERO;
         for address in addresses {
-            let (started, moved) = (Instant::now(), link.moved());
+            let (started, finished_count) = (Instant::now(), link.finished_count());
             let Err(failure) = attempt(link, target, address, &mut progress).await;
-            let worked = link.is_connected() && (link.moved() != moved || started.elapsed() > keys.retry_max);
+            let was_healthy = link.is_connected()
+                && (link.finished_count() != finished_count || started.elapsed() > keys.retry_max);
             link.fail(format!("{}: {failure}", address.authority()));
             retry_after = retry_after.max(failure.retry_after);
-            if worked {
+            if was_healthy {
                 pause = keys.retry_min;
                 break;
             }
         }
-        // The jitter keeps a fleet of sites from returning at the same moment.
+        // Jitter keeps many brokers from reconnecting at the same moment.
         let jitter = crate::entropy::entropy().unwrap_or_default() % 250;
         tokio::time::sleep(retry_after.max(pause - pause * jitter as u32 / 1000)).await;
         pause = keys.retry_max.min(2 * pause);

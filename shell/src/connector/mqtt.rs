@@ -68,7 +68,8 @@ impl Socket {
         let (mut mqtt, mut responses) = (Vec::new(), Vec::new());
         let state = codec.decode(&self.frames.split(), &mut mqtt, &mut responses);
         self.input.extend_from_slice(&mqtt);
-        // A peer that sends pings and reads nothing gets no further responses.
+        // Drop control frame responses when the output is full, so that a peer that pings without reading cannot grow
+        // it.
         if self.output.len() < READ_BYTES {
             self.output.extend_from_slice(&responses);
         }
@@ -136,7 +137,7 @@ fn options(target: &Target, plain: bool) -> BridgeOptions {
 
 const FLAG_REFUSED: BridgeError = BridgeError::Refused(Reason::UNSUPPORTED_PROTOCOL_VERSION);
 
-/// Runs one connection. `plain` is set if the remote broker refuses the bridge flag.
+/// Runs one connection. Sets `plain` if the remote broker refuses the bridge flag, so that the next attempt omits it.
 pub(super) async fn run(
     link: &Link,
     target: &Target,

@@ -19,9 +19,9 @@ pub(super) const PROPERTY_PREFIX: &str = "Mast-Property-";
 pub(super) enum Outcome {
     Pending,
     Delivered,
-    /// The target will never accept it.
+    /// The target will never accept the record. Holds the reason.
     Rejected(String),
-    /// It is not meant for the target.
+    /// No route or event selection of this connector matches the record.
     Skipped,
     Expired,
 }
@@ -37,7 +37,7 @@ pub(super) struct Record {
     pub body: Bytes,
     /// Metadata that the body lacks. Names and values are arbitrary text.
     pub headers: Vec<(String, String)>,
-    /// How often it was sent without a definite outcome.
+    /// How often the record was sent without a definite outcome.
     pub retries: u32,
     pub outcome: Outcome,
 }
@@ -160,7 +160,7 @@ impl Record {
             if name == "client_id" {
                 self.client = Some(text.to_owned());
             }
-            // Another connector of the tenant may have asked for more kinds.
+            // Skip event types that only another connector of the tenant has selected.
             if name == "event"
                 && ClientEvent::ALL
                     .iter()

@@ -40,13 +40,13 @@ impl Relay {
         self.address
     }
 
-    /// Why the latest connection failed. The client sees only a closed socket.
+    /// Why the latest connection failed. The Kafka client itself sees only a closed socket.
     pub fn take_failure(&self) -> Option<Failure> {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
-async fn counted(client: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read_length_prefixed(client: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; client.read_u8().await?.into()];
     client.read_exact(&mut bytes).await.map(|_| bytes)
 }
@@ -54,13 +54,13 @@ async fn counted(client: &mut TcpStream) -> io::Result<Vec<u8>> {
 async fn relay(mut client: TcpStream, reach: Reach, report: Arc<Mutex<Option<Failure>>>) -> io::Result<()> {
     client.set_nodelay(true)?;
     client.read_u8().await?;
-    counted(&mut client).await?;
+    read_length_prefixed(&mut client).await?;
     client.write_all(&[5, 0]).await?;
     // Version 5, CONNECT, reserved, and a host name: the only form that the client sends.
     if client.read_u32().await? != 0x0501_0003 {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let host = String::from_utf8_lossy(&counted(&mut client).await?).to_ascii_lowercase();
+    let host = String::from_utf8_lossy(&read_length_prefixed(&mut client).await?).to_ascii_lowercase();
     let port = client.read_u16().await?;
     match reach.connect(&host, port).await {
         Ok(mut broker) => {

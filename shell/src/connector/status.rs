@@ -1,4 +1,4 @@
-//! What a connector reports about itself.
+//! A connector's state, counters and last error, for the admin API and metrics.
 
 use mast_core::connector::Counts;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ impl Status {
         self.lock().clone()
     }
 
-    /// The connector has stopped on this node, with an error unless another edge took it over.
+    /// Records that the connector has stopped on this node. `error` is `None` if another edge took it over.
     pub fn stop(&self, error: Option<(String, u64)>) {
         let mut status = self.lock();
         (status.state, status.oldest) = (State::Standby, None);

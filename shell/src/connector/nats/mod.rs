@@ -19,11 +19,11 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use tokio::sync::mpsc;
 
-/// Names the connector that published a message, so that it does not take the message back in.
+/// The header that identifies the publishing connector, so that it does not import its own messages.
 const ORIGIN: &str = "Mast-Origin";
 /// A longer subject would exceed the server's default limit for a protocol line, which closes the connection.
 const MAX_SUBJECT_BYTES: usize = 3900;
-/// Messages of a core subscription that may wait in memory.
+/// The number of messages that a Core NATS subscription may buffer.
 const SUBSCRIPTION_CAPACITY: usize = 16_384;
 
 struct Connection<'a> {
@@ -97,7 +97,8 @@ impl<'a> Connection<'a> {
         let client = target.timed(connect).await?;
         let mut jetstream = jetstream::new(client.clone());
         jetstream.set_timeout(keys.timeout);
-        // Separate brokers can have the same host name. Only a stream returns messages of earlier connections.
+        // Use a random origin, because separate brokers can have the same identity. JetStream needs a stable one,
+        // because a stream also returns messages from earlier connections.
         let origin = match keys.jetstream {
             true => percent_encoding::utf8_percent_encode(&target.identity, percent_encoding::CONTROLS)
                 .to_string(),
@@ -106,7 +107,8 @@ impl<'a> Connection<'a> {
         Ok((Connection { target, client, jetstream, origin }, events))
     }
 
-    /// Returns once the server has processed everything sent before, on the first connection.
+    /// Waits until the server has processed everything sent so far. Fails if the client has reconnected, since messages
+    /// may have been lost.
     async fn round_trip(&self) -> Result<(), Failure> {
         // A request without responders would not do, because any subscriber of `>` counts as one.
         let inbox = self.client.new_inbox();
@@ -132,7 +134,8 @@ impl<'a> Connection<'a> {
         }
         headers.insert(ORIGIN, &*self.origin);
         if self.target.connector.keys.jetstream {
-            // After a gap, a later message must be stored again, or deduplication would leave it ahead of the gap.
+            // A record sent after a failed one gets a new id. Otherwise JetStream would deduplicate its retry, leaving
+            // it out of order.
             let id = if record.retries == 0 {
                 record.id.clone()
             } else {
@@ -146,7 +149,8 @@ impl<'a> Connection<'a> {
         if fits { Ok((subject, headers)) } else { Err("it exceeds the NATS server's size limits") }
     }
 
-    /// Publishes a message from NATS locally. `tag` is reported back unless `qos` is 0.
+    /// Publishes a message from NATS to this broker. Returns false if it is skipped as an echo, reserved or without a
+    /// route.
     fn forward(&self, session: &mut Session, message: &Message, qos: QoS) -> bool {
         let headers = message.headers.as_ref();
         let echo = headers
@@ -197,7 +201,8 @@ impl<'a> Connection<'a> {
         subject::filters(self.target.connector.routes.remote_filters().map(|(filter, _)| filter))
     }
 
-    /// Forwards core subscriptions. NATS does not resend, so a message that cannot be stored is counted as dropped.
+    /// Forwards Core NATS subscriptions. NATS does not resend, so a message that cannot be stored is counted as
+    /// dropped.
     async fn subscribe(
         &self,
         link: &Link,
@@ -263,7 +268,8 @@ impl<'a> Connection<'a> {
     async fn consume(&self, link: &Link, consumer: PullConsumer) -> Result<Infallible, Failure> {
         let keys = &self.target.connector.keys;
         if consumer.cached_info().num_ack_pending > 0 {
-            // The previous owner's messages must be due again first, or newer ones would overtake them.
+            // Wait until the previous owner's unacknowledged messages are due for redelivery, or newer ones would
+            // overtake them.
             tokio::time::sleep(keys.timeout + keys.timeout / 10).await;
         }
         let messages = consumer
@@ -325,7 +331,7 @@ impl Sink for &Connection<'_> {
         self.target.timed(publish).await?;
         if !self.target.connector.keys.jetstream {
             self.round_trip().await?;
-            // A refused publish is reported by an event, which must get the chance to end this attempt.
+            // The server reports a refused publish as an event. Give that event time to fail this attempt.
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         let mut sent = sent.into_iter();
@@ -358,7 +364,7 @@ fn is_too_large(error: &jetstream::context::PublishError) -> bool {
     })
 }
 
-/// Ends when the connection does, or when the server refuses something.
+/// Returns an error when the connection is lost or the server reports one.
 async fn watch(link: &Link, mut events: mpsc::Receiver<Event>) -> Result<Infallible, Failure> {
     loop {
         match events.recv().await {

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_is_one_literal_subject_and_comes_back() {
+    fn a_topic_converts_to_a_literal_subject_and_back() {
         for (topic, subject) in [
             ("plant/line-1/temp", "plant.line-1.temp"),
             ("/a b/*/>/x.y/", "%.a%20b.%2A.%3E.x%2Ey.%"),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_do_not_cover_each_other() {
+    fn subject_filters_covered_by_another_are_removed() {
         assert_eq!(filters(["a/#", "a/+/c", "b/+", "b/x"].into_iter()), ["a", "a.>", "b.*"]);
     }
 
