@@ -8,7 +8,7 @@ use toml_writer::ToTomlValue;
 /// A table, or one element of an array of tables.
 pub(super) struct Section {
     header: String,
-    /// The line that the section comes from.
+    /// The line of the source configuration that this section was converted from.
     origin: Place,
     lines: Vec<(&'static str, String)>,
 }
@@ -33,7 +33,7 @@ pub(super) struct Document {
 }
 
 impl Document {
-    /// The table with this dotted name.
+    /// Returns the table with this dotted name, creating it if necessary.
     pub fn table(&mut self, name: &str, origin: &Place) -> &mut Section {
         let header = format!("[{name}]");
         match self.sections.iter().position(|section| section.header == header) {
@@ -55,7 +55,8 @@ impl Document {
         self.sections.push_mut(Section { header, origin: origin.clone(), lines: Vec::new() })
     }
 
-    /// The text. Whatever the broker would refuse in it is reported at the line that it comes from.
+    /// Renders the document as TOML and validates it. Each error is reported at the source line that its section came
+    /// from.
     pub fn finish(&self, path: &Path, report: &mut Report) -> String {
         let mut text =
             String::from("# Written by `mast import`. `mast config reference` describes every key.\n");

@@ -1,4 +1,4 @@
-//! What became of each option and file.
+//! The import report: what happened to each option and file.
 
 use std::fmt;
 use std::path::Path;
@@ -30,7 +30,8 @@ impl fmt::Display for Place {
     }
 }
 
-/// In the order of the report: what needs attention comes last, next to the prompt.
+/// What happened to an option. The report follows this order, so that entries that need attention appear last, next to
+/// the prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     CarriedOver,
@@ -85,7 +86,7 @@ impl Report {
         self.entries.iter().filter(|entry| entry.outcome == outcome).count()
     }
 
-    /// The number of mistakes that prevent the import.
+    /// The number of errors, which prevent the import.
     pub fn errors(&self) -> usize {
         self.count(Outcome::Error)
     }

@@ -4,7 +4,7 @@ use crate::user_file::Limit;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A database is converted in memory.
+/// The maximum size of a database, because it is converted in memory.
 const DATABASE_LIMIT: Limit = Limit::mebibytes(16 << 10);
 
 /// The files that an import reads.

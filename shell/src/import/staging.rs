@@ -1,4 +1,5 @@
-//! Builds an import's output in a hidden directory, and removes those that killed imports left behind.
+//! Builds an import's output in a hidden staging directory, and removes staging directories that killed imports left
+//! behind.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,9 +8,9 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 const PREFIX: &str = ".mast-import-";
-/// Lists the entries that are being moved into an existing directory, in order.
-const MOVING: &str = ".moving";
-/// A removal races with the thread that is still writing.
+/// A file that lists, in order, the entries being moved into an existing output directory.
+const MOVE_LIST_FILE: &str = ".moving";
+/// Removal can fail while another thread is still writing, so it is retried.
 const REMOVE_ATTEMPTS: usize = 10;
 
 pub(crate) struct Staging {
@@ -19,7 +20,8 @@ pub(crate) struct Staging {
     lock: File,
 }
 
-/// An existing directory may be a mount point, which cannot be replaced, so it holds its own staging directory.
+/// Where to create the staging directory. An existing `out` may be a mount point, which cannot be replaced, so it is
+/// used itself.
 fn parent_of(out: &Path) -> &Path {
     if out.is_dir() { out } else { out.parent().unwrap_or(out) }
 }
@@ -39,9 +41,10 @@ fn find(parent: &Path, prefix: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Removes a staging directory, and what an unfinished move took out of it.
+/// Removes a staging directory. If a move to the output directory was interrupted, the entries already moved are
+/// removed too.
 fn remove(staging: &Path) -> io::Result<()> {
-    let moving = fs::read_to_string(staging.join(MOVING)).unwrap_or_default();
+    let moving = fs::read_to_string(staging.join(MOVE_LIST_FILE)).unwrap_or_default();
     if moving.lines().last().is_some_and(|last| staging.join(last).exists()) {
         for name in moving.lines().filter(|name| !name.contains('/') && !staging.join(name).exists()) {
             let moved = staging.with_file_name(name);
@@ -82,7 +85,8 @@ impl Staging {
         let directory =
             tempfile::Builder::new().prefix(&own_prefix()).permissions(private).tempdir_in(parent)?;
         let lock = File::open(directory.path())?;
-        // Where directories cannot be locked, no import takes one for abandoned.
+        // If locking is unsupported, other imports cannot lock the directory either, so they do not treat it as
+        // abandoned.
         lock.try_lock().unwrap_or_default();
         Ok(Staging { directory, out: out.to_owned(), lock })
     }
@@ -96,7 +100,7 @@ impl Staging {
         let parent = self.path().parent().unwrap_or(&self.out);
         self.lock.sync_all()?;
         if parent == self.out {
-            fs::write(self.path().join(MOVING), names.join("\n"))?;
+            fs::write(self.path().join(MOVE_LIST_FILE), names.join("\n"))?;
             let moved =
                 names.iter().try_for_each(|name| fs::rename(self.path().join(name), self.out.join(name)));
             moved.and(remove(self.path()))?;

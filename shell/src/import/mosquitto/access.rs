@@ -1,4 +1,5 @@
-//! Each listener's users and rules, from security options and plugins.
+//! Converts each listener's authentication and authorization, from Mosquitto's security options and plugins. A listener
+//! whose access control cannot be converted is locked: it refuses every client.
 
 use super::conf::{Conf, Plugin, Scope};
 use super::dynsec;
@@ -21,13 +22,13 @@ const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
 
 #[derive(Default)]
 pub(super) struct Users {
-    /// The users for the store.
+    /// The users to create in the store.
     pub stored: Vec<UserObject>,
-    /// The names of those and of the users in password files.
+    /// The names of all users, in the store and in password files.
     pub names: BTreeSet<String>,
 }
 
-/// One thing that decides who may connect or what a client may do.
+/// An access control mechanism: a file or plugin that decides who may connect or what a client may do.
 #[derive(Clone)]
 enum Control {
     Passwords(PathBuf),
@@ -36,7 +37,7 @@ enum Control {
         names_users: bool,
     },
     DynamicSecurity,
-    /// With advice for the operator.
+    /// mast has no equivalent. Holds advice for the operator.
     Unsupported(&'static str),
 }
 
@@ -109,6 +110,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, conf: &mut Conf) -> Users {
     users
 }
 
+/// Writes the listeners' access settings. Each entry has a listener, its files and whether it allows anonymous clients.
 fn write(plan: &mut Plan<'_>, listeners: &[(Converted, Files, bool)]) {
     let Some(max_qos) = listeners.iter().map(|(listener, ..)| listener.max_qos).min() else {
         return plan.report.add(Outcome::Error, &plan.main.clone(), "listener", "no listener serves MQTT");
@@ -132,7 +134,8 @@ fn write(plan: &mut Plan<'_>, listeners: &[(Converted, Files, bool)]) {
         } else if listener.certificate_users {
             plan.table(&listener.table).set("authenticators", ["certificate"]).set("allow_anonymous", false);
         }
-        // Users that are added later in the console apply only to listeners without a file of their own.
+        // If all listeners use the same files, put them in `[auth]`: users added later in the console apply only to
+        // listeners without their own file.
         let table = if shared == Some(files) && !listener.locked { "auth" } else { &listener.table };
         let passwords = files.passwords.as_ref().filter(|_| !listener.locked);
         for (key, path) in [("password_file", passwords), ("acl_file", files.acl.as_ref())] {
@@ -143,7 +146,8 @@ fn write(plan: &mut Plan<'_>, listeners: &[(Converted, Files, bool)]) {
     }
 }
 
-/// `dynamic` is the plugin whose rules the tenant has. They would apply to a listener that does not use it.
+/// Selects a listener's password and ACL files, and locks it if its controls cannot be converted. `dynamic` is the line
+/// of the imported dynamic security plugin, whose rules become tenant rules and so apply to every listener.
 fn files_of(
     plan: &mut Plan<'_>,
     listener: &mut Converted,
@@ -215,7 +219,7 @@ fn security(plan: &mut Plan<'_>, mut options: Options, users: &mut Users) -> Sec
     security
 }
 
-/// A plugin is recognised by its file name and never loaded.
+/// Converts a plugin. It is recognised by its file name and never loaded.
 fn control_of(
     plan: &mut Plan<'_>,
     plugin: &mut Plugin,
@@ -251,6 +255,7 @@ fn control_of(
     }
 }
 
+/// Copies a password file to the output, leaving out and reporting the lines that mast cannot use.
 fn passwords(plan: &mut Plan<'_>, option: &Line, users: &mut Users) -> Option<Control> {
     let (path, text) = plan.text_of(option)?;
     let (mut kept, mut names) = (String::new(), BTreeSet::new());
@@ -282,6 +287,7 @@ fn passwords(plan: &mut Plan<'_>, option: &Line, users: &mut Users) -> Option<Co
     Some(Control::Passwords(copy))
 }
 
+/// Validates an ACL file and copies it to the output.
 fn acl(plan: &mut Plan<'_>, option: &Line) -> Option<Control> {
     let (path, text) = plan.text_of(option)?;
     for (number, line) in (1..).zip(text.lines()) {

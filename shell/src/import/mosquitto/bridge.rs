@@ -2,7 +2,7 @@
 
 use super::TENANT;
 use super::line::{Line, Options};
-use super::plan::{Holds, Plan};
+use super::plan::{PemKind, Plan};
 use crate::import::report::Outcome;
 use mast_core::connector::{Direction, Route};
 use mast_core::message::QoS;
@@ -37,27 +37,28 @@ const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
     ),
 ];
 
-/// Options with their aliases, and the key that takes the same text.
-const TEXTS: &[(&[&str], &str)] = &[
+/// Text options: the Mosquitto option with its aliases, and the connector key.
+const TEXT_OPTIONS: &[(&[&str], &str)] = &[
     (&["remote_username", "username"], "username"),
     (&["remote_password", "password"], "password"),
     (&["bridge_alpn"], "alpn"),
 ];
-const FLAGS: &[(&str, &str)] =
+const FLAG_OPTIONS: &[(&str, &str)] =
     &[("cleansession", "clean_start"), ("try_private", "bridge_flag"), ("bridge_outgoing_retain", "retain")];
-/// Each with the key's unit and range.
-const NUMBERS: &[(&str, &str, &str, (i64, i64))] = &[
+/// Numeric options: the Mosquitto option, and the connector key with its unit and range.
+const NUMBER_OPTIONS: &[(&str, &str, &str, (i64, i64))] = &[
     ("keepalive_interval", "keep_alive", "s", (5, 65_535)),
     ("bridge_session_expiry_interval", "session_expiry", "s", (0, u32::MAX as i64)),
     ("bridge_max_packet_size", "max_message_size", "B", (128, 268_435_455)),
 ];
 
-/// What the stored data needs to know of a bridge.
+/// The details needed to move a bridge's stored queue to its connector.
 pub(super) struct Bridge {
     pub connector: String,
     /// The session that holds its queue in Mosquitto.
     pub local_client_id: String,
-    /// The end of that ID if it contains the name of Mosquitto's host, which may have been another.
+    /// If that ID is derived from Mosquitto's host name, which may differ from this machine's, the part after the host
+    /// name.
     pub id_suffix: Option<String>,
 }
 
@@ -164,12 +165,12 @@ fn routes(plan: &mut Plan<'_>, lines: &[Line], protocol: &str) -> Vec<String> {
         }
         routes.push(route);
     }
-    // Mosquitto renames by the first route with a prefix, wherever it stands.
+    // Mosquitto applies the first route with a prefix, even if an earlier route without one matches.
     routes.sort_by_key(|route| !route.renames());
     routes.iter().map(Route::to_string).collect()
 }
 
-/// Whether the bridge uses TLS.
+/// Converts the TLS options, and returns whether the bridge uses TLS.
 fn tls(plan: &mut Plan<'_>, options: &mut Options, table: &str) -> bool {
     let [ca_file, ca_dir, psk] =
         [&["bridge_cafile"][..], &["bridge_capath"], &["bridge_psk", "bridge_identity"]]
@@ -197,15 +198,16 @@ fn tls(plan: &mut Plan<'_>, options: &mut Options, table: &str) -> bool {
             }
         }
     }
-    for (option, key, holds) in
-        [("bridge_certfile", "cert_file", Holds::Certificates), ("bridge_keyfile", "key_file", Holds::Key)]
-    {
+    for (option, key, pem_kind) in [
+        ("bridge_certfile", "cert_file", PemKind::Certificates),
+        ("bridge_keyfile", "key_file", PemKind::Key),
+    ] {
         match options.take(plan, &[option]) {
             Some(line) if !secure => {
                 plan.note(&line, Outcome::NotNeeded, "the bridge has no CA, so it does not use TLS")
             }
             Some(line) => {
-                if let Some(path) = plan.pem_file(&line, holds) {
+                if let Some(path) = plan.pem_file(&line, pem_kind) {
                     plan.table(table).set_path(key, &path);
                 }
             }
@@ -250,19 +252,19 @@ fn notifications(plan: &mut Plan<'_>, options: &mut Options, table: &str, client
 }
 
 fn simple_options(plan: &mut Plan<'_>, options: &mut Options, table: &str) {
-    for (names, key) in TEXTS {
+    for (names, key) in TEXT_OPTIONS {
         if let Some(line) = options.take(plan, names) {
             plan.table(table).set(key, &line.value);
             plan.note(&line, Outcome::CarriedOver, "");
         }
     }
-    for (option, key) in FLAGS {
+    for (option, key) in FLAG_OPTIONS {
         if let Some((line, on)) = options.flag(plan, &[option]) {
             plan.table(table).set(key, on);
             plan.note(&line, Outcome::CarriedOver, "");
         }
     }
-    for (option, key, unit, (min, max)) in NUMBERS {
+    for (option, key, unit, (min, max)) in NUMBER_OPTIONS {
         if let Some((line, value)) = options.number(plan, &[option]) {
             if value > 0 || *min == 0 {
                 plan.table(table).set(key, format!("{}{unit}", value.clamp(*min, *max)));

@@ -52,7 +52,7 @@ const SECURITY_OPTIONS: &[&str] = &[
     "psk_file",
 ];
 
-/// Besides those that start with `bridge_`, `local_` or `remote_`.
+/// Bridge options, besides those that start with `bridge_`, `local_` or `remote_`.
 const BRIDGE_OPTIONS: &[&str] = &[
     "address",
     "addresses",
@@ -79,9 +79,9 @@ pub(super) struct Conf {
     /// The security options of all listeners, unless `per_listener` is set.
     pub security: Options,
     pub per_listener: bool,
-    /// The first holds the options that precede any `listener` line.
+    /// The first entry holds the options that precede any `listener` line.
     pub listeners: Vec<Listener>,
-    /// The first line of each is its `connection`.
+    /// The options of each bridge, starting with its `connection` line.
     pub bridges: Vec<Options>,
     pub plugins: Vec<Plugin>,
 }
@@ -97,7 +97,7 @@ pub(super) struct Plugin {
     /// The library's file name.
     pub library: String,
     pub scope: Scope,
-    /// With the prefix `plugin_opt_`, even if written as `auth_opt_`.
+    /// The plugin's options, with `auth_opt_` normalized to `plugin_opt_`.
     pub options: Options,
 }
 

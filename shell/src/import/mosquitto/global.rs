@@ -1,4 +1,4 @@
-//! Global options. Where Mosquitto has no limit, mast's own defaults are lifted as far as they go.
+//! Converts Mosquitto's global options. Where Mosquitto has no limit, mast's default limit is raised to its maximum.
 
 use super::line::{Line, Options};
 use super::plan::Plan;
@@ -8,7 +8,7 @@ use crate::import::report::Outcome;
 /// A message must fit into one commit of the store.
 pub(super) const MAX_PACKET_SIZE: i64 = 30 << 20;
 /// Room for the topic and the properties, which `message_size_limit` does not count.
-const HEADER_ROOM: i64 = 4096;
+const HEADER_ROOM_BYTES: i64 = 4096;
 const UNLIMITED: i64 = 1 << 50;
 const MAX_EXPIRY_SECS: i64 = u32::MAX as i64 - 1;
 
@@ -59,12 +59,12 @@ const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
     ),
 ];
 
-/// Options that map to one key. Each has its table and key.
-const FLAGS: &[(&str, &str, &str)] =
+/// Boolean options: the Mosquitto option, and mast's table and key.
+const FLAG_OPTIONS: &[(&str, &str, &str)] =
     &[("retain_available", "mqtt", "retain_available"), ("queue_qos0_messages", "offline", "keep_qos0")];
 
 pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options, contents: &Contents) {
-    for (option, table, key) in FLAGS {
+    for (option, table, key) in FLAG_OPTIONS {
         if let Some((line, on)) = options.flag(plan, &[option]) {
             plan.table(table).set(key, on);
             plan.note(&line, Outcome::CarriedOver, format!("{table}.{key}"));
@@ -103,7 +103,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options, contents: &Cont
     options.finish(plan, OTHER_OPTIONS);
 }
 
-/// A limit that is set. Zero and negative values mean that there is none.
+/// Takes a limit option. `None` if it is unset, zero or negative, which all mean no limit.
 fn limit(plan: &mut Plan<'_>, options: &mut Options, option: &str, key: &str) -> Option<i64> {
     let (line, value) = options.number(plan, &[option])?;
     plan.note(&line, Outcome::CarriedOver, if value > 0 { key } else { "no limit" });
@@ -112,7 +112,7 @@ fn limit(plan: &mut Plan<'_>, options: &mut Options, option: &str, key: &str) ->
 
 fn packet_size(plan: &mut Plan<'_>, options: &mut Options) {
     let mut size = MAX_PACKET_SIZE;
-    for (option, room) in [("max_packet_size", 0), ("message_size_limit", HEADER_ROOM)] {
+    for (option, room) in [("max_packet_size", 0), ("message_size_limit", HEADER_ROOM_BYTES)] {
         let Some((line, value)) = options.number(plan, &[option]) else { continue };
         let wanted = if value > 0 { value.saturating_add(room).max(128) } else { i64::MAX };
         size = size.min(wanted);

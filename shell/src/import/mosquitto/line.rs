@@ -1,5 +1,5 @@
-//! The lines of mosquitto.conf. There are no inline comments: booleans and numbers ignore further words, and text takes
-//! the rest of the line.
+//! Parses the lines of mosquitto.conf. There are no inline comments: booleans and numbers ignore further words, and
+//! text takes the rest of the line.
 
 use super::plan::Plan;
 use crate::import::report::{Outcome, Place};
@@ -16,7 +16,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// The options of a file.
+    /// Parses the option lines of a file, skipping blank lines and comments.
     pub fn all(file: &Place, text: &str) -> Vec<Line> {
         let lines = (1..).zip(text.lines()).map(|(number, line)| (number, line.trim_matches(BLANK)));
         let lines =
@@ -37,7 +37,7 @@ impl Line {
         &self.option[..end.unwrap_or(self.option.len()).min(64)]
     }
 
-    /// Checks for invisible characters. A password may contain any.
+    /// Rejects invisible characters, except in a password.
     pub fn check_visible(&self) -> Result<(), Invisible> {
         invisible::check(&self.option)?;
         if self.option.ends_with("password") { Ok(()) } else { self.words().try_for_each(invisible::check) }
@@ -111,7 +111,8 @@ impl Options {
         plan.checked(&line, line.flag()).map(|flag| (line, flag))
     }
 
-    /// Like [`Options::take`], for a number. A word counts as 0, as it does in Mosquitto 2.0.
+    /// Like [`Options::take`], for a number. As in Mosquitto 2.0, only leading digits count, and a word without any is
+    /// 0.
     pub fn number(&mut self, plan: &mut Plan<'_>, names: &[&str]) -> Option<(Line, i64)> {
         let line = self.take(plan, names)?;
         plan.checked(&line, line.text())?;

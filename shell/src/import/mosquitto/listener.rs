@@ -1,7 +1,7 @@
-//! A listener's address, transport and limits.
+//! Converts a listener's address, transport and limits.
 
 use super::line::{Line, Options};
-use super::plan::{Holds, Plan};
+use super::plan::{PemKind, Plan};
 use crate::import::report::{Outcome, Place};
 use std::net::IpAddr;
 
@@ -38,7 +38,7 @@ const OTHER_OPTIONS: &[(&[&str], Outcome, &str)] = &[
     (&["socket_domain"], Outcome::NotNeeded, "the listener has its own address"),
 ];
 
-/// Options without an equivalent that would admit more clients, or give them more, if they were ignored.
+/// Options that mast lacks, each with advice. Ignoring one would widen access, so it locks the listener.
 const RESTRICTIONS: &[(&str, &str)] = &[
     ("mount_point", "use a tenant in place of a mount point"),
     ("psk_hint", "mast has no TLS-PSK; use certificates or passwords"),
@@ -56,11 +56,13 @@ pub(super) struct Converted {
     pub place: Place,
     /// The client certificate's common name is the user.
     pub certificate_users: bool,
+    /// The listener refuses every client, because its access control could not be converted.
     pub locked: bool,
     pub max_qos: i64,
 }
 
 impl Converted {
+    /// Makes the listener refuse every client, and reports `line` as the reason.
     pub fn lock(&mut self, plan: &mut Plan<'_>, line: &Line, advice: &str) {
         self.locked = true;
         plan.note(line, Outcome::Decision, format!("{advice}; {LOCKED} ([{}])", self.table));
@@ -85,7 +87,8 @@ pub(super) fn opens_default(options: &Options, security: &Options) -> bool {
     options.lines().iter().chain(security.lines()).any(opens)
 }
 
-/// `None` for a listener that does not serve MQTT. `local_only` is Mosquitto's mode without any configured listener.
+/// Converts a listener. Returns `None` if it does not serve MQTT. `local_only` is Mosquitto's mode without any
+/// configured listener.
 pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options, local_only: bool) -> Option<Converted> {
     let protocol = options.take(plan, &["protocol"]);
     let websocket = protocol.as_ref().is_some_and(|line| line.word() == "websockets");
@@ -214,8 +217,9 @@ fn tls(plan: &mut Plan<'_>, options: &mut Options, listener: &mut Converted) {
     let table = format!("{}.tls", listener.table);
     match (&cert, &key) {
         (Some(cert), Some(key)) => {
-            for (name, line, holds) in [("cert", cert, Holds::Certificates), ("key", key, Holds::Key)] {
-                if let Some(path) = plan.pem_file(line, holds) {
+            for (name, line, pem_kind) in [("cert", cert, PemKind::Certificates), ("key", key, PemKind::Key)]
+            {
+                if let Some(path) = plan.pem_file(line, pem_kind) {
                     plan.document.table(&table, &listener.place).set_path(name, &path);
                 }
             }
@@ -248,7 +252,7 @@ fn tls(plan: &mut Plan<'_>, options: &mut Options, listener: &mut Converted) {
         plan.table(&table).set_path("client_ca", &path).set("allow_v1_client_certs", true);
         plan.note(line, Outcome::CarriedOver, "");
     }
-    if let Some(path) = crl.and_then(|line| plan.pem_file(&line, Holds::RevocationLists)) {
+    if let Some(path) = crl.and_then(|line| plan.pem_file(&line, PemKind::RevocationLists)) {
         plan.table(&table).set_path("crl", &path);
     }
     if let Some(line) = &identity {

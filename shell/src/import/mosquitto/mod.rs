@@ -26,7 +26,7 @@ const TENANT: &str = "default";
 const CONFIG_FILE: &str = "mast.toml";
 const DATA_DIR: &str = "data";
 
-/// How far a long step has come.
+/// The progress of a long-running step.
 pub struct Progress {
     pub what: &'static str,
     pub done: u64,
@@ -76,7 +76,7 @@ impl Import {
             file.sync_all()?;
         }
         self.contents.write(&staging.path().join(DATA_DIR), progress)?;
-        // The configuration file is the last of the files, so the broker cannot start before all are there.
+        // Move the configuration file last, so that the broker cannot start from an incomplete import.
         staging
             .finish(&Vec::from_iter([DATA_DIR].into_iter().chain(self.files.iter().map(|(name, _)| &**name))))
     }

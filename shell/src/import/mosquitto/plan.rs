@@ -1,4 +1,4 @@
-//! The files and the report of an import, while they are built.
+//! The state of an import in progress: its report, its configuration document and its other output files.
 
 use super::CONFIG_FILE;
 use super::line::Line;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// What a PEM file must contain.
 #[derive(Clone, Copy)]
-pub(super) enum Holds {
+pub(super) enum PemKind {
     Certificates,
     Key,
     RevocationLists,
@@ -42,6 +42,7 @@ impl<'a> Plan<'a> {
         self.document.table(name, &self.main)
     }
 
+    /// Adds a report entry for an option line.
     pub fn note(&mut self, line: &Line, outcome: Outcome, note: impl Into<String>) {
         self.report.add(
             outcome,
@@ -56,21 +57,22 @@ impl<'a> Plan<'a> {
         value.map_err(|problem| self.note(line, Outcome::Error, problem.to_string())).ok()
     }
 
-    /// The text of the file that an option names.
+    /// Reads the file that an option names. Returns its path and text, or `None` after reporting the error.
     pub fn text_of(&mut self, line: &Line) -> Option<(PathBuf, String)> {
         let path = self.checked(line, line.path())?;
         let text = self.source.text(&path).map_err(|error| format!("{}: {error}", path.display()));
         self.checked(line, text).map(|text| (path, text))
     }
 
-    /// The path of the PEM file that an option names. It stays where it is, so that renewals keep working.
-    pub fn pem_file(&mut self, line: &Line, holds: Holds) -> Option<PathBuf> {
+    /// Validates the PEM file that an option names, and returns its path. The file is not copied, so that renewals keep
+    /// working.
+    pub fn pem_file(&mut self, line: &Line, pem_kind: PemKind) -> Option<PathBuf> {
         let path = self.checked(line, line.path())?;
         let parsed = self.source.read_small(&path).map_err(|error| error.to_string()).and_then(|bytes| {
-            let parsed = Pem::decode(&bytes).and_then(|pem| match holds {
-                Holds::Certificates => pem.certificates().map(drop),
-                Holds::Key => pem.private_key().map(drop),
-                Holds::RevocationLists => pem.revocation_lists().map(drop),
+            let parsed = Pem::decode(&bytes).and_then(|pem| match pem_kind {
+                PemKind::Certificates => pem.certificates().map(drop),
+                PemKind::Key => pem.private_key().map(drop),
+                PemKind::RevocationLists => pem.revocation_lists().map(drop),
             });
             parsed.map_err(|error| error.to_string())
         });
@@ -79,9 +81,9 @@ impl<'a> Plan<'a> {
         Some(path)
     }
 
-    /// One file with the CA certificates of a file option and a directory option.
+    /// Returns one file with the CA certificates from a file option and a directory option, merging them if necessary.
     pub fn ca_file(&mut self, file: Option<&Line>, dir: Option<&Line>) -> Option<PathBuf> {
-        let file = file.and_then(|line| self.pem_file(line, Holds::Certificates));
+        let file = file.and_then(|line| self.pem_file(line, PemKind::Certificates));
         let Some(line) = dir else { return file };
         let dir = self.checked(line, line.path())?;
         let listed = self.source.list(&dir).map_err(|error| format!("{}: {error}", dir.display()));
@@ -102,7 +104,7 @@ impl<'a> Plan<'a> {
         Some(path)
     }
 
-    /// Adds a file to the output, once for each content, and returns its path.
+    /// Adds a file to the output and returns its path. Reuses an earlier file with the same stem and content.
     pub fn add_file(&mut self, stem: &str, extension: &str, content: String) -> PathBuf {
         let same_kind = || self.files.iter().filter(|(name, _)| name.starts_with(stem));
         if let Some((name, _)) = same_kind().find(|(_, bytes)| bytes == content.as_bytes()) {

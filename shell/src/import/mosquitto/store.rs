@@ -28,17 +28,17 @@ use std::sync::Arc;
 
 const INVALID: &str = "invalid or damaged records";
 
-/// Everything for the new store.
+/// Everything that is written to the new store.
 #[derive(Default)]
 pub(super) struct Contents {
     users: Vec<UserObject>,
     messages: BTreeMap<u64, Arc<Message>>,
     retained: BTreeSet<u64>,
-    /// The sessions that are owed each message. IDs rise with time, which gives the order.
+    /// The sessions in whose queues each message is. Message IDs increase with time, so this is in publish order.
     queued: BTreeMap<u64, Vec<SessionUid>>,
     /// QoS 2 messages that await PUBREL. Mosquitto has not delivered them yet.
     unreleased: Vec<u64>,
-    /// Each with the messages of its unfinished exchanges.
+    /// Each session, with the message IDs of its unfinished QoS 2 exchanges.
     sessions: Vec<(ImportedSession, Vec<Option<u64>>)>,
     largest_queue: (i64, i64),
     /// What was not imported, by reason.
@@ -118,7 +118,7 @@ impl Contents {
         contents
     }
 
-    /// The most messages and the most bytes that a session is owed.
+    /// The highest message count and the highest byte count of any session's queue.
     pub fn largest_queue(&self) -> (i64, i64) {
         self.largest_queue
     }
@@ -194,10 +194,10 @@ impl Contents {
                 );
                 continue;
             }
-            let owed = self.queued.entry(entry.message).or_default();
+            let recipients = self.queued.entry(entry.message).or_default();
             // Mosquitto can queue one copy for each matching subscription.
-            if owed.last() != Some(&uid) {
-                owed.push(uid);
+            if recipients.last() != Some(&uid) {
+                recipients.push(uid);
                 (count, bytes) = (count + 1, bytes + message.size() as i64);
                 if entry.is_sent() {
                     session.unfinished.push(Unfinished { packet_id: entry.packet_id, message: None });

@@ -1,5 +1,5 @@
-//! mosquitto.db, versions 5 and 6. Chunks are C structures with their padding. Fields of 16 and 32 bits are big-endian;
-//! those of 64 bits are in the writer's byte order, which is taken to be little-endian.
+//! Parses mosquitto.db, versions 5 and 6. Chunks are C structures with their padding. Fields of 16 and 32 bits are
+//! big-endian; those of 64 bits are in the writer's byte order, which is assumed to be little-endian.
 
 use super::{Database, Message, Progress, Queued};
 use bytes::{Buf, Bytes};
@@ -43,7 +43,7 @@ impl Reader {
 
 pub(super) fn read(file: &Bytes, progress: &mut dyn FnMut(Progress)) -> Result<Database, String> {
     let mut database = Database::default();
-    // Mosquitto starts with an empty file too.
+    // Mosquitto also accepts an empty file.
     if file.is_empty() {
         return Ok(database);
     }
@@ -109,7 +109,7 @@ fn message(mut chunk: Reader) -> Option<(u64, Message)> {
     let (qos, retain) = (chunk.u8()?, chunk.u8()? != 0);
     chunk.bytes(u32::from(id_len) + u32::from(user_len))?;
     let (topic, payload) = (chunk.text(topic_len)?, chunk.bytes(payload_len)?);
-    // Properties follow their length, a Variable Byte Integer, and fill the chunk.
+    // Skip the property length, a Variable Byte Integer. The properties fill the rest of the chunk.
     while chunk.u8().is_some_and(|byte| byte >= 0x80) {}
     Some((id, Message { topic, payload, properties: chunk.0, qos, retain, expires: expires.cast_signed() }))
 }

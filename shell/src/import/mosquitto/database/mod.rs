@@ -55,12 +55,12 @@ pub(super) struct Queued {
 }
 
 impl Queued {
-    /// The client may have the message of this outbound QoS 2 exchange.
+    /// Whether this outbound QoS 2 message has been sent and awaits PUBREC.
     pub fn is_sent(&self) -> bool {
         self.qos == 2 && matches!(self.state, 4 | 5)
     }
 
-    /// The client has confirmed the message of this outbound QoS 2 exchange.
+    /// Whether the client has sent PUBREC for this outbound QoS 2 message.
     pub fn is_received(&self) -> bool {
         self.qos == 2 && matches!(self.state, 6 | 9)
     }

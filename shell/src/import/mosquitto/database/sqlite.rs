@@ -19,7 +19,7 @@ struct StoredProperty {
 
 /// Reads a copy, because opening a database can change it. `log` is the write-ahead log.
 pub(super) fn read(file: &[u8], log: &[u8], progress: &mut dyn FnMut(Progress)) -> Result<Database> {
-    // The default would let other users read the messages.
+    // The default permissions would let other users read the messages.
     let dir = tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o700)).tempdir()?;
     std::fs::write(dir.path().join("copy"), file)?;
     std::fs::write(dir.path().join("copy-wal"), log)?;
@@ -37,7 +37,7 @@ pub(super) fn read(file: &[u8], log: &[u8], progress: &mut dyn FnMut(Progress)) 
     // Schema 1.0 has no wills.
     let mut database = Database { wills: count("wills").unwrap_or(0), ..Database::default() };
     let total = count("base_msgs")?;
-    // Columns declared as STRING hold text that looks like a number as a number.
+    // SQLite stores numeric-looking text in a STRING column as a number, hence the casts.
     each(
         &db,
         "store_id, CAST(topic AS TEXT), CAST(payload AS BLOB), properties, qos, retain, expiry_time FROM base_msgs",

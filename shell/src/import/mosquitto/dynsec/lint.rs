@@ -8,7 +8,7 @@ use crate::user_file::invisible;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Each finding costs a search for its line.
+/// Limits the report, because locating each finding searches the whole file.
 const MAX_FINDINGS: usize = 100;
 
 /// Fields whose values are compared with names and topics.
@@ -57,7 +57,7 @@ pub(super) fn check(plan: &mut Plan<'_>, text: &Text, file: &File) {
     }
 }
 
-/// The JSON parser bounds the depth.
+/// Checks field names and name values recursively. The JSON parser limits the depth.
 fn visit<'a>(value: &'a Value, findings: &mut Findings<'a>) {
     value.as_array().into_iter().flatten().for_each(|item| visit(item, findings));
     for (field, value) in value.as_object().into_iter().flatten() {

@@ -27,13 +27,13 @@ impl Text {
     }
 }
 
-/// The groups that stand for roles, in the order of their rules. Users can have the same roles in different orders,
-/// so a role may need several groups.
+/// The groups that represent roles, as (role, group name), in the order of their rules. Users can have the same roles
+/// in different orders, so a role may need several groups.
 #[derive(Default)]
 struct Groups<'a>(Vec<(&'a str, String)>);
 
 impl<'a> Groups<'a> {
-    /// Groups whose rules are evaluated in the order of `roles`.
+    /// Returns one group per role, such that their rules are evaluated in the order of `roles`. Adds groups as needed.
     fn assign(&mut self, roles: &[&'a str]) -> Vec<String> {
         let (mut next, mut seen) = (0, BTreeSet::new());
         let groups = roles.iter().filter(|role| seen.insert(**role)).map(|role| {

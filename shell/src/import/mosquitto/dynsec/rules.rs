@@ -1,4 +1,4 @@
-//! The tenant rules for dynamic security's roles and defaults.
+//! Generates the tenant rules for dynamic security's roles and default access.
 
 use super::Text;
 use super::file::{Acl, AclType, File, Role};
@@ -19,7 +19,7 @@ struct Rule {
     topics: Vec<String>,
 }
 
-/// `groups` has each role with a group that stands for it, in the order of evaluation.
+/// Writes the rules. `groups` lists (role, group name) in evaluation order.
 pub(super) fn write(plan: &mut Plan<'_>, text: &Text, file: &File, groups: &[(&str, String)]) {
     let mut by_role = BTreeMap::new();
     for role in &file.roles {
