@@ -25,7 +25,7 @@ use crate::config::Jwt;
 const MAX_USER_BYTES: usize = 256;
 
 /// The refusal reason when no key matches the token's algorithm and `kid`.
-const NO_KEY: &str = "no key has its algorithm and kid";
+const NO_KEY: &str = "no key matches its algorithm and kid";
 const BAD_SIGNATURE: &str = "its signature or format is invalid";
 
 /// Checks tokens.
@@ -149,7 +149,7 @@ impl JwtVerifier {
         let algorithm =
             algorithm.filter(|a| self.algorithms.contains(a)).ok_or("its algorithm is not accepted")?;
         if header.get("crit").is_some() {
-            return Err("it has extensions that must be understood");
+            return Err("it has unsupported critical extensions (crit)");
         }
         let kid = match header.get("kid") {
             None => None,

@@ -195,7 +195,7 @@ fn only_listed_algorithms_are_accepted_and_unsigned_tokens_never() {
     assert_eq!(s.refused(&hs384), "its algorithm is not accepted");
     assert_eq!(
         s.refused(&signed_raw(r#"{"alg":"HS256","crit":["b64"]}"#, &valid_claims().to_string())),
-        "it has extensions that must be understood"
+        "it has unsupported critical extensions (crit)"
     );
     let mut tampered = signed(&valid_claims());
     tampered.pop();
@@ -215,7 +215,7 @@ fn a_public_key_cannot_be_used_as_an_hmac_secret() {
     assert!(s.accepts(&encode(&Header::new(Algorithm::ES256), &valid_claims(), &key).expect("a token")));
     for secret in [pem.as_bytes(), pem.trim().as_bytes(), pair.der_bytes()] {
         let forged = encode(&Header::default(), &valid_claims(), &hmac_key(secret)).expect("a token");
-        assert_eq!(s.refused(&forged), "no key has its algorithm and kid");
+        assert_eq!(s.refused(&forged), "no key matches its algorithm and kid");
     }
 }
 
@@ -263,7 +263,7 @@ fn a_jwks_file_is_reloaded_when_it_changes_unless_it_is_invalid() {
         std::fs::rename(s.path("new"), s.path("set")).expect("rename");
     };
     assert!(s.accepts(&token("1", &one)));
-    assert_eq!(s.refused(&token("2", &two)), "no key has its algorithm and kid");
+    assert_eq!(s.refused(&token("2", &two)), "no key matches its algorithm and kid");
     // Using the `kid` of another key does not help.
     s.refused(&token("1", &two));
     replace_file(&set_of(&[("1", &one), ("2", &two)]));

@@ -94,7 +94,7 @@ struct Checks {
 
 /// The operating system's random number generator failed.
 #[derive(Debug, thiserror::Error)]
-#[error("the operating system gave no random bytes")]
+#[error("the operating system's random number generator failed")]
 pub struct NoRandom;
 
 /// Where the result of a login comes from.

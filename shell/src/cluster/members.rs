@@ -21,11 +21,11 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// A member is removed from the list after this long without a heartbeat.
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
-/// What a member does. A process of the role `core,edge` is two members.
+/// A member's role. A process with the role `core,edge` counts as two members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Part {
-    /// Keeps messages and sessions.
+    /// Stores messages and sessions.
     Core,
     /// Serves clients.
     Edge,
@@ -117,7 +117,9 @@ enum Announcement {
 type ProcessId = (u64, u64);
 
 fn new_process_id() -> Result<ProcessId, String> {
-    entropy().map(|random| (Clock::wall().0, random)).map_err(|e| format!("no random bytes: {e}"))
+    entropy()
+        .map(|random| (Clock::wall().0, random))
+        .map_err(|e| format!("the random number generator failed: {e}"))
 }
 
 /// A message between members, with its sender.

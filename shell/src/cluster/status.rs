@@ -3,18 +3,18 @@
 use super::members::Part;
 use serde::{Deserialize, Serialize};
 
-/// How a member is.
+/// The state of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     Ready,
-    /// It runs, and `problems` tell what it waits for or suffers from.
+    /// The node is running but not ready; `problems` says why.
     NotReady,
-    /// It sends its clients to other edges.
+    /// The edge is moving its clients to other edges.
     Draining,
-    /// It does not answer: it died, or cannot be reached.
+    /// The node does not respond: it has crashed or is unreachable.
     CutOff,
-    /// It said that it stops.
+    /// The node has announced its shutdown.
     Stopped,
 }
 
@@ -24,14 +24,15 @@ pub struct NodeView {
     pub name: String,
     pub role: Part,
     pub state: NodeState,
-    /// Absent, as all that follows, where it does not answer.
+    /// The mast version. This and the following details are absent if the node does not respond.
     pub version: Option<String>,
-    /// Of an edge: connected clients.
+    /// Edges only: the number of connected clients.
     pub clients: Option<u64>,
-    /// Of an edge: where clients find it (`cluster.public_address`).
+    /// Edges only: the address for clients (`cluster.public_address`).
     pub address: Option<String>,
-    /// Of a core: bytes kept on its disk, and how many may be.
+    /// Cores only: bytes stored on disk.
     pub disk_used: Option<u64>,
+    /// Cores only: the limit on stored bytes.
     pub disk_limit: Option<u64>,
     pub problems: Vec<String>,
 }

@@ -98,7 +98,7 @@ section! {
         /// On an edge: topic filters whose QoS 1 and 2 messages are stored in packs, for all tenants. Packs cost far less to
         /// write, but a subscriber to a few of these topics reads all of them.
         telemetry: Vec<String> = "", Kind::List;
-        /// On an edge: how often the log is trimmed, unless its size requires that earlier. Messages that are still owed move to
+        /// On an edge: how often the log is trimmed, unless its size requires that earlier. Undelivered messages move to
         /// offline queues.
         trim_interval: Duration = "5m", Kind::Time { min_ms: 1_000, max_ms: 86_400_000 };
         /// Path of nats-server. Empty: the one embedded in a release, else the mast binary's directory, then PATH.

@@ -67,7 +67,7 @@ pub(super) fn check(layers: &mut Layers, http: &HttpAuth) {
             .split_once("://")
             .is_some_and(|(_, rest)| rest.split(['/', '?']).next().is_some_and(|host| host.contains('$')));
         let problem = match sample(url) {
-            _ if in_host => Some("placeholders can stand only in the path and the query".to_owned()),
+            _ if in_host => Some("placeholders are allowed only in the path and the query".to_owned()),
             Some(url) => check_url(&url).err(),
             None => Some(format!("unknown placeholder; there are {PLACEHOLDERS}")),
         };
@@ -86,10 +86,7 @@ pub(super) fn check(layers: &mut Layers, http: &HttpAuth) {
         if crate::auth::http::header(header).is_none() {
             // Quote only the name: the value may be a secret.
             let name = header.split(':').next().unwrap_or_default().trim();
-            let what = format!(
-                "\"{}\" is not the beginning of a header such as \"name: value\"",
-                name.escape_debug()
-            );
+            let what = format!("invalid header \"{}\": expected \"name: value\"", name.escape_debug());
             invalid(layers, &["http_auth", "headers"], what);
         }
     }

@@ -229,7 +229,11 @@ impl Sources {
         check_memory(layers, &limits);
         check_store(layers, &store);
         if !mqtt.accept_v3 && !mqtt.accept_v5 {
-            invalid(layers, &["mqtt", "accept_v5"], "no MQTT version is left".into());
+            invalid(
+                layers,
+                &["mqtt", "accept_v5"],
+                "at least one of accept_v3 and accept_v5 must be true".into(),
+            );
         }
         let admin_addresses = admin_addresses(layers, &admin);
         let shared = listeners::Shared {

@@ -95,7 +95,7 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
         match name.parse::<u32>() {
             Ok(number) => numbers.push((number, name)),
             Err(_) => {
-                let what = format!("rules have numbers, or stand as [[{}]]", path.join("."));
+                let what = format!("rules must be numbered or written as [[{}]]", path.join("."));
                 invalid(layers, &[path, &[&name]].concat(), what);
             }
         }
@@ -115,7 +115,7 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
         match rule(layers, &rule_path, &keys, tenants) {
             Err((key, problem)) => invalid(layers, &[&rule_path[..], &[key]].concat(), problem),
             Ok(rule) if rules.iter().any(|r| r.name == rule.name) => {
-                let what = format!("\"{}\" is the name of a rule before it", rule.name);
+                let what = format!("\"{}\" is already the name of an earlier rule", rule.name);
                 invalid(layers, &[&rule_path[..], &["name"]].concat(), what);
             }
             Ok(rule) => rules.push(rule),
@@ -140,7 +140,7 @@ fn rule(
     let number = rule_path.last().copied().unwrap_or_default();
     let name = keys.name.as_deref().unwrap_or(number);
     if name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
-        return Err(("name", format!("a name has up to {MAX_NAME_BYTES} bytes and no control characters")));
+        return Err(("name", format!("must be at most {MAX_NAME_BYTES} bytes without control characters")));
     }
     let action = match keys.action {
         RuleAction::Publish => Action::Publish,

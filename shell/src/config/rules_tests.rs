@@ -55,13 +55,13 @@ fn every_rule_error_gives_its_location_and_a_hint() {
         ("retain = true", "`rule.1.retain`", "action = \"publish\""),
         ("action = \"read\"", "`rule.1.action`", "\"publish\", \"subscribe\""),
         ("topic = \"a\"", "unknown key `rule.1.topic`", "did you mean `rule.1.topics`"),
-        ("[[rule]]\neffect = \"allow\"\nname = \"1\"", "`rule.2.name`", "a rule before it"),
+        ("[[rule]]\neffect = \"allow\"\nname = \"1\"", "`rule.2.name`", "an earlier rule"),
     ] {
         let error = rule(keys);
         assert!(error.contains(location) && error.contains(words), "{keys}: {error}");
     }
     assert!(errors("[[rule]]\ntopics = [\"a\"]\n").contains("`rule.1.effect`: is required"));
-    assert!(errors("[rule.first]\neffect = \"deny\"\n").contains("stand as [[rule]]"));
+    assert!(errors("[rule.first]\neffect = \"deny\"\n").contains("written as [[rule]]"));
     assert!(errors("[tenant.a]\nrule = 5\n").contains("`tenant.a.rule` is a section"));
     let tenants = "[[tenant.acme.rule]]\neffect = \"deny\"\ntenants = [\"acme\"]\n";
     assert!(errors(tenants).contains("remove this key"), "{}", errors(tenants));

@@ -64,7 +64,7 @@ pub(super) fn build(layers: &mut Layers, path: &[&str]) -> TenantLimits {
                 invalid(layers, &at, format!("\"{}\" is not a limit; {suggestion}", name.escape_debug()));
             }
             Some(row) if limits.rows[row as usize].is_none() => {
-                let what = format!("{name} is to be observed, but this section sets no value for it");
+                let what = format!("{name} is listed in observe, but this section sets no value for it");
                 invalid(layers, &at, what);
             }
             Some(_) => {}
@@ -109,7 +109,7 @@ traffic; the excess waits in its socket or queue.
 A tenant runs on one shard. The default tenant, or the only one, runs on all shards (`tenant.<name>.spread`). Its home shard
 then tracks usage, and the other shards consult it only for limits that are set.
 
-Metrics, by tenant and limit: `mast_tenant_limit` (what is set), `mast_tenant_usage` (what there is, where it says so
+Metrics, by tenant and limit: `mast_tenant_limit` (the configured value), `mast_tenant_usage` (the current usage, where listed
 below), and `mast_tenant_limit_hits_total` with the mode, `enforced` or `observed`.
 ";
 

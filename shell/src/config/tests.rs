@@ -180,7 +180,7 @@ fn inconsistent_settings_are_refused() {
         ("[tenants]\nnames = [\"a/b\"]\ndefault = \"\"", "a tenant's name"),
         ("[tenants]\ndefault = \"other\"", "no tenant \"other\"; there are: default"),
         ("[admin]\nbind = \"18083\"", "not an address with a port"),
-        ("[mqtt]\naccept_v3 = false\naccept_v5 = false", "no MQTT version is left"),
+        ("[mqtt]\naccept_v3 = false\naccept_v5 = false", "one of accept_v3 and accept_v5 must be true"),
         ("[limits]\nmemory_refuse_percent = 99", "must precede pausing"),
         ("[limits]\nmemory_pause_percent = 99", "must precede disconnecting"),
         ("[store]\nmax_bytes = \"100MiB\"", "fewer than four journal files"),

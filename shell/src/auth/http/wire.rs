@@ -114,11 +114,10 @@ pub fn answer(
         HttpWire::Status if name.is_none() => return Ok(Verdict::Ignore),
         HttpWire::Status => json!({ "result": "allow" }),
         HttpWire::Emqx if status == StatusCode::NO_CONTENT => json!({ "result": "allow" }),
-        HttpWire::Mast | HttpWire::Emqx => {
-            serde_json::from_slice(body).map_err(|e| format!("no JSON (line {})", e.line()))?
-        }
+        HttpWire::Mast | HttpWire::Emqx => serde_json::from_slice(body)
+            .map_err(|e| format!("the response is not valid JSON (line {})", e.line()))?,
     };
-    let Value::Object(body) = body else { return Err("no JSON object".to_owned()) };
+    let Value::Object(body) = body else { return Err("the response is not a JSON object".to_owned()) };
     match body.get("result").and_then(Value::as_str) {
         Some("allow") => match wire {
             HttpWire::Mast | HttpWire::Status => mast_user(&body, name, now),
