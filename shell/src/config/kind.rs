@@ -5,6 +5,9 @@ use toml_writer::{ToTomlValue, TomlStringBuilder};
 
 use mast_core::tenant::limits::{Limit, Unit};
 
+/// An upper bound of this size or more only guards against overflow.
+const NO_PRACTICAL_LIMIT: u64 = 1 << 40;
+
 /// What a key accepts. Bounds are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Kind {
@@ -197,7 +200,7 @@ impl Kind {
         }
     }
 
-    /// What the key accepts, for error messages and the reference.
+    /// Describes the values that the key accepts, with their exact bounds, for error messages.
     pub fn accepts(self) -> String {
         match self {
             Kind::Bool => "true or false".into(),
@@ -225,6 +228,16 @@ impl Kind {
             Kind::Mode => "permission bits in octal (such as \"0660\")".into(),
             Kind::Port => "a port from 0 to 65535, or \"auto\"".into(),
             Kind::Limit(unit) => format!("{}, or \"none\"", limit_kind(unit).accepts()),
+        }
+    }
+
+    /// Like [`Kind::accepts`], but omits an upper bound that no real setting comes near. For the reference.
+    pub(super) fn accepts_in_practice(self) -> String {
+        match self {
+            Kind::Int { min, max: NO_PRACTICAL_LIMIT.. } => Kind::Int { min, max: u64::MAX }.accepts(),
+            Kind::Size { min, max: NO_PRACTICAL_LIMIT.. } => Kind::Size { min, max: u64::MAX }.accepts(),
+            Kind::Limit(unit) => format!("{}, or \"none\"", limit_kind(unit).accepts_in_practice()),
+            _ => self.accepts(),
         }
     }
 }

@@ -44,7 +44,7 @@ fn write_section(out: &mut String, section: &SectionDef) {
     push(out, format_args!("\n## [{name}]\n\n{}\n\n", section.doc.trim()));
     push(out, format_args!("| key | default | accepts | meaning |\n| --- | --- | --- | --- |\n"));
     for key in section.keys {
-        let accepts = key.kind.accepts().replace('|', "\\|");
+        let accepts = key.kind.accepts_in_practice().replace('|', "\\|");
         push(
             out,
             format_args!("| `{}` | `{}` | {accepts} | {} |\n", key.name, shown_default(key), key.doc.trim()),

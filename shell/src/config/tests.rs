@@ -230,6 +230,23 @@ fn the_committed_reference_is_the_generated_one() {
 }
 
 #[test]
+fn the_reference_omits_bounds_that_mean_no_practical_limit_and_errors_keep_them() {
+    let reference = reference::reference();
+    for row in [
+        r#"| `connections` | `""` | a whole number from 0, or "none" |"#,
+        r#"| `retained_bytes` | `""` | a size from 0B, or "none" |"#,
+        "| `max_qos` | `2` | a whole number from 0 to 2 |",
+    ] {
+        assert!(reference.contains(row), "{row}");
+    }
+    for bound in ["1152921504606846976", "1099511627776", "TiB (such as"] {
+        assert!(!reference.contains(bound), "{bound}");
+    }
+    let error = errors("[tenant_limits]\nconnections = 1152921504606846977");
+    assert!(error.contains("from 0 to 1152921504606846976"), "{error}");
+}
+
+#[test]
 fn the_committed_table_of_limits_is_the_generated_one() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/limits.md");
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
