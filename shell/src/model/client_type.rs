@@ -1,4 +1,4 @@
-//! The client type as the API and stored users spell it.
+//! The client type, as it appears in the API and in stored users.
 
 use mast_core::identity;
 use serde::{Deserialize, Serialize};

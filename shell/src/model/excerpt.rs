@@ -4,16 +4,17 @@ use serde::de::Deserialize;
 use serde::ser::{Error as _, Serialize};
 use serde_json::{Value, json};
 
-/// Bytes that a record keeps of each of its texts: the object's name, and what it was before and after.
+/// The most bytes that an audit record keeps of each text: the object's name, and its value before and after the
+/// change.
 pub(crate) const TEXT_MAX: usize = 2048;
 
-/// An object as the audit shows it: all of it, or the beginning of a large one. It is held as JSON text, since a tree takes
-/// many times as much memory.
+/// An object as the audit log shows it: complete, or truncated if it is large. It is held as JSON text, because a
+/// parsed tree takes many times as much memory.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Excerpt(Box<str>);
 
 impl Excerpt {
-    /// Takes the beginning of what is too large, and says so.
+    /// Replaces a value above `TEXT_MAX` with its beginning and its original size.
     #[must_use]
     pub fn new(value: &Value) -> Excerpt {
         let text = value.to_string();

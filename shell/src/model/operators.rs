@@ -1,4 +1,4 @@
-//! The records of the people who run the broker.
+//! Stored records of the console: roles, operator accounts, logins and branding.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -56,7 +56,7 @@ impl Object for OperatorObject {
     }
 }
 
-/// What a login was based on. It ends when that is revoked.
+/// The credential behind a login. Revoking the credential ends the login.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LoginSource {

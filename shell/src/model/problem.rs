@@ -1,4 +1,4 @@
-//! What the API says when it does not do what it was asked for: a stable code, what is wrong, and the way out.
+//! Errors of the admin API. Each has a stable code, a message and a hint.
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -7,14 +7,14 @@ use serde::Serialize;
 
 const OVERTAKEN: &str = "overtaken";
 
-/// An error of the API. Codes are stable; the texts are for people.
+/// An API error. Its code is stable; its texts are for people and may change.
 #[derive(Debug, Clone)]
 pub struct Problem {
-    /// Stands for the kind of problem.
+    /// Identifies the kind of error.
     pub code: &'static str,
-    /// What is wrong, and where.
+    /// The error message.
     pub what: String,
-    /// What can be done.
+    /// A hint on how to fix the error.
     pub way_out: String,
     pub status: u16,
     /// The request field at fault.
@@ -74,23 +74,23 @@ impl Problem {
         Problem { code, what: what.into(), way_out: way_out.into(), status, field: None }
     }
 
-    /// Another node's change came first.
+    /// A write conflict: another node's change was committed first.
     pub fn overtaken() -> Problem {
         let what = "change not applied: it conflicts with a concurrent change on another node";
         Problem::new(409, OVERTAKEN, what, "check the current state, and try again")
     }
 
-    /// True if another node's change came first.
+    /// Whether this is a write conflict with another node.
     pub fn is_overtaken(&self) -> bool {
         self.code == OVERTAKEN
     }
 
-    /// A value cannot be used.
+    /// The request contains an invalid value.
     pub fn invalid(what: impl Into<String>, way_out: impl Into<String>) -> Problem {
         Problem::new(422, "invalid", what, way_out)
     }
 
-    /// There is none such, or none that the caller may know of: the same answer.
+    /// The object does not exist, or the caller may not see it. Both cases get the same response.
     pub fn missing(kind: &str) -> Problem {
         Problem::new(
             404,
@@ -100,12 +100,12 @@ impl Problem {
         )
     }
 
-    /// Something of that name is there already.
+    /// An object with that name already exists.
     pub fn exists(kind: &str, way_out: impl Into<String>) -> Problem {
         Problem::new(409, "exists", format!("this {kind} already exists"), way_out)
     }
 
-    /// The configuration file owns it.
+    /// The configuration file sets `what` through `key`, so the API cannot change it.
     pub fn of_file(what: &str, key: &str, file: Option<&std::path::Path>) -> Problem {
         let file = file.map_or_else(|| "the configuration".to_owned(), |f| f.display().to_string());
         Problem::new(
@@ -116,7 +116,7 @@ impl Problem {
         )
     }
 
-    /// The store did not take a change.
+    /// The store refused a change, or its outcome is unknown.
     pub fn not_stored(result: &CommitResult) -> Problem {
         match result {
             CommitResult::Refused(Refusal::Full) => Problem::new(
@@ -142,7 +142,7 @@ impl Problem {
         }
     }
 
-    /// No answer in time: what was asked for may or may not happen.
+    /// The request timed out. It may or may not take effect.
     pub fn slow() -> Problem {
         Problem::new(
             503,

@@ -1,5 +1,5 @@
-//! The objects that administration keeps in the store: one record each, under a key of their kind and name. In front of
-//! a value stands the number of its format, so that a later version can read what an earlier one wrote.
+//! The admin objects in the store. Each is one record, keyed by its kind and name. A value starts with a format number,
+//! so that later versions can read what earlier ones wrote.
 
 use super::excerpt::Excerpt;
 use crate::model::client_type::ClientType;
@@ -13,18 +13,18 @@ use std::collections::BTreeMap;
 /// The format that this version writes, and the only one so far.
 const FORMAT: u8 = 1;
 
-/// Something that is kept.
+/// An admin object that can be stored.
 pub trait Object: Serialize + DeserializeOwned + Clone {
-    /// The first part of its key, and of its name in the audit.
+    /// The first part of the object's key, and of its name in the audit log.
     const KIND: &'static str;
 
-    /// The other parts of its key. None of them holds a NUL.
+    /// The remaining parts of the object's key. They must not contain NUL.
     fn name(&self) -> Vec<String>;
 
-    /// The tenant that it goes with when that is deleted.
+    /// The tenant that owns the object. Deleting that tenant deletes the object.
     fn tenant(&self) -> Option<&str>;
 
-    /// What the audit may say of it: everything that is not a secret.
+    /// The object as the audit log shows it, without secrets.
     fn shown(&self) -> Value {
         serde_json::to_value(self).unwrap_or_default()
     }
@@ -38,7 +38,7 @@ pub struct TenantObject {
     pub description: String,
     /// Milliseconds since the epoch.
     pub created: u64,
-    /// It is being deleted. Stays until nothing of it is left.
+    /// The tenant is being deleted. This record stays until all its other data is gone.
     #[serde(default)]
     pub ending: bool,
 }
@@ -60,19 +60,19 @@ impl Object for TenantObject {
 pub struct UserObject {
     pub tenant: String,
     pub name: String,
-    /// In the notation of the password file.
+    /// The password hash, in the format of a password file.
     pub hash: String,
-    /// What the client id must match, with `*` for any text and `%u` for the user name.
+    /// A pattern that the client ID must match: `*` is any text, and `%u` the user name.
     #[serde(default)]
     pub client_id: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_type: Option<ClientType>,
-    /// For the placeholders of rules.
+    /// Values for the placeholders in access rules.
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Rules do not bind it, within its tenant.
+    /// The user is exempt from its tenant's access rules.
     #[serde(default)]
     pub superuser: bool,
     pub enabled: bool,
@@ -103,10 +103,10 @@ impl Object for UserObject {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LimitObject {
     pub tenant: String,
-    /// As the table of limits calls it.
+    /// The limit's name in the table of tenant limits.
     pub name: String,
     pub value: u64,
-    /// It only counts.
+    /// Violations are counted, but the limit is not enforced.
     pub observe: bool,
 }
 
@@ -122,7 +122,7 @@ impl Object for LimitObject {
     }
 }
 
-/// A token for this API.
+/// A token for the admin API.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TokenObject {
     pub id: String,
@@ -130,16 +130,16 @@ pub struct TokenObject {
     pub description: String,
     /// SHA-256 of the token, in hexadecimal digits.
     pub digest: String,
-    /// The tenant that it is for; `None` = all, and the broker itself.
+    /// The tenant to which the token is limited. `None` for a global token.
     pub tenant: Option<String>,
     pub read_only: bool,
-    /// With `read_only`: it may still act on clients and messages.
+    /// With `read_only`: the token has the operator role, so it may still act on clients and messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub operator: bool,
     /// Milliseconds since the epoch.
     pub expires: Option<u64>,
     pub created: u64,
-    /// The first one, made by the broker itself.
+    /// This is the bootstrap token, which the broker created at its first start.
     #[serde(default)]
     pub bootstrap: bool,
 }
@@ -164,10 +164,10 @@ impl Object for TokenObject {
     }
 }
 
-/// What the broker remembers of its own administration.
+/// Marks that the broker has completed its first start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MarkObject {
-    /// The bootstrap token was made, in this life of the data directory.
+    /// A bootstrap token has already been created for this store.
     pub bootstrapped: bool,
 }
 
@@ -183,25 +183,26 @@ impl Object for MarkObject {
     }
 }
 
-/// A change that was made.
+/// An entry of the audit log.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, utoipa::ToSchema)]
 pub struct AuditObject {
-    /// Counts changes.
+    /// The entry's sequence number.
     pub number: u64,
     /// Milliseconds since the epoch.
     pub at: u64,
-    /// Id of the token that made it; `mast` = the broker itself.
+    /// The token ID or account that made the change; `mast` for the broker itself.
     pub who: String,
     /// `create`, `update` or `delete`.
     pub action: String,
-    /// Kind and name of the object, such as `user/acme/ann`; the beginning of a long one.
+    /// The object's kind and name, such as `user/acme/ann`. A long name is truncated.
     pub object: String,
-    /// The tenant that it concerns.
+    /// The affected tenant.
     pub tenant: Option<String>,
-    /// Before, without secrets; of a large one `shortened_from_bytes` and its `beginning`.
+    /// The object before the change, without secrets. A large one is replaced by `shortened_from_bytes` and
+    /// `beginning`.
     #[schema(value_type = Option<Value>)]
     pub before: Option<Excerpt>,
-    /// After, without secrets; of a large one the same.
+    /// The object after the change, in the same form as `before`.
     #[schema(value_type = Option<Value>)]
     pub after: Option<Excerpt>,
 }
@@ -210,7 +211,7 @@ impl Object for AuditObject {
     const KIND: &'static str = "audit";
 
     fn name(&self) -> Vec<String> {
-        // Fixed width: the order of keys is the order of changes.
+        // The fixed width makes keys sort in the order of the changes.
         vec![format!("{:020}", self.number)]
     }
 
@@ -224,40 +225,40 @@ pub fn key<T: Object>(object: &T) -> Key {
     key_of(T::KIND, &object.name())
 }
 
-/// The key of a kind and name.
+/// The key of the object with this kind and name.
 pub fn key_of(kind: &str, name: &[String]) -> Key {
     let parts: Vec<&[u8]> =
         std::iter::once(kind.as_bytes()).chain(name.iter().map(String::as_bytes)).collect();
     Key::new(Space::Admin, OWN, &parts)
 }
 
-/// The kind that a key is of.
+/// The object kind in a key.
 pub fn kind_of(key: &Key) -> Option<&str> {
     let (_, _, rest) = key.split()?;
     std::str::from_utf8(rest.split(|b| *b == 0).next()?).ok()
 }
 
-/// Kind and name of the object that a key is of.
+/// The object kind and name in a key.
 pub fn parts_of(key: &Key) -> Option<(&str, Vec<String>)> {
     let (_, _, rest) = key.split()?;
     let mut parts = std::str::from_utf8(rest).ok()?.split('\0');
     Some((parts.next()?, parts.map(str::to_owned).collect()))
 }
 
-/// The tenant whose own record a key is of.
+/// The tenant's name, if this is the key of a [`TenantObject`].
 pub fn tenant_of(key: &Key) -> Option<String> {
     let (kind, name) = parts_of(key).filter(|_| key.space() == Some(Space::Admin))?;
     (kind == TenantObject::KIND).then(|| name.into_iter().next())?
 }
 
-/// The value of an object.
+/// Encodes an object as a record's value.
 pub fn encode<T: Object>(object: &T) -> Result<Bytes, serde_json::Error> {
     let mut value = vec![FORMAT];
     serde_json::to_writer(&mut value, object)?;
     Ok(value.into())
 }
 
-/// Reads a value back; the error tells what is wrong with it.
+/// Decodes a record's value. Fails if it is malformed or has an unknown format.
 pub fn decode<T: Object>(value: &[u8]) -> Result<T, String> {
     match value.split_first() {
         Some((&FORMAT, json)) => serde_json::from_slice(json).map_err(|e| format!("{} record: {e}", T::KIND)),
