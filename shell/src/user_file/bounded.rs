@@ -92,7 +92,7 @@ impl fmt::Display for Limit {
 /// An open file whose reads time out, unless it is a terminal.
 pub(crate) struct Input {
     file: File,
-    /// It is a pipe that has not been read yet. Before a writer opens it, a read would report its end.
+    /// The file is a pipe that has not been read yet. Until a writer opens it, a read would report end of file.
     awaits_writer: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Characters that a reader of a file cannot see or tell from a space. In a name or topic they make a rule miss its target.
+//! Detects characters that are invisible or look like a space. In a name or topic, they silently keep a rule from
+//! matching.
 
 use icu_properties::CodePointSetData;
 use icu_properties::props::DefaultIgnorableCodePoint;

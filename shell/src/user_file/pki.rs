@@ -66,7 +66,7 @@ impl Pem {
         self.items("certificate")
     }
 
-    /// The text without anything but its certificates.
+    /// Only the certificate sections of the text.
     pub fn certificate_sections(&self) -> String {
         let mut inside = false;
         let lines = self.0.lines().filter(|line| {
@@ -135,7 +135,7 @@ fn der_label(der: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// The library's own text prints labels as lists of numbers.
+/// Describes a PEM error. The library's own messages print labels as lists of numbers.
 fn describe(error: &pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { .. } => {
