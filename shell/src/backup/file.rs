@@ -128,7 +128,7 @@ impl Frame {
             }
             Frame::Logged(Logged::Message(seq, message, only)) => {
                 put_message(body, *seq, message);
-                // Never empty if present, because 0 is nobody's ID.
+                // The list ends with 0, which is not a session's ID, so that an empty list differs from no list.
                 only.iter()
                     .flat_map(|readers| readers.iter().chain(&[SessionUid(0)]))
                     .for_each(|uid| body.put_u64(uid.0));
@@ -249,7 +249,7 @@ pub(crate) struct Reader<R> {
     input: R,
     digest: Context,
     body: Vec<u8>,
-    /// The kind of the previous frame, which tells those that may follow.
+    /// The kind of the previous frame, which determines the kinds that may follow.
     previous: u8,
     totals: Totals,
 }

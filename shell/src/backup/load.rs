@@ -39,8 +39,8 @@ impl Sink for Results {
     }
 }
 
-/// The sinks with which to open the store, and their results. The first sink counts as a shard, and since it never reports
-/// what it needs, a single node's log is not trimmed.
+/// The sinks with which to open the store, and the receiver of their commit results. The first sink counts as a shard.
+/// It never reports which log entries it needs, so a single node's log is not trimmed.
 pub(crate) fn sinks() -> (Vec<Box<dyn Sink>>, Receiver<Done>) {
     let (sender, results) = channel();
     (vec![Box::new(Results(sender.clone())), Box::new(Results(sender))], results)
@@ -193,7 +193,7 @@ impl Loader {
     pub fn begin_tenant(&mut self, sessions: Transfer) -> io::Result<()> {
         self.end_tenant()?;
         if self.node.is_some() {
-            // A cluster trims its log while it fills, and keeps only what stored sessions are owed.
+            // A cluster trims its log during the restore, and keeps only the messages that stored sessions still need.
             self.write_sessions(&sessions)?;
         }
         self.sessions = Some(sessions);
@@ -214,7 +214,8 @@ impl Loader {
         };
         let mut dependents = Some(dependents);
         for spill in copies {
-            // A single node takes a logged message with readers for an overflow, which does not survive a restart.
+            // A single node treats a logged message with a list of readers as a spill, which does not survive a
+            // restart.
             let log = spill.is_none() || self.node.is_some();
             let append =
                 Append { message: Arc::clone(&message), partition: Partition(0), log, retain: false, spill };

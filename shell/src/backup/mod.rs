@@ -58,7 +58,8 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
         let sessions = read_sessions(&name, &records)?;
         out.write(&Frame::Tenant(name))?;
         records.into_iter().try_for_each(|(key, value)| out.write(&Frame::Record(key, value)))?;
-        // Before the retained messages, which can be many: owed messages leave the log as they are delivered.
+        // The log is copied first: there can be many retained messages, and queued messages leave the log as they are
+        // delivered.
         store.logged(tenant, &sessions, &head, &mut |logged| match &logged {
             Logged::Message(seq, message, only) if !sessions.needs(*seq, message, only.as_deref()) => Ok(()),
             _ => out.write(&Frame::Logged(logged)),
