@@ -1,5 +1,5 @@
-//! How much the audit keeps: of each change a record of bounded size, and so many records. Where there are more, the tenant
-//! with the most loses its oldest, so that none of them can push out what others did.
+//! Size limits of the audit log. Each record is bounded, and so is their number. At the limit, the tenant with the most
+//! records loses its oldest, so that one tenant cannot push out the records of others.
 
 use super::records::AuditObject;
 use super::state::Table;
@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub use crate::model::excerpt::Excerpt as Shown;
 
-/// Changes that are remembered.
+/// The most records in the audit log.
 const RECORDS_MAX: usize = 10_000;
-/// The name of an object, or the beginning of a long one: client ids and topics may have 64 KiB.
+/// Truncates a long object name: client IDs and topics can be up to 64 KiB.
 #[must_use]
 pub fn short_name(mut name: String) -> String {
     if name.len() > TEXT_MAX {
@@ -22,7 +22,7 @@ pub fn short_name(mut name: String) -> String {
     name
 }
 
-/// Names of the records that go when so many `new` ones come.
+/// The names of the records to delete, to make room for `new` more.
 #[must_use]
 pub fn surplus(kept: &Table<AuditObject>, new: usize) -> Vec<Vec<String>> {
     let surplus = (kept.len() + new).saturating_sub(RECORDS_MAX);

@@ -1,5 +1,5 @@
-//! Authenticators that are set while running, where the configuration does not set them: the settings of `jwt` and
-//! `http`, and the order in which a listener asks.
+//! Authenticator settings made through the API, where the configuration file does not set them: the settings of `jwt`
+//! and `http`, and each listener's authenticator chain.
 
 use super::Admin;
 use super::doors::{DoorObject, chain_of};
@@ -18,7 +18,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a server may take to answer when it is looked for.
+/// How long the reachability check waits for a TCP connection.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The settings of an authenticator.
@@ -26,9 +26,9 @@ const PATIENCE: Duration = Duration::from_secs(3);
 pub struct AuthenticatorObject {
     /// `jwt` or `http`.
     pub name: String,
-    /// `false`: it is not asked, but its settings stay.
+    /// A disabled authenticator is skipped, but keeps its settings.
     pub enabled: bool,
-    /// As the sections `[jwt]` and `[http_auth]` have them.
+    /// The keys of `[jwt]` or `[http_auth]`.
     pub settings: Settings,
 }
 
@@ -48,7 +48,7 @@ impl Object for AuthenticatorObject {
     }
 }
 
-/// Whom a listener of the configuration asks, in order.
+/// The authenticator chain of a listener that the configuration file defines.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChainObject {
     pub listener: String,
@@ -67,7 +67,7 @@ impl Object for ChainObject {
     }
 }
 
-/// An authenticator that was checked, not yet in use.
+/// A validated authenticator that is not active yet. `None` disables it.
 pub enum Prepared {
     Jwt(Option<Box<JwtVerifier>>),
     Http(Option<Box<HttpAuthenticator>>),
@@ -87,7 +87,7 @@ fn redacted(header: &str) -> String {
 }
 
 impl AuthenticatorObject {
-    /// The settings without what may be secret in them: headers have their names alone.
+    /// The settings that are safe to show: header values are redacted.
     pub fn open_settings(&self) -> Settings {
         let mut settings = self.settings.clone();
         if let Some(headers) = settings.get_mut("headers") {
@@ -117,7 +117,7 @@ impl AuthenticatorObject {
         Ok(())
     }
 
-    /// Checks everything and reads the files that are named; blocks for that.
+    /// Validates the settings and reads the files that they name. Blocks while reading.
     ///
     /// # Errors
     /// Names the setting or the file that cannot be used.
@@ -133,12 +133,13 @@ impl AuthenticatorObject {
         Ok(Prepared::Http(http.filter(|_| self.enabled).map(Box::new)))
     }
 
-    /// The server that it asks, if it asks one.
+    /// The URL that the authenticator contacts, if any.
     fn server(&self) -> Option<&str> {
         ["url", "jwks_url"].iter().find_map(|key| self.settings.get(*key)?.as_str())
     }
 
-    /// What is wrong with the server that it asks, if nothing answers there: it may come later.
+    /// A warning if the authenticator's server does not accept a connection. This is not an error, because the server
+    /// may start later.
     pub async fn unreachable(&self) -> Option<String> {
         let uri: hyper::Uri = self.server()?.trim().parse().ok()?;
         let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
@@ -154,7 +155,7 @@ impl AuthenticatorObject {
     }
 }
 
-/// Asks an authenticator no more, unless the configuration has it.
+/// Disables an authenticator, unless the configuration file sets it.
 pub fn turn_off(admin: &Admin, name: &str) {
     let (config, auth) = (admin.control.config(), &admin.control.auth);
     if name == Authenticator::Jwt.as_str() && !config.jwt.is_configured() {
@@ -185,7 +186,7 @@ impl Resource for ChainObject {
 }
 
 impl Admin {
-    /// Puts a checked authenticator in force.
+    /// Activates a validated authenticator.
     pub fn use_authenticator(&self, prepared: Prepared) {
         match prepared {
             Prepared::Jwt(verifier) => self.control.auth.set_tokens(verifier.map(|v| *v)),
@@ -193,7 +194,8 @@ impl Admin {
         }
     }
 
-    /// Puts all authenticators in force as they are kept. One whose files cannot be used any more stays as it was.
+    /// Applies all stored authenticators. If an authenticator's files are no longer usable, it keeps its previous
+    /// settings.
     pub async fn apply_authenticators(self: &Arc<Admin>) {
         let all = Vec::from_iter(self.state().authenticators.values().cloned());
         for Kept { value: object, revision } in all {
@@ -219,7 +221,7 @@ impl Admin {
         }
     }
 
-    /// Puts the chains of listeners in force as they are now.
+    /// Applies the stored authenticator chains of all listeners.
     pub fn apply_chains(&self) {
         let config = self.control.config();
         let state = self.state();
@@ -234,7 +236,7 @@ impl Admin {
                 Ok(chain) => {
                     chains.insert(listener.clone(), chain);
                 }
-                // It was checked when it was kept.
+                // Not expected: the chain was validated before it was stored.
                 Err(problem) => tracing::error!(
                     listener,
                     "failed to apply the listener's authenticator chain: {}",

@@ -22,7 +22,7 @@ const PARALLEL: usize = 16;
 
 #[derive(Default)]
 struct Count {
-    /// Messages in the log, of the clients that have any.
+    /// The number of messages in the log, for each client that has any.
     logged: HashMap<Box<str>, u64>,
     running: bool,
     valid_until: Option<Instant>,

@@ -9,15 +9,15 @@ use crate::model::operators::LoginObject;
 use mast_core::ids::TenantId;
 use std::io;
 
-/// Whether an object belongs in a backup of everything, or of the tenant `only`. Console logins and drop statistics end with
-/// their broker. A listener opens a port on the machine, so it does not travel with a tenant.
+/// Whether an object belongs in a full backup, or in that of the tenant `only`. Console logins and drop statistics are
+/// never backed up. A listener opens a port on the machine, so a tenant's backup omits it.
 pub(crate) fn includes(object: &StoredObject, only: Option<&str>) -> bool {
     ![LoginObject::KIND, DropsObject::KIND].contains(&object.kind)
         && only
             .is_none_or(|tenant| object.tenant.as_deref() == Some(tenant) && object.kind != DoorObject::KIND)
 }
 
-/// Leaves out the tenants that are being deleted.
+/// Selects the objects and tenants to back up, except for tenants that are being deleted.
 pub(crate) fn contents(
     state: &State,
     tenants: impl Iterator<Item = (TenantId, String)>,

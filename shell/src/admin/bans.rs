@@ -1,4 +1,4 @@
-//! Bans that are made while running: kept in the store until they end.
+//! Bans created through the API. They are stored until they expire.
 
 use super::Admin;
 use super::SELF;
@@ -12,20 +12,20 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often bans that have ended are looked for. They bind nobody in between.
+/// How often expired bans are removed. They stop applying as soon as they expire.
 const LOOK: Duration = Duration::from_secs(1);
-/// Pause after the store did not take their end.
+/// The pause after a failure to remove expired bans.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
-/// Bans that end in one change.
+/// The most bans that one change removes.
 const AT_ONCE: usize = 1000;
 
-/// A ban. One of `client_id`, `user` and `address` is there.
+/// A stored ban. Exactly one of `client_id`, `user` and `address` is set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BanObject {
     pub id: String,
     /// `None`: all tenants.
     pub tenant: Option<String>,
-    /// With `*` for any text.
+    /// A client ID pattern, in which `*` matches any text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_id: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -33,7 +33,7 @@ pub struct BanObject {
     /// An address or a network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// Milliseconds since the epoch; `None`: it has no end.
+    /// The expiry time, in milliseconds since the epoch. `None` for a permanent ban.
     pub until: Option<u64>,
     #[serde(default)]
     pub reason: String,
@@ -52,10 +52,10 @@ impl Object for BanObject {
 }
 
 impl BanObject {
-    /// As logins are held to it.
+    /// Converts the record to the form that authentication checks.
     ///
     /// # Errors
-    /// It names none, or several, of whom it could be about, or what is no network.
+    /// Not exactly one of `client_id`, `user` and `address` is set, or the address is invalid.
     pub fn ban(&self) -> Result<Ban, Problem> {
         let who = Banned::named(self.client_id.as_deref(), self.user.as_deref(), self.address.as_deref());
         Ok(Ban {
@@ -87,13 +87,13 @@ impl Resource for BanObject {
 }
 
 impl Admin {
-    /// Puts the bans in force as they are now.
+    /// Applies the stored bans.
     pub fn apply_bans(&self) {
         let mut bans = Vec::new();
         for kept in self.state().bans.values() {
             match kept.value.ban() {
                 Ok(ban) => bans.push(ban),
-                // It was checked when it was kept.
+                // Not expected: the ban was validated before it was stored.
                 Err(problem) => tracing::error!(ban = kept.value.id, "failed to apply ban: {}", problem.what),
             }
         }
@@ -101,7 +101,7 @@ impl Admin {
     }
 }
 
-/// Removes bans from the store when they have ended. Runs for ever.
+/// Periodically removes expired bans from the store. Never returns.
 pub async fn let_ended_go(admin: Arc<Admin>) {
     loop {
         tokio::time::sleep(LOOK).await;

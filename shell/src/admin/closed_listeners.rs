@@ -40,7 +40,7 @@ pub(super) async fn retry(admin: Weak<Admin>) {
         if admin.doors.closed.causes().is_empty() {
             continue;
         }
-        // As a change, so that it cannot reopen a listener that a request is deleting.
+        // This runs under the change lock, so that it cannot reopen a listener that a request is deleting.
         let attempt = admin.change(|admin| async move {
             for name in admin.doors.closed.causes().into_keys() {
                 let stored = admin.state().get::<DoorObject>(&[&name]).map(|stored| stored.value.clone());

@@ -1,4 +1,5 @@
-//! What puts the objects of administration in force: tells the store, the shards, the acceptors and authentication.
+//! Applies admin objects to the running node, by passing them to the store, the shards, the acceptors and
+//! authentication.
 
 use super::problem::Problem;
 use super::records::{LimitObject, UserObject};
@@ -31,9 +32,9 @@ use tokio::task::JoinHandle;
 /// The tenants of the node.
 #[derive(Debug, Default)]
 struct Tenants {
-    /// All that there is something of.
+    /// Every tenant that still has data, including those being deleted.
     all: Registry,
-    /// Of these, those whose clients are let in no more.
+    /// The tenants in `all` that no longer accept clients.
     closed: BTreeSet<TenantId>,
 }
 
@@ -43,26 +44,26 @@ impl Tenants {
     }
 }
 
-/// See the module.
+/// The admin layer's handle on the rest of the node, with the active configuration and tenants.
 pub struct Control {
     config: ArcSwap<Config>,
     tenants: Mutex<Tenants>,
     /// Users, authenticators, bans.
     pub auth: Arc<AuthState>,
-    /// Rules that are kept in the store, by tenant; those of the node under [`NODE`].
+    /// Stored rules by tenant. The node rules are under [`NODE`].
     rules: ArcSwap<BTreeMap<String, Kept<Arc<RuleList>>>>,
-    /// Limits that are kept in the store, by tenant.
+    /// Stored limits by tenant.
     limits: ArcSwap<BTreeMap<String, TenantLimits>>,
     /// The client events that connectors want, by tenant.
     client_events: ArcSwap<BTreeMap<String, u8>>,
     store: StoreHandle,
-    /// All tenants that there is something of, for mail between nodes.
+    /// A copy of `Tenants::all`, for inter-node messages.
     served: Arc<ArcSwap<Registry>>,
     acceptor: Arc<Acceptor>,
     mailboxes: Vec<Arc<Mailbox>>,
 }
 
-/// The tenants of a configuration and of administration, those being deleted among them.
+/// The registry of configured and stored tenants, including those being deleted.
 pub fn registry_of(config: &Config, state: &State) -> Result<Registry, (Box<str>, NameError)> {
     let mut names = config.placed_tenants();
     names.extend(state.tenants.values().map(|kept| (kept.value.name.as_str(), false)));
@@ -101,12 +102,12 @@ impl Control {
         self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The configuration in use.
+    /// The active configuration.
     pub fn config(&self) -> Arc<Config> {
         self.config.load_full()
     }
 
-    /// The configuration file, for those whose business it is.
+    /// The path of the configuration file. It is hidden from tenants.
     pub fn file_for(&self, reader: Reader) -> Option<PathBuf> {
         match reader {
             Reader::Operator => self.config().file.clone(),
@@ -114,12 +115,12 @@ impl Control {
         }
     }
 
-    /// The name of this node, if there are several.
+    /// This node's name, if it is part of a cluster.
     pub fn node(&self) -> Option<String> {
         matches!(self.store, StoreHandle::Shared(_)).then(|| self.config().node_name.clone())
     }
 
-    /// A tenant that is served.
+    /// The ID of a tenant, unless it is unknown or being deleted.
     pub fn tenant(&self, name: &str) -> Option<TenantId> {
         self.tenants().served().id(name)
     }
@@ -130,7 +131,7 @@ impl Control {
         served.ids().filter_map(|id| served.name(id)).map(str::to_owned).collect()
     }
 
-    /// Tells all shards the settings, the tenants and their rules as they are now.
+    /// Sends the current settings, tenants, rules and limits to all shards, and updates the store's log limits.
     pub fn tell_shards(&self) {
         let registry = self.tenants().served();
         let (rules, limits) = (self.rights().rules(&registry), self.limits(&registry));
@@ -158,7 +159,7 @@ impl Control {
         }
     }
 
-    /// The rules of the files, and those that are kept in the store.
+    /// The rules from files, combined with the stored ones.
     fn rights(&self) -> Rights {
         let stored = self.rules.load();
         let tenants = stored.iter().filter(|(of, _)| *of != NODE);
@@ -166,14 +167,13 @@ impl Control {
         self.auth.rights().with(stored.get(NODE).map(|list| &list.value), tenants)
     }
 
-    /// Whether a client may do what it asks for, and what decided; `None`: its tenant is not served.
+    /// Evaluates a request, and returns the verdict with its explanation. `None` if the client's tenant is not served.
     pub fn judge(&self, who: &Who<'_>, request: &Request<'_>, reader: Reader) -> Option<(Verdict, String)> {
         let registry = self.tenants().served();
         self.rights().judge(&registry, who, request, reader)
     }
 
-    /// Takes over the lists of rules that are kept in the store. One that did not change is not built again, and shards see at
-    /// once that it is the same.
+    /// Replaces the stored rule lists. An unchanged list is reused, so that shards can see at once that it is the same.
     pub fn set_rules(&self, lists: &Table<RulesObject>) -> Result<(), Problem> {
         let former = self.rules.load();
         let built = lists.values().map(|Kept { value: list, revision }| {
@@ -188,7 +188,7 @@ impl Control {
         Ok(())
     }
 
-    /// Takes over the limits that are kept in the store.
+    /// Replaces the stored limits.
     pub fn set_limits(&self, limits: &[LimitObject]) {
         let mut tenants: BTreeMap<String, TenantLimits> = BTreeMap::new();
         for kept in limits {
@@ -201,7 +201,7 @@ impl Control {
         self.limits.store(Arc::new(tenants));
     }
 
-    /// The limits of all tenants: those of the configuration, and behind them those that are kept in the store.
+    /// The limits of all tenants. A tenant's limits in the configuration take precedence over its stored ones.
     fn limits(&self, registry: &Registry) -> Limits {
         let config = self.config.load();
         let mut limits = crate::config::core_settings::limits_of(registry, &config);
@@ -214,16 +214,16 @@ impl Control {
         limits
     }
 
-    /// The limits in force for a tenant.
+    /// A tenant's active limits.
     pub fn limits_of(&self, tenant: &str) -> TenantLimits {
         let registry = self.tenants().served();
         registry.id(tenant).map(|id| self.limits(&registry).of(id)).unwrap_or_default()
     }
 
-    /// Refuses changes of a limit that the configuration sets for its tenant.
+    /// Checks that the API may change a tenant's limit.
     ///
     /// # Errors
-    /// Names the file and the key.
+    /// The configuration sets the limit for this tenant. The error names the file and the key.
     pub fn limit_owned_by_file(&self, tenant: &str, row: Row) -> Result<(), Problem> {
         let config = self.config.load();
         if config.own_limits.get(tenant).is_some_and(|own| own.rows[row as usize].is_some()) {
@@ -233,10 +233,10 @@ impl Control {
         Ok(())
     }
 
-    /// Refuses changes of a list of rules that the configuration sets.
+    /// Checks that the API may change the rule list of `of`, which is a tenant or [`NODE`].
     ///
     /// # Errors
-    /// Names the key, and the file to those whose business it is.
+    /// The configuration sets the list. The error names the key and, unless `reader` is a tenant, the file.
     pub fn rules_owned_by_file(&self, of: &str, reader: Reader) -> Result<(), Problem> {
         let config = self.config.load();
         let key = match of {
@@ -247,7 +247,7 @@ impl Control {
         Err(Problem::of_file("this list of rules", &key, self.file_for(reader).as_deref()))
     }
 
-    /// Puts a configuration in force; its new tenants come in. Those that it names no more stay until a restart.
+    /// Applies a configuration and adds its new tenants. Tenants that it no longer names stay until a restart.
     pub fn reload(&self, config: &Arc<Config>, in_force: InForce) {
         self.config.store(Arc::clone(config));
         self.enter(&config.placed_tenants());
@@ -256,7 +256,7 @@ impl Control {
         self.acceptor.authenticator.set_tenants(self.tenants().served());
     }
 
-    /// Takes tenants in whose names were checked, each with whether it uses all shards.
+    /// Registers tenants. Each entry is a validated name, and whether the tenant is spread over all shards.
     fn enter(&self, names: &[(&str, bool)]) {
         let mut tenants = self.tenants();
         match tenants.all.with_all(names) {
@@ -269,8 +269,8 @@ impl Control {
         }
     }
 
-    /// Lets new tenants in: first the store, then all shards, then the doors. The mailboxes keep the order, so no client
-    /// of theirs is anywhere before the shards know them.
+    /// Starts serving new tenants: first in the store, then on the shards, then on the listeners. Mailboxes preserve
+    /// order, so a shard learns of a tenant before any of its clients arrives.
     pub fn open_tenants(&self, names: &[&str]) {
         let names: Vec<(&str, bool)> = names.iter().map(|name| (*name, false)).collect();
         self.enter(&names);
@@ -278,7 +278,7 @@ impl Control {
         self.acceptor.authenticator.set_tenants(self.tenants().served());
     }
 
-    /// Lets no clients of a tenant in any more.
+    /// Stops accepting a tenant's clients, and returns its ID.
     pub fn close_tenant(&self, name: &str) -> Option<TenantId> {
         let mut tenants = self.tenants();
         let id = tenants.all.id(name)?;
@@ -290,7 +290,7 @@ impl Control {
         Some(id)
     }
 
-    /// Nothing is left of a closed tenant: its number and name are given up.
+    /// Releases the ID and name of a closed tenant that has no data left.
     pub fn drop_tenant(&self, id: TenantId) {
         let mut tenants = self.tenants();
         tenants.closed.remove(&id);
@@ -299,12 +299,12 @@ impl Control {
         self.served.store(Arc::new(tenants.all.clone()));
     }
 
-    /// The record of a tenant is gone: its name is free for another one. Gives the number that it had here.
+    /// Frees a tenant's name for reuse after its record was deleted. Returns the ID that the tenant had on this node.
     pub fn free_name(&self, name: &str) -> Option<TenantId> {
         let id = self.close_tenant(name)?;
         self.drop_tenant(id);
         if self.is_of_file(name) {
-            // Of this node's file, and not of that of the node that was asked to delete it.
+            // This node's configuration file defines the tenant, unlike that of the node that deleted it.
             self.open_tenants(&[name]);
         }
         Some(id)
@@ -328,17 +328,17 @@ impl Control {
         self.acceptor.listen(open)
     }
 
-    /// Bytes that the log holds of a tenant, and how often its limit on them was met.
+    /// A tenant's bytes in the log, and how often it hit its limit on them.
     pub fn log_use(&self, tenant: &str) -> LogUse {
         self.store.log_use().remove(tenant).unwrap_or_default()
     }
 
-    /// Whether a tenant uses all shards, or sits on one.
+    /// Whether a tenant is spread over all shards, instead of being placed on one.
     pub fn is_spread(&self, id: TenantId) -> bool {
         self.tenants().all.is_spread(id)
     }
 
-    /// The number of a tenant, served or not.
+    /// The ID of a tenant, even if it is being deleted.
     pub fn id_of(&self, name: &str) -> Option<TenantId> {
         self.tenants().all.id(name)
     }
@@ -348,12 +348,12 @@ impl Control {
         self.store.keys_of(name).await.map_err(|refusal| Problem::not_stored(&CommitResult::Refused(refusal)))
     }
 
-    /// Nothing of a deleted tenant's log is needed any more.
+    /// Lets the store trim a deleted tenant's whole log.
     pub fn end_log(&self, name: &str) {
         self.store.end_log(name);
     }
 
-    /// The store that this node shares with others, if it does.
+    /// The cluster's store. `None` on a single node.
     pub fn shared_store(&self) -> Option<&NatsClient> {
         match &self.store {
             StoreHandle::Shared(store) => Some(store),
@@ -364,7 +364,7 @@ impl Control {
     /// JetStream's description of the cluster's stream.
     ///
     /// # Errors
-    /// Why there is none now.
+    /// The store is local, or the request failed.
     pub async fn stream_info(&self) -> Result<serde_json::Value, String> {
         match &self.store {
             StoreHandle::Shared(store) => store.stream_info().await.map_err(|e| e.to_string()),
@@ -372,12 +372,12 @@ impl Control {
         }
     }
 
-    /// Bytes and messages that the log holds of a tenant.
+    /// A tenant's bytes and messages in the log.
     pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
         self.store.log_of(tenant)
     }
 
-    /// Puts the users that are kept in the store in place of the former ones. Blocks for a moment where there are many.
+    /// Replaces the stored users in authentication. It can block briefly if there are many.
     pub fn set_users(&self, users: &[UserObject]) -> Result<(), crate::auth::AuthError> {
         let mut list = Vec::with_capacity(users.len());
         let mut users: Vec<&UserObject> = users.iter().collect();
@@ -386,7 +386,7 @@ impl Control {
         let holders =
             users.iter().rev().map(|user| (user.name.clone(), user.tenant.as_str().into())).collect();
         for user in users.into_iter().filter(|user| user.enabled) {
-            // It was checked when it was kept.
+            // Parsing should not fail: the hash was validated before it was stored.
             let Ok(hash) = StoredHash::parse(&user.hash) else {
                 tracing::error!(tenant = user.tenant, user = user.name, "the stored hash is invalid");
                 continue;
@@ -409,7 +409,7 @@ impl Control {
         self.auth.set_stored_with_holders(list, holders)
     }
 
-    /// Whether the configuration has a tenant of this name.
+    /// Whether the configuration defines a tenant with this name.
     pub fn is_of_file(&self, tenant: &str) -> bool {
         self.config.load().tenants.iter().any(|name| name == tenant)
     }

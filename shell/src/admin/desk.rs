@@ -1,4 +1,4 @@
-//! Questions to the shards, and their answers.
+//! The RPC client through which admin code sends requests to this node's shards and awaits their responses.
 
 use crate::driver::mailbox::{Mail, Mailbox};
 use mast_core::ask::{Answer, Ask};
@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long an answer may take: what is stored for it has 15 s.
+/// How long a shard may take to respond. Its own store operations time out after 15 s.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// An answer, and the addresses of the connections in it.
+/// A shard's response, and the peer address of each session in it.
 pub type Answered = (Answer, Vec<Box<str>>);
 
-/// Questions that wait for their answer.
+/// Requests that await a shard's response.
 #[derive(Debug, Default)]
 pub struct Questions {
     open: Mutex<(u64, HashMap<u64, oneshot::Sender<Answered>>)>,
@@ -35,21 +35,21 @@ impl Questions {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&token);
     }
 
-    /// A shard's answer.
+    /// Completes the request `token` with a shard's response.
     pub fn answered(&self, token: u64, answer: Answer, peers: Vec<Box<str>>) {
         let reply = self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&token);
         if let Some(reply) = reply {
-            // Whoever asked may have given up.
+            // The requester may have timed out.
             reply.send((answer, peers)).unwrap_or_default();
         }
     }
 }
 
-/// A shard gave no answer in time.
+/// A shard did not respond in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Silent;
 
-/// Asks.
+/// Sends requests and notifications to this node's shards.
 #[derive(Clone)]
 pub struct Desk {
     mailboxes: Vec<Arc<Mailbox>>,
@@ -61,12 +61,12 @@ impl Desk {
         Desk { mailboxes, questions }
     }
 
-    /// Shards of the node.
+    /// The number of shards on this node.
     pub fn shards(&self) -> u16 {
         self.mailboxes.len() as u16
     }
 
-    /// Asks one shard.
+    /// Sends a request to one shard and waits for the response.
     pub async fn ask(&self, shard: ShardIx, ask: Ask) -> Result<Answered, Silent> {
         let mailbox = self.mailboxes.get(usize::from(shard.0)).ok_or(Silent)?;
         let (token, answer) = self.questions.begin();
@@ -76,7 +76,7 @@ impl Desk {
         answer.map_err(|_| Silent)?.map_err(|_| Silent)
     }
 
-    /// Asks the shard that has a client of a tenant, which uses all shards (`spread`) or sits on one.
+    /// Sends a request to the shard that serves a client. `spread` says whether the tenant uses all shards.
     pub async fn ask_of(
         &self,
         (tenant, spread): (TenantId, bool),
@@ -86,19 +86,19 @@ impl Desk {
         self.ask(shard_of(tenant, client, self.shards(), spread), ask).await
     }
 
-    /// Asks the shard that holds a tenant's retained messages.
+    /// Sends a request to a tenant's home shard, which holds its retained messages.
     pub async fn ask_home(&self, tenant: TenantId, ask: Ask) -> Result<Answered, Silent> {
         self.ask(shard_of(tenant, "", self.shards(), false), ask).await
     }
 
-    /// Tells a shard something.
+    /// Sends a message to one shard, without waiting.
     pub fn tell(&self, shard: ShardIx, mail: Mail) {
         if let Some(mailbox) = self.mailboxes.get(usize::from(shard.0)) {
             mailbox.push(mail);
         }
     }
 
-    /// Tells all shards the same.
+    /// Sends a message to every shard, without waiting.
     pub fn tell_all(&self, mail: impl Fn() -> Mail) {
         self.mailboxes.iter().for_each(|shard| shard.push(mail()));
     }
@@ -106,13 +106,13 @@ impl Desk {
     /// How many clients are connected to this node.
     ///
     /// # Errors
-    /// A shard gave no answer in time.
+    /// A shard did not respond in time.
     pub async fn connections(&self) -> Result<u64, Silent> {
         let answers = self.ask_all(&Ask::Connections).await?;
         Ok(answers.iter().map(|answer| if let Answer::Connections(n) = answer { *n } else { 0 }).sum())
     }
 
-    /// Asks all shards, one after the other.
+    /// Sends a request to each shard in turn, and returns all responses.
     pub async fn ask_all(&self, ask: &Ask) -> Result<Vec<Answer>, Silent> {
         let mut answers = Vec::new();
         for shard in 0..self.shards() {

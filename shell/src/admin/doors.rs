@@ -1,4 +1,4 @@
-//! Listeners that are made while running: kept in the store, opened again at every start.
+//! Listeners created through the API. They are stored, and reopened at every start.
 
 use super::Admin;
 use super::closed_listeners::{self, ClosedListeners};
@@ -18,12 +18,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::task::JoinHandle;
 
-/// What a listener speaks.
+/// A listener's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DoorKind {
     Mqtt,
-    /// MQTT in WebSocket, at any path.
+    /// MQTT over WebSocket, at any path.
     Ws,
 }
 
@@ -39,15 +39,16 @@ pub struct DoorObject {
     pub port: u16,
     #[serde(default)]
     pub tls: Option<DoorTls>,
-    /// The tenant of all its clients; absent: what they prove themselves with tells it, or the default one.
+    /// The tenant of all its clients. If absent, a client's credentials select the tenant, or the default tenant
+    /// applies.
     #[serde(default)]
     pub tenant: Option<String>,
     #[serde(default)]
     pub allow_anonymous: bool,
-    /// Who says who a client is, in order: `certificate`, `jwt`, `password`, `http`; none: all.
+    /// The authenticators, in evaluation order: `certificate`, `jwt`, `password`, `http`. Empty means all.
     #[serde(default)]
     pub authenticators: Vec<String>,
-    /// 0: no bound of its own.
+    /// The most connections; 0 means no limit for this listener.
     #[serde(default)]
     pub max_connections: usize,
 }
@@ -82,7 +83,7 @@ struct Open {
     tls: Option<Arc<TlsListener>>,
 }
 
-/// Accept loops of these listeners by name.
+/// The runtime state of the stored listeners, by name: those that are open, and those that failed to open.
 #[derive(Default)]
 pub struct Doors {
     open: Mutex<BTreeMap<String, Open>>,
@@ -116,26 +117,26 @@ impl Doors {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets nobody in at a listener any more. Who is in stays. When this is over, the address is free.
+    /// Closes a listener. Existing connections stay open. Once this returns, its addresses are free.
     pub async fn close(&self, name: &str) {
         self.closed.remove(name);
         let open = self.open().remove(name);
         for accept in open.into_iter().flat_map(|open| open.loops) {
             accept.abort();
-            // The task holds the socket until it has ended, and an error is how it says that it was aborted.
+            // The task holds the socket until it ends. The join error only reports the abort.
             accept.await.unwrap_or_default();
         }
     }
 
-    /// Lets nobody in any more.
+    /// Closes all stored listeners.
     pub fn close_all(&self) {
         self.closed.clear();
         let all = std::mem::take(&mut *self.open());
         all.into_values().flat_map(|open| open.loops).for_each(|accept| accept.abort());
     }
 
-    /// Whether a listener is open that differs from this one in nothing but what changes in place: certificates and whom it
-    /// asks.
+    /// Whether the open listener of this name differs from `wanted` only in settings that can change in place: its TLS
+    /// settings and authenticators.
     fn has(&self, wanted: &Listener) -> bool {
         let fixed = |listener: &Listener| Listener {
             tls: None,
@@ -152,7 +153,7 @@ impl Doors {
         self.open().contains_key(name)
     }
 
-    /// The TLS side of a listener, if it is open and has one.
+    /// A listener's TLS state, if it is open and uses TLS.
     fn tls(&self, name: &str) -> Option<Arc<TlsListener>> {
         self.open().get(name)?.tls.clone()
     }
@@ -168,7 +169,7 @@ fn unusable(error: &TlsError, files: &TlsFiles) -> Problem {
     Problem::invalid(error.to_string(), "correct the files, or use different ones").at(field)
 }
 
-/// Reads the names of authenticators; none: all, in the usual order.
+/// Parses an authenticator chain. An empty list means all authenticators, in the default order.
 pub fn chain_of(words: &[String]) -> Result<Vec<Authenticator>, Problem> {
     let mut chain = Vec::new();
     for word in words {
@@ -187,7 +188,7 @@ pub fn chain_of(words: &[String]) -> Result<Vec<Authenticator>, Problem> {
 }
 
 impl DoorObject {
-    /// As the acceptors take it.
+    /// Validates the record, and converts it to the settings that the acceptor uses.
     pub fn settings(&self) -> Result<Listener, Problem> {
         let good = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
         if self.name.is_empty() || self.name.len() > 64 || !self.name.bytes().all(good) {
@@ -228,11 +229,11 @@ impl DoorObject {
     }
 }
 
-/// Certificates that were checked, not yet in use.
+/// Validated certificates that are not active yet.
 pub struct NewCertificates(Arc<TlsListener>, PreparedTls);
 
 impl NewCertificates {
-    /// Handshakes use them from now on; connections stay.
+    /// Uses the certificates for new handshakes. Existing connections stay open.
     pub fn apply(self) {
         self.0.apply(self.1);
     }
@@ -266,7 +267,7 @@ impl Resource for DoorObject {
 }
 
 impl Admin {
-    /// Binds a listener and reads its certificates; nobody is let in yet.
+    /// Binds a listener's sockets and reads its certificates, without accepting clients yet.
     pub fn prepare_door(&self, door: &DoorObject) -> Result<OpenListener, Problem> {
         let settings = door.settings()?;
         let config = self.control.config();
@@ -288,7 +289,7 @@ impl Admin {
         Ok(OpenListener { settings, sockets, tls })
     }
 
-    /// Lets clients in.
+    /// Starts accepting clients on a prepared listener.
     pub fn open_door(&self, open: OpenListener) -> Result<(), Problem> {
         let (settings, tls) = (open.settings.clone(), open.tls.clone());
         let loops = self.control.listen(open).map_err(|e| {
@@ -299,10 +300,10 @@ impl Admin {
         Ok(())
     }
 
-    /// Checks other certificates for a listener. Blocks while files are read.
+    /// Loads and validates new certificates for a listener. Blocks while reading files.
     ///
     /// # Errors
-    /// They cannot be used; or the listener speaks no TLS, or could not be opened.
+    /// The certificates are unusable, or the listener is not open or does not use TLS.
     pub fn prepare_certificates(&self, door: &DoorObject) -> Result<NewCertificates, Problem> {
         let Some(tls) = self.doors.tls(&door.name) else {
             let what = "this listener is not open, or does not use TLS";
@@ -324,13 +325,13 @@ impl Admin {
         }
     }
 
-    /// Reads the certificates of all listeners that are kept in the store again, where they are files.
+    /// Reloads the certificate files of all stored listeners.
     pub fn reload_certificates(&self) {
         let doors: Vec<DoorObject> = self.state().listeners.values().map(|kept| kept.value.clone()).collect();
         doors.iter().for_each(|door| self.renew_certificates(door));
     }
 
-    /// Puts a listener's certificates in force as they are now, if it is open and speaks TLS.
+    /// Loads and applies a listener's current certificates, if it is open and uses TLS.
     fn renew_certificates(&self, door: &DoorObject) {
         let Some(tls) = self.doors.tls(&door.name).filter(|_| door.tls.is_some()) else { return };
         match self.prepare_certificates(door) {
@@ -346,7 +347,7 @@ impl Admin {
         }
     }
 
-    /// Does with a listener what another node did with it: opens it, changes it in place, or closes it.
+    /// Applies another node's change to a listener: opens it, updates it in place, or closes it.
     async fn follow_door(&self, name: &str) {
         let door = self.state().get::<DoorObject>(&[name]).map(|kept| kept.value.clone());
         match door {
@@ -361,13 +362,13 @@ impl Admin {
         }
     }
 
-    /// Opens all listeners that are kept in the store. One that cannot be opened keeps none of the others closed.
+    /// Opens all stored listeners. A failure to open one does not affect the others.
     pub fn open_doors(&self) {
         let doors: Vec<DoorObject> = self.state().listeners.values().map(|kept| kept.value.clone()).collect();
         doors.iter().for_each(|door| self.open_one(door));
     }
 
-    /// Opens one, or says why it stays closed.
+    /// Opens a stored listener. A failure is logged, and retried in the background.
     pub(super) fn open_one(&self, door: &DoorObject) {
         if self.control.config().listeners.iter().any(|l| l.name == door.name) {
             self.doors.closed.remove(&door.name);

@@ -1,5 +1,6 @@
-//! What clients lost, over restarts. The shards know what was dropped since the start, the store what was before; both
-//! together are told, and written again at a low rate and at the end. A crash loses what came since the last write.
+//! Statistics of dropped messages that survive restarts. The shards count the drops since startup, and the store holds
+//! earlier ones. The API reports their sum, which is saved periodically and at shutdown. A crash loses the drops since
+//! the last save.
 
 use super::problem::Problem;
 use super::records::Object;
@@ -14,52 +15,51 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often what changed is written.
+/// How often changed statistics are saved.
 const WRITTEN_EVERY: Duration = Duration::from_secs(60);
-/// Entries that are kept of a tenant, and their bytes.
+/// Limits on the entries in a tenant's stored record: their number, and their size in JSON.
 const ENTRIES: usize = 256;
 const BYTES: usize = 64 * 1024;
-/// Tenants in one commit.
 const TENANTS: usize = 32;
 
-/// Messages that were dropped for one reason, of one client and topic.
+/// Dropped messages with the same reason, client and topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DropEntry {
     /// As in `mast_dropped_total`.
     pub reason: String,
-    /// `receiver`: the client did not get them. `publisher`: it sent them, and nobody got them. `group`: no member of a
-    /// shared subscription did, and `client` is its name.
+    /// `receiver`: the client did not receive them. `publisher`: the client sent them, and nobody received them.
+    /// `group`: no member of a shared subscription received them, and `client` is the group's name.
     pub role: String,
-    /// Empty: not known any more.
+    /// Empty if it is no longer known.
     pub client: String,
-    /// Empty: several, or not known any more.
+    /// Empty if there were several topics, or the topic is no longer known.
     pub topic: String,
-    /// Absent: not known.
+    /// Absent if it is not known.
     pub qos: Option<u8>,
-    /// Of a flood an estimate.
+    /// The number of messages. It is an estimate if drops were frequent.
     pub count: u64,
-    /// Of their payloads, where these were at hand.
+    /// The total size of their payloads, where it was known.
     pub bytes: u64,
-    /// Milliseconds since the epoch.
+    /// The time of the first drop, in milliseconds since the epoch.
     pub first: u64,
     pub last: u64,
 }
 
 impl DropEntry {
-    /// What makes entries equal.
+    /// The entry's identity. Entries with the same identity are merged.
     pub fn name(&self) -> (&str, &str, &str, &str, Option<u8>) {
         (&self.reason, &self.role, &self.client, &self.topic, self.qos)
     }
 }
 
-/// What the clients of a tenant lost.
+/// A tenant's drop statistics.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DropsObject {
     pub tenant: String,
-    /// The node where it happened, if there are several.
+    /// In a cluster: the node that dropped the messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// By reason; exact.
+    /// Exact counts by reason.
     pub totals: BTreeMap<String, u64>,
     pub entries: Vec<DropEntry>,
 }
@@ -77,7 +77,7 @@ impl Object for DropsObject {
 }
 
 impl DropsObject {
-    /// Takes in what a shard knows.
+    /// Adds one shard's statistics.
     fn add(&mut self, drops: &TenantDrops) {
         for (reason, word) in DROPS {
             let count = drops.totals().of(reason);
@@ -98,7 +98,7 @@ impl DropsObject {
         }));
     }
 
-    /// Makes one entry of equal ones.
+    /// Merges entries that have the same identity.
     fn merge(&mut self) {
         self.entries.sort_by(|a, b| a.name().cmp(&b.name()));
         self.entries.dedup_by(|next, kept| {
@@ -113,7 +113,8 @@ impl DropsObject {
         });
     }
 
-    /// Keeps what fits into a record: the newest of each reason, in turn, so none pushes out another.
+    /// Keeps the entries that fit into a record. It takes the newest of each reason in turn, so that a frequent reason
+    /// cannot push out a rare one.
     fn shorten(&mut self) {
         self.entries.sort_by_key(|entry| std::cmp::Reverse(entry.last));
         let mut by_reason: BTreeMap<String, VecDeque<DropEntry>> = BTreeMap::new();
@@ -136,14 +137,14 @@ impl DropsObject {
     }
 }
 
-/// What is known of drops besides the shards.
+/// The part of this node's drop statistics that the shards do not hold.
 #[derive(Debug, Default)]
 pub struct Drops {
-    /// This one, if there are several.
+    /// This node's name, in a cluster.
     node: Option<String>,
-    /// From before the start, by tenant.
+    /// The statistics that were stored at startup, by tenant.
     before: Mutex<BTreeMap<String, DropsObject>>,
-    /// Drops since the start that are in the store.
+    /// Each tenant's number of drops since startup, as of the last save.
     written: Mutex<BTreeMap<TenantId, u64>>,
 }
 
@@ -152,20 +153,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Drops {
-    /// From what the store held at the start.
+    /// Takes this node's statistics from the state that was loaded at startup.
     pub fn new(state: &State, node: Option<String>) -> Drops {
         let own = state.drops.values().map(|kept| &kept.value).filter(|drops| drops.node == node);
         let before = own.map(|drops| (drops.tenant.clone(), drops.clone())).collect();
         Drops { node, before: Mutex::new(before), written: Mutex::default() }
     }
 
-    /// The tenant has ended: whoever gets its name next starts empty.
+    /// Forgets a deleted tenant, so that a new tenant with its name starts empty.
     pub fn forget(&self, tenant: &str) {
         lock(&self.before).remove(tenant);
     }
 }
 
-/// All that is known of a tenant's drops. Of other nodes that is what they wrote last.
+/// A tenant's drop statistics: this node's current ones, plus those that other nodes last saved.
 pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObject, Problem> {
     let mut all = of_node(admin, name, tenant).await?;
     for kept in admin.state().of_tenant::<DropsObject>(name) {
@@ -197,7 +198,7 @@ async fn of_node(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObj
     Ok(all)
 }
 
-/// Writes what changed since the last time.
+/// Saves the statistics of the tenants that had drops since the last save.
 pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
     let mut sums: BTreeMap<TenantId, u64> = BTreeMap::new();
     for answer in admin.desk.ask_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
@@ -233,7 +234,7 @@ pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
             .change(|admin| async move {
                 let mut batch = admin.batch(SELF);
                 for (id, object) in objects {
-                    // It may have been deleted meanwhile, and its name be another's.
+                    // The tenant may have been deleted meanwhile, and its name reused.
                     if admin.control.tenant(&object.tenant) == Some(id) {
                         batch.put_unseen(object)?;
                     }
@@ -246,7 +247,7 @@ pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Writes again and again.
+/// Saves the statistics periodically. Never returns.
 pub async fn keep(admin: Arc<Admin>) {
     loop {
         tokio::time::sleep(WRITTEN_EVERY).await;

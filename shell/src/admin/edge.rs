@@ -1,5 +1,5 @@
-//! This edge as a member of its cluster: what it says of itself, and how it sends its clients to other edges. Who is sent
-//! when, and what becomes of their wills, the shards decide.
+//! This edge's membership in its cluster: reports its status, and drains its clients to other edges. The shards decide
+//! when each client is redirected and what happens to its will.
 
 use super::Admin;
 use super::api::cluster::{NodeState, NodeView};
@@ -17,30 +17,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 
-/// How long other edges may take to say where their clients find them.
+/// How long other edges may take to report their status and address.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often it is looked whether clients are still sent to the right places.
+/// How often a drain refreshes the addresses to which it redirects clients.
 const LOOK: Duration = Duration::from_secs(5);
-/// How often it is looked whether all clients are gone.
+/// How often shutdown checks whether all clients have left.
 const TICK: Duration = Duration::from_millis(20);
 
-/// See the module.
+/// This node as an edge of a cluster.
 pub struct Edge {
     pub members: Arc<Members>,
     health: Health,
-    /// Not ready while clients are sent away.
+    /// The health component that makes the edge unready during a drain.
     clients: Component,
     desk: Desk,
-    /// Where clients find it.
+    /// This edge's public address for clients.
     address: Option<String>,
-    /// Keeps the addresses fresh to which clients are sent. None: they may stay.
+    /// The task that refreshes the redirect addresses. It exists only during a drain.
     sending: Mutex<Option<AbortHandle>>,
 }
 
-/// Lets the other members of the cluster know of this edge, and this edge of them.
+/// Joins the cluster: announces this edge, tracks the other members and starts responding to their requests.
 ///
 /// # Errors
-/// The servers do not take the subscriptions.
+/// The NATS subscriptions could not be created.
 pub async fn join(
     admin: &Arc<Admin>,
     door: &Door,
@@ -78,7 +78,7 @@ impl Edge {
         self.sending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How it is.
+    /// This edge's status.
     pub async fn view(&self) -> NodeView {
         let drains = self.sending().is_some();
         let problems = self.health.problems();
@@ -95,7 +95,7 @@ impl Edge {
         }
     }
 
-    /// Other edges that take clients.
+    /// The other edges that accept clients.
     pub async fn others(&self) -> impl Iterator<Item = NodeView> {
         let heard = self.members.ask(Whom::Edges, &Question::Status, PATIENCE).await;
         let views =
@@ -103,7 +103,7 @@ impl Edge {
         views.filter(|view| view.state == NodeState::Ready)
     }
 
-    /// Addresses at which other edges take clients.
+    /// The public addresses of the other edges that accept clients, for use as server references.
     async fn references(&self) -> Arc<[Box<str>]> {
         self.others().await.filter_map(|view| view.address).map(Into::into).collect()
     }
@@ -112,9 +112,9 @@ impl Edge {
         self.desk.tell_all(|| Mail::Move(order.cloned()));
     }
 
-    /// Tells the shards; gives how many clients there are.
+    /// Orders the shards to redirect their clients, and returns the number of clients.
     async fn send_away(&self, rate: u32, at_most: Duration, references: &Arc<[Box<str>]>) -> u64 {
-        // A shard that is too slow to say how many it has is not to be hurried.
+        // If a shard does not report its client count, assume the maximum, which gives the slowest drain.
         let clients = self.desk.connections().await.unwrap_or(u64::from(u32::MAX));
         let within = Duration::from_secs_f64(clients as f64 / f64::from(rate.max(1))).min(at_most);
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
@@ -122,7 +122,7 @@ impl Edge {
         clients
     }
 
-    /// Lets no clients in any more and sends those that are here to other edges, `rate` in a second, or more if it would
+    /// Refuses new clients and redirects the connected ones to other edges: `rate` per second, or faster if that would
     /// take longer than `at_most`.
     pub async fn drain(self: &Arc<Edge>, rate: u32, at_most: Duration) {
         self.clients
@@ -146,7 +146,7 @@ impl Edge {
         }
     }
 
-    /// Lets clients stay and come in again.
+    /// Cancels a drain: connected clients stay, and new ones are accepted.
     pub fn undo_drain(&self) {
         if let Some(task) = self.sending().take() {
             task.abort();
@@ -156,8 +156,8 @@ impl Edge {
         self.clients.ready();
     }
 
-    /// Sends all clients to other edges before this one ends, and waits until they are gone; at most for half of
-    /// `node.drain_timeout`, since the rest is for what has to be written.
+    /// Drains this edge before shutdown and waits until its clients have left. It waits for at most half of
+    /// `node.drain_timeout`, to leave time for the final writes.
     pub async fn leave(self: &Arc<Edge>, config: &Config) {
         let time = config.node.drain_timeout;
         self.drain(config.cluster.drain_rate, time / 4).await;

@@ -1,6 +1,5 @@
-//! The end of a tenant: its clients are disconnected, and all that was kept of it goes. The record of the tenant says
-//! that it is ending until nothing is left, so a crash in between only makes it begin again. [`cluster`] has what is
-//! different where nodes share the store.
+//! Deletes a tenant: disconnects its clients and removes all its stored data. The tenant's record is marked `ending`
+//! until nothing else is left, so the deletion resumes after a crash. [`cluster`] coordinates it between edges.
 
 pub mod cluster;
 
@@ -15,16 +14,16 @@ use mast_core::store::port::{Expect, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause after a piece that got nowhere: a record was being written, or the store was in trouble.
+/// The pause after a step that made no progress, because a record was being written or the store was unavailable.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Pause after the store refused.
+/// The pause before a failed step is retried.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
-/// Keys that one commit removes.
+/// The most keys that one commit removes.
 const KEYS: usize = 1000;
-/// Records of administration that one commit removes: a shared store takes no more than 1000 writes at once.
+/// The most admin records that one commit removes. A cluster's store accepts at most 1000 writes at once.
 const RECORDS: usize = 400;
 
-/// Lets the work begin. It goes on until it is done, or the process ends.
+/// Starts deleting a tenant in the background. Failures are retried until the deletion is complete or the process ends.
 pub fn start(admin: &Arc<Admin>, name: String) {
     if admin.is_shared() {
         cluster::start(admin, name);
@@ -41,7 +40,7 @@ pub fn start(admin: &Arc<Admin>, name: String) {
 }
 
 async fn end(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
-    // `None`: only its records are left.
+    // Without an ID, the tenant has no sessions here, and only its stored records remain.
     if let Some(id) = admin.control.close_tenant(name) {
         end_sessions(admin, id).await?;
         admin.desk.ask_all(&Ask::ForgetTenant { tenant: id }).await.map_err(|_| Problem::slow())?;
@@ -54,26 +53,26 @@ async fn end(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
     remove_records(admin, name).await
 }
 
-/// Asks the shards of this node until none has anything of the tenant any more.
+/// Ends the tenant's sessions on every shard of this node.
 async fn end_sessions(admin: &Arc<Admin>, id: TenantId) -> Result<(), Problem> {
-    // Twice: a client of a later shard may have left a retained message on an earlier one.
+    // Two passes, because a client on a later shard may have left a retained message on an earlier one.
     for shard in (0..admin.desk.shards()).chain(0..admin.desk.shards()) {
         end_on(admin, ShardIx(shard), id).await?;
     }
     Ok(())
 }
 
-/// Whether the record of a tenant says that it is ending.
+/// Whether the tenant's record is marked as being deleted.
 fn is_ending(admin: &Admin, name: &str) -> bool {
     admin.state().get::<TenantObject>(&[name]).is_some_and(|kept| kept.value.ending)
 }
 
-/// Removes what administration has of the tenant, its own record last.
+/// Removes the tenant's admin objects. Its own record goes last.
 async fn remove_records(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
     let name = name.to_owned();
     admin
         .change(|admin| async move {
-            // Another node may have done it, and the name may be somebody's again.
+            // Another node may already have finished the deletion, and the name may have been reused.
             while is_ending(&admin, &name) {
                 let doors = {
                     let state = admin.state();
@@ -106,8 +105,8 @@ async fn remove_records(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
 }
 
 impl Admin {
-    /// Whoever gets the name of a deleted tenant next starts without what this node noted by itself. To be called behind
-    /// the users: a wrong password of one of them would be kept again.
+    /// Clears this node's in-memory data about a deleted tenant, so that a new tenant with its name starts empty. Call
+    /// it after removing the tenant's users, or a failed login could be recorded for the tenant again.
     pub(super) fn forget_traces(&self, tenant: &str) {
         self.backlogs.forget(tenant);
         self.history.forget(tenant);
@@ -118,7 +117,7 @@ impl Admin {
     }
 }
 
-/// Asks one shard until it has nothing of the tenant any more.
+/// Repeats `Ask::EndTenant` on one shard until that shard holds nothing of the tenant.
 async fn end_on(admin: &Arc<Admin>, shard: ShardIx, tenant: TenantId) -> Result<(), Problem> {
     let mut before = u64::MAX;
     loop {
@@ -151,7 +150,7 @@ async fn end_on(admin: &Arc<Admin>, shard: ShardIx, tenant: TenantId) -> Result<
     }
 }
 
-/// Removes what no session claimed: watermarks, groups, and what failed deletes left.
+/// Removes the keys that remain after the sessions have ended: watermarks, groups and leftovers of failed deletes.
 async fn remove_keys(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
     loop {
         let keys = admin.control.keys_of(name).await?;

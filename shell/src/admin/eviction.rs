@@ -1,4 +1,4 @@
-//! Ends the connections of clients that were banned while they were connected.
+//! Disconnects clients that were banned while they were connected.
 
 use super::Admin;
 use super::desk::Silent;
@@ -9,20 +9,19 @@ use mast_core::ids::{ShardIx, TenantId};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Sessions looked at in one question.
+/// The most sessions that one shard request returns.
 const PAGE: u32 = 1000;
 
-/// Looks at the connected clients of a tenant (`None`: of all) and disconnects (0x98) those that a ban is about. Returns
-/// how many they were.
+/// Disconnects (0x98) the banned clients of the tenant `of`, or of all tenants if it is `None`. Returns their number.
 ///
 /// # Errors
-/// A shard did not answer in time; those that it has stay.
+/// A shard did not respond in time. Its clients stay connected.
 pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<usize, Silent> {
     if bans.is_empty() {
         return Ok(0);
     }
-    // Twice: one that waited at the first look for another shard to say whether its tenant has room has its answer by the
-    // second.
+    // Two passes: a client whose CONNECT was waiting for its home shard's quota check during the first pass is
+    // connected by the second.
     Ok(look(admin, bans, of).await? + look(admin, bans, of).await?)
 }
 
@@ -68,7 +67,7 @@ async fn banned_on(
     Ok(found)
 }
 
-/// The address in what is told of a connection: address and port, and the client id behind them.
+/// Extracts the IP address from a connection's description, which has the form `ADDRESS:PORT (CLIENT_ID)`.
 fn address(peer: &str) -> Option<IpAddr> {
     let text = peer.split(' ').next().unwrap_or_default();
     text.parse::<SocketAddr>().ok().map(|a| a.ip().to_canonical())

@@ -1,8 +1,8 @@
-//! Changes by other nodes that share the store. All nodes are told of every record in one order, so all have the same
-//! objects; each puts them in force for itself.
+//! Follows the admin changes of other nodes in a cluster. The store announces every record to all nodes in the same
+//! order, so all have the same objects. Each node applies them itself.
 //!
-//! A change was decided on what a node knew. Its record in the audit has the next number and must be the first with it:
-//! if another node was faster, nothing of the change is stored.
+//! A node validates a change against the state that it knows. The change's audit record takes the next number, and is
+//! written only if that number is unused. If another node used it first, none of the change is stored.
 
 use super::Admin;
 use super::ending::{self, cluster::end_late};
@@ -19,24 +19,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Pause after something could not be put in force.
+/// The pause before a change that could not be applied is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What the store told.
+/// Admin records that the store has announced, and that this node has yet to process.
 #[derive(Debug, Default)]
 pub struct Told {
-    /// Records that are not in the objects yet.
+    /// Records that are not in the in-memory state yet.
     records: Mutex<Vec<CommittedRecord>>,
     some: Notify,
     /// The highest sequence that was added to `records`.
     received: AtomicU64,
-    /// Records up to this sequence are in the objects, and their new tenants are served.
+    /// Records up to this sequence are in the in-memory state, and their new tenants are served.
     taken: watch::Sender<u64>,
-    /// Keys of others' changes that are not in force here yet, with the sequence of the last one.
+    /// Keys that other nodes changed and this node has yet to apply, each with the sequence of its last change.
     changed: Mutex<BTreeMap<Key, u64>>,
     to_apply: Notify,
-    /// Tenants whose name is free, and of whom the shards may still hold something.
+    /// Deleted tenants whose names are already free, but of which the shards may still hold data.
     late: Mutex<Vec<TenantId>>,
 }
 
@@ -45,7 +45,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Told {
-    /// Takes the records of administration.
+    /// Queues the admin records of a commit.
     pub fn tell(&self, committed: &Committed) {
         let mut new = committed.records.iter().filter(|r| r.key.space() == Some(Space::Admin)).peekable();
         if new.peek().is_some() {
@@ -58,7 +58,7 @@ impl Told {
 }
 
 impl Told {
-    /// What is not in force yet, unless it has changed again.
+    /// Requeues keys that could not be applied, unless they have changed again.
     fn put_back(&self, changed: BTreeMap<Key, u64>) {
         let mut all = lock(&self.changed);
         for (key, seq) in changed {
@@ -72,7 +72,7 @@ impl Admin {
     pub(super) async fn applied(&self, seq: u64) -> Result<(), Problem> {
         self.told.taken.subscribe().wait_for(|taken| *taken >= seq).await.map_err(|_| Problem::slow())?;
         loop {
-            // `apply_all` holds the lock from taking the keys until they are applied or put back.
+            // `apply_changes` holds the lock from taking the keys until they are applied or requeued.
             let changing = self.changing.lock().await;
             let is_applied = lock(&self.told.changed).is_empty();
             drop(changing);
@@ -83,10 +83,10 @@ impl Admin {
         }
     }
 
-    /// Brings the objects up to what the store told. `own` are the sequences of a change by this node, which puts it in
-    /// force itself.
+    /// Updates the in-memory state with the announced records. `own` holds the sequences of a change by this node; its
+    /// caller applies that change, so it is not queued for `apply_changes`.
     pub(super) fn take_in(&self, own: Option<RangeInclusive<u64>>) {
-        // Held to the end, or a later record could overtake.
+        // The lock is held to the end, so that records are processed in order.
         let mut records = lock(&self.told.records);
         let mut state = self.state_mut();
         let mut changed = lock(&self.told.changed);
@@ -103,7 +103,7 @@ impl Admin {
                 changed.insert(record.key, record.seq.0);
             }
         }
-        // Some of them may have been taken in before the answer to this node's change was there.
+        // Some of this node's own records may have been processed, and queued, before its commit completed.
         changed.retain(|_, seq| own.as_ref().is_none_or(|own| !own.contains(seq)));
         if !changed.is_empty() {
             self.told.to_apply.notify_one();
@@ -111,8 +111,10 @@ impl Admin {
     }
 }
 
-/// Takes in what comes. New tenants are there at once: the store waits for them with their messages, and whoever makes a
-/// change waits for the store.
+/// Processes announced records as they arrive. Never returns.
+///
+/// New tenants are registered here, without the change lock: the store's feed waits for a tenant before it delivers
+/// that tenant's messages, and the holder of the lock may be waiting for the store.
 pub async fn take_all(admin: Arc<Admin>) {
     loop {
         admin.told.some.notified().await;
@@ -137,7 +139,7 @@ pub async fn take_all(admin: Arc<Admin>) {
     }
 }
 
-/// Puts in force what others changed.
+/// Applies other nodes' changes under the change lock, and retries after a failure. Never returns.
 pub async fn apply_all(admin: Arc<Admin>) {
     loop {
         admin.told.to_apply.notified().await;

@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 const STEP_MS: u64 = 10_000;
 const SPAN_MS: u64 = 15 * 60_000;
-/// In place of a tenant's name: the sum of all.
+/// The key, in place of a tenant's name, of the sum of all tenants.
 const ALL: &str = "";
 
 /// Counters at one time. `published`, `delivered` and `dropped` count since each node's start.

@@ -1,4 +1,4 @@
-//! Who calls the admin API: tokens, passwords and browser logins.
+//! Authenticates callers of the admin API by token, password or browser login.
 
 use super::state::State;
 use crate::admin::Admin;

@@ -1,9 +1,9 @@
-//! Administration while running: the objects in the store, the changes of them, and what puts them in force. Its face is
-//! the HTTP API in [`api`].
+//! Runtime administration: stores admin objects, changes them and applies them to the running node. [`api`] exposes
+//! this over HTTP.
 //!
-//! A change is made by one task at a time: it is checked against the present state, written to the store together with
-//! its record in the audit, put in force, and only then answered. So what was answered survives the process, and
-//! nothing is half applied. What a configuration file sets is not here: no key has two owners.
+//! Changes run one at a time. Each is validated against the current state, committed together with its audit record,
+//! applied and only then acknowledged. An acknowledged change therefore survives a restart, and no change is partly
+//! applied. Settings of the configuration file are not stored here: each setting has one owner.
 
 pub mod api;
 pub mod audit;
@@ -66,12 +66,12 @@ use std::time::Duration;
 
 /// How long a request waits for its change.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Pause between two looks at whether a record of another node has come.
+/// How often to check whether another node's bootstrap token has arrived.
 const GLANCE: Duration = Duration::from_millis(10);
-/// The author of what the broker does by itself.
+/// The author, in the audit log, of changes that the broker makes itself.
 pub const SELF: &str = "mast";
 
-/// See the module.
+/// A node's admin state, and the handles through which changes are stored and applied.
 pub struct Admin {
     state: RwLock<State>,
     writer: Writer,
@@ -92,27 +92,27 @@ pub struct Admin {
     process: OnceLock<process::Process>,
     clock: Clock,
     told: Arc<Told>,
-    /// Number of the next record in the audit, as known when the present change began.
+    /// The number of the next audit record, as known when the current change began.
     next: AtomicU64,
     progress: propagation::Progress,
-    /// Held by the task that makes a change.
+    /// The change lock: held by the task that is making a change.
     changing: tokio::sync::Mutex<()>,
     /// Set by [`Admin::change`], so that a commit can hand the reconcilers an `Arc`.
     this: OnceLock<Weak<Admin>>,
 }
 
-/// A change, made ready piece by piece.
+/// The writes of one change, which are committed together.
 pub struct Batch {
     who: String,
     at: u64,
-    /// Number of its next record in the audit.
+    /// The number of the batch's next audit record.
     next: u64,
-    /// Refused if another node was the first with such a number.
+    /// Other nodes share the store, so the commit must fail if one of them has already used an audit number.
     shared: bool,
     pieces: Vec<Piece>,
 }
 
-/// Takes a stored piece over, with the revision that it got.
+/// Applies a committed write to the in-memory state, with the revision that it was given.
 type Install = Box<dyn FnOnce(&mut State, u64) + Send>;
 
 struct Piece {
@@ -123,7 +123,7 @@ struct Piece {
 }
 
 impl Batch {
-    /// Makes or replaces an object.
+    /// Creates or replaces an object, and adds an audit record.
     pub fn put<T: Kind + Send + 'static>(&mut self, state: &State, value: T) -> Result<(), Problem> {
         let before = T::table(state).get(&value.name()).map(|kept| kept.value.shown());
         let action = if before.is_some() { "update" } else { "create" };
@@ -135,7 +135,7 @@ impl Batch {
         Ok(())
     }
 
-    /// The same without a word in the audit.
+    /// Creates or replaces an object without an audit record.
     fn put_unseen<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
         let encoded = encode(&value)
             .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;
@@ -148,7 +148,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Removes an object.
+    /// Deletes an object, and adds an audit record.
     pub fn delete<T: Kind + Send + 'static>(&mut self, value: &T) {
         let audit = self.draft::<T>("delete", &value.name(), value.tenant(), Some(value.shown()), None);
         self.delete_unseen::<T>(value.name());
@@ -166,7 +166,7 @@ impl Batch {
         self.pieces.push(Piece { key, write, install, audit: None });
     }
 
-    /// A record of something that was done and is no object, such as a client disconnected.
+    /// Adds an audit record for an action that changes no object, such as disconnecting a client.
     pub fn note(&mut self, action: &str, object: String, tenant: Option<&str>) -> Result<(), Problem> {
         self.put_audit(AuditObject {
             number: 0,
@@ -180,7 +180,7 @@ impl Batch {
         })
     }
 
-    /// Numbers a record of the audit.
+    /// Gives an audit record the next number and adds it to the batch.
     fn put_audit(&mut self, audit: AuditObject) -> Result<(), Problem> {
         let object = audit::short_name(audit.object);
         self.put_unseen(AuditObject { number: self.next, object, ..audit })?;
@@ -214,7 +214,7 @@ impl Batch {
         }
     }
 
-    /// Adds the records of the audit, and lets old ones go.
+    /// Adds the audit records of the batch's writes, and deletes old records that exceed the limit.
     fn close(&mut self, state: &State) -> Result<(), Problem> {
         let drafts: Vec<AuditObject> = self.pieces.iter_mut().filter_map(|p| p.audit.take()).collect();
         let old = audit::surplus(&state.audit, drafts.len());
@@ -263,7 +263,7 @@ impl Admin {
         }
     }
 
-    /// The objects. Not to be held across anything that waits.
+    /// Locks the stored objects for reading. The guard must not be held while waiting.
     pub fn state(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
@@ -272,7 +272,7 @@ impl Admin {
         self.state.write().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// True if other nodes make changes too.
+    /// Whether other nodes share the store, and so can make changes too.
     pub fn is_shared(&self) -> bool {
         self.writer.is_shared()
     }
@@ -282,7 +282,8 @@ impl Admin {
         self.clock.now().wall.0
     }
 
-    /// Makes a change, alone, in a task of its own: that whoever asked goes away does not leave it half done.
+    /// Runs a change under the change lock. It gets a task of its own, so that a cancelled request cannot leave it half
+    /// done.
     pub async fn change<F, R>(self: &Arc<Admin>, what: impl FnOnce(Arc<Admin>) -> F) -> Result<R, Problem>
     where
         F: Future<Output = Result<R, Problem>> + Send + 'static,
@@ -305,13 +306,13 @@ impl Admin {
         }
     }
 
-    /// A change to be made ready; only within [`Admin::change`].
+    /// Starts an empty batch. Call it only within [`Admin::change`].
     pub fn batch(&self, who: &str) -> Batch {
         let (next, shared) = (self.next.load(Ordering::Relaxed), self.writer.is_shared());
         Batch { who: who.to_owned(), at: self.now(), next, shared, pieces: Vec::new() }
     }
 
-    /// Stores a change, applies it to this node and returns the revision of its first piece. Only within
+    /// Stores a change, applies it to this node and returns the revision of its first write. Call it only within
     /// [`Admin::change`].
     pub async fn commit(&self, batch: Batch) -> Result<u64, Problem> {
         let keys: Vec<Key> = batch.pieces.iter().map(|piece| piece.key.clone()).collect();
@@ -336,11 +337,11 @@ impl Admin {
         }
         match self.writer.commit(writes).await {
             CommitResult::Done { last } => {
-                // The pieces are numbered consecutively up to the last.
+                // The writes have consecutive sequence numbers that end at `last`.
                 let first = (last.0 + 1).saturating_sub(count);
                 self.next.store(next, Ordering::Relaxed);
                 if self.writer.is_shared() {
-                    // The store told of these records, and of others' before them, already.
+                    // The store has already announced these records, after any earlier ones from other nodes.
                     self.take_in(Some(first..=last.0));
                     if !is_log {
                         self.progress.set_stored(first..=last.0);
@@ -357,7 +358,7 @@ impl Admin {
         }
     }
 
-    /// Writes without objects: what a deleted tenant leaves.
+    /// Commits writes that are not admin objects, such as the removal of a deleted tenant's keys.
     pub(super) async fn commit_raw(&self, writes: Vec<Write>) -> Result<(), Problem> {
         match self.writer.commit(writes).await {
             CommitResult::Done { .. } => Ok(()),
@@ -365,7 +366,7 @@ impl Admin {
         }
     }
 
-    /// Asks the shard that has a client.
+    /// Sends a request to the shard that serves a client.
     pub async fn ask_of(
         &self,
         tenant: TenantId,
@@ -375,12 +376,12 @@ impl Admin {
         self.desk.ask_of((tenant, self.control.is_spread(tenant)), client, ask).await
     }
 
-    /// Waits until all shards have taken in what they were told.
+    /// Waits until every shard has processed all messages sent to it so far.
     pub async fn settle(&self) -> Result<(), Problem> {
         self.desk.ask_all(&mast_core::ask::Ask::Fence).await.map(|_| ()).map_err(|_| Problem::slow())
     }
 
-    /// Puts the users in force as they are now.
+    /// Applies the stored users.
     pub async fn apply_users(self: &Arc<Admin>) -> Result<(), Problem> {
         let users: Vec<UserObject> = self.state().users.values().map(|kept| kept.value.clone()).collect();
         let admin = Arc::clone(self);
@@ -391,14 +392,14 @@ impl Admin {
         }
     }
 
-    /// Puts the rules in force as they are now: all shards judge by them when this is over.
+    /// Applies the stored rules. Once this returns, all shards use them.
     pub async fn apply_rules(self: &Arc<Admin>) -> Result<(), Problem> {
         self.control.set_rules(&self.state().rules)?;
         self.control.tell_shards();
         self.settle().await
     }
 
-    /// Puts the limits in force as they are now.
+    /// Applies the stored tenant limits.
     pub async fn apply_limits(self: &Arc<Admin>) -> Result<(), Problem> {
         let limits: Vec<LimitObject> = self.state().limits.values().map(|kept| kept.value.clone()).collect();
         self.control.set_limits(&limits);
@@ -406,7 +407,8 @@ impl Admin {
         self.settle().await
     }
 
-    /// What has to be done once the shards run: the first token, and what a crash interrupted.
+    /// Completes startup once the shards run: applies the stored objects, starts the background tasks, creates the
+    /// bootstrap token and resumes interrupted tenant deletions.
     pub async fn begin(self: &Arc<Admin>) -> Result<(), Problem> {
         self.reconcile(Cause::Startup).await?;
         tokio::spawn(bans::let_ended_go(Arc::clone(self)));
@@ -426,7 +428,7 @@ impl Admin {
         Ok(())
     }
 
-    /// At the first start there is no token: one is made and shown once.
+    /// At the first start, creates the bootstrap token and logs it once.
     async fn bootstrap(self: &Arc<Admin>) -> Result<(), Problem> {
         let config = self.control.config();
         if config.admin_addresses.is_empty() || !self.state().marks.is_empty() {
@@ -435,7 +437,7 @@ impl Admin {
         let random = |_| Problem::no_random();
         let (token, digest) = tokens::make().map_err(random)?;
         let id = tokens::make_id().map_err(random)?;
-        // First the file: a token that nobody can read would be of no use to anybody.
+        // The file is written before the commit, so that a crash cannot leave a stored token that nobody knows.
         if let Err(error) = tokens::leave(&config.data_dir, &token) {
             tracing::error!(%error, "the bootstrap token could not be written to the data directory");
         }
@@ -466,7 +468,7 @@ impl Admin {
             if problem.is_overtaken() {
                 tokens::take_away(&config.data_dir);
                 tracing::info!("another node created the bootstrap token: see that node's log");
-                // Whoever has read it there may come here at once.
+                // Wait for that token, because an operator who reads it there may use it on this node at once.
                 let known = async {
                     while self.state().marks.is_empty() {
                         tokio::time::sleep(GLANCE).await;

@@ -57,7 +57,7 @@ type Client = oauth2::Client<
     BasicRevocationErrorResponse,
 >;
 
-/// A value that only the holder of `secret` can compute.
+/// Derives a value for `purpose` that only the holder of `secret` can compute.
 pub(super) fn derive(purpose: &str, secret: &str) -> String {
     digest_of(&format!("{purpose} {secret}"))
 }
@@ -104,7 +104,7 @@ impl Provider<'_> {
             .ok_or_else(|| failed(format!("its {name} is not an https URL")))
     }
 
-    /// Where the browser logs in.
+    /// The provider's URL to which the browser is sent to log in.
     pub fn login_url(self, secret: &str) -> Result<String, OidcError> {
         let endpoint = AuthUrl::new(self.endpoint("authorization_endpoint")?).map_err(failed)?;
         let scopes = BTreeSet::from_iter(self.settings.scopes.iter().cloned().chain(["openid".to_owned()]));

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// The admin endpoint among the TLS listeners. No configured listener can have this name.
+/// The name of the admin endpoint in the list of TLS listeners. No configured listener can have this name.
 pub(crate) const ADMIN_LISTENER: &str = "(admin)";
 
 /// The warnings of a reload, or its error message.
@@ -35,7 +35,7 @@ impl Process {
         (Process { health, tls, reloads, metrics_open }, requests)
     }
 
-    /// Also starts the history and registers its metrics.
+    /// Hands this to `admin`, starts sampling the history and registers the admin metrics.
     pub fn attach(self, admin: &Arc<Admin>, metrics: &Metrics) {
         admin.process.get_or_init(|| self);
         let admin = Arc::downgrade(admin);
@@ -102,7 +102,7 @@ impl Admin {
         self.process.get().map(|process| process.health.problems()).unwrap_or_default()
     }
 
-    /// `None` while the process starts or stops.
+    /// Reloads the configuration and returns the outcome. `None` while the process starts or stops.
     pub(super) async fn reload(&self) -> Option<Outcome> {
         let (reply, outcome) = oneshot::channel();
         self.process.get()?.reloads.send(reply).await.ok()?;

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Exists only between edges. An older edge responds with 404.
+/// The path of the confirmation request, which exists only between edges. An older edge responds with 404.
 pub(super) const URI: &str = "/internal/applied";
 /// An edge that has not applied the change within this time responds with 202 and is asked again.
 const HOLD: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ pub(super) async fn track<T>(request: impl Future<Output = T>) -> (T, Option<Cha
     STORED.scope(Cell::new(None), async { (request.await, STORED.with(Cell::take)) }).await
 }
 
-/// Has no effect outside [`track`].
+/// Notes that the current request stored `change`. Has no effect outside [`track`].
 pub(super) fn record(change: Change) {
     STORED.try_with(|stored| stored.set(Some(change))).unwrap_or_default();
 }

@@ -1,4 +1,4 @@
-//! Ordered rules as the API takes them, and their way to those that shards judge by.
+//! Ordered access rules in the API's format, and their conversion to the form that shards evaluate.
 
 use super::Admin;
 use super::problem::Problem;
@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Rules in one list at most, and entries in one condition.
+/// The most rules in one list, and the most entries in one condition.
 const RULES_MAX: usize = 1000;
 const ENTRIES_MAX: usize = 100;
-/// In place of a tenant's name, for the rules of the node: no tenant can have this one.
+/// The key of the node rules, in place of a tenant's name. No tenant can have this name.
 pub const NODE: &str = "_global";
 
-/// Whether a rule allows.
+/// Whether a rule allows or denies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RuleEffect {
@@ -25,12 +25,12 @@ pub enum RuleEffect {
     Deny,
 }
 
-/// What a rule is about.
+/// The action to which a rule applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RuleAction {
     Publish,
-    /// Subscribing, and receiving what comes of it.
+    /// Subscribing, and receiving the subscription's messages.
     Subscribe,
     Receive,
     All,
@@ -42,45 +42,46 @@ pub enum RuleAction {
     SubscribeLiteral,
 }
 
-/// A rule. The first one of a list that matches decides. A condition that is empty holds for everybody; of several
-/// entries one must hold, of attributes all. Texts may hold `%c`, `%u`, `%t` and `${attribute}`, patterns also `*`.
+/// An access rule. The first matching rule of a list decides. An empty condition matches every client. A condition with
+/// several entries matches if any entry does, but all attributes must match. Strings may contain `%c`, `%u`, `%t` and
+/// `${attribute}`; patterns may also contain `*`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RuleSpec {
-    /// Its name, for those who may know.
+    /// The name under which the rule's decisions are reported.
     pub name: String,
     pub effect: RuleEffect,
     pub action: RuleAction,
-    /// Topic filters; none: every topic.
+    /// Topic filters. Empty means every topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub topics: Vec<String>,
-    /// Patterns of tenants; for rules of the node alone.
+    /// Tenant patterns. Only node rules can have them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<String>,
-    /// Patterns of user names; the empty one is for clients without.
+    /// User name patterns. The empty pattern matches anonymous clients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
-    /// Patterns of client ids.
+    /// Client ID patterns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_ids: Vec<String>,
-    /// Patterns of groups.
+    /// Group patterns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
     /// Networks, such as 10.0.0.0/8.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<String>,
-    /// Attributes and patterns of their values.
+    /// Attribute names, each with a pattern for its value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
-    /// QoS of a publish or a SUBSCRIBE; none: any.
+    /// The QoS of the publish or subscription. Empty means any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub qos: Vec<u8>,
-    /// RETAIN of a publish; absent: either.
+    /// The RETAIN flag of the publish. If absent, either value matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retain: Option<bool>,
 }
 
-/// A list of rules as it is kept: of a tenant, or of the node.
+/// The stored rule list of a tenant or of the node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RulesObject {
     /// The tenant, or [`NODE`].
@@ -176,8 +177,8 @@ fn build_one(spec: &RuleSpec, number: usize, of: &str) -> Result<OrderedRule, Pr
     })
 }
 
-/// Checks a list and makes it what shards judge by. A rule that would never be asked is refused: whoever wrote it meant
-/// something else.
+/// Validates a rule list and compiles it for the shards. `of` is a tenant or [`NODE`]. An unreachable rule is an error,
+/// because its author must have meant something else.
 pub fn build(of: &str, specs: &[RuleSpec]) -> Result<Arc<RuleList>, Problem> {
     if specs.len() > RULES_MAX {
         let what = format!("a list can have at most {RULES_MAX} rules");

@@ -43,7 +43,7 @@ pub(crate) const UNFINISHED_RESTORE: &str = "restore";
 /// Objects of one kind by name.
 pub type Table<T> = BTreeMap<Vec<String>, Kept<T>>;
 
-/// A kind of object that the state has a table of.
+/// A kind of object that has a table in [`State`].
 pub trait Kind: Object {
     fn table(state: &State) -> &Table<Self>;
     fn table_mut(state: &mut State) -> &mut Table<Self>;
@@ -92,7 +92,7 @@ macro_rules! kinds {
             }
         })*
 
-        /// Takes one record in.
+        /// Decodes a record and inserts it into the table of its kind.
         fn take(state: &mut State, record: &AdminRecord) -> Result<(), String> {
             let kind = kind_of(&record.key).unwrap_or_default();
             $(if kind == <$kind>::KIND {
@@ -149,7 +149,7 @@ kinds! {
 }
 
 impl State {
-    /// From the records that the store held.
+    /// Builds the state from the store's admin records.
     pub fn read(records: &[AdminRecord]) -> Result<State, String> {
         let mut state = State::default();
         for record in records {
@@ -158,7 +158,7 @@ impl State {
         Ok(state)
     }
 
-    /// Takes in one change of whichever node.
+    /// Applies one committed write or deletion, from any node.
     pub fn follow(&mut self, record: &CommittedRecord) -> Result<(), String> {
         let CommittedRecord { seq, key, value } = record;
         match value {

@@ -1,5 +1,5 @@
-//! Tokens of the API: 256 random bits behind a word that tells what they are. Of each only the SHA-256 is kept, which
-//! for a random secret is as good as any slow hash.
+//! API tokens: a fixed prefix and 256 random bits. Only a token's SHA-256 is stored. For a random secret, that is as
+//! safe as a slow hash.
 
 use super::records::TokenObject;
 use super::state::State;
@@ -11,7 +11,7 @@ use std::io;
 use std::path::Path;
 use subtle::ConstantTimeEq;
 
-/// What every token begins with, so that scanners for leaked secrets can know one.
+/// Every token starts with this, so that secret scanners can recognise it.
 const PREFIX: &str = "mast_";
 /// The file with the bootstrap token, in the data directory.
 pub const BOOTSTRAP_FILE: &str = "bootstrap-token";
@@ -25,7 +25,7 @@ pub fn make() -> io::Result<(String, String)> {
     Ok((token, digest))
 }
 
-/// A new id: short, and not to be guessed from others.
+/// Generates a short, random ID.
 pub fn make_id() -> io::Result<String> {
     let mut bytes = [0; 9];
     rand::fill(&mut bytes).map_err(|_| io::Error::other("no random bytes from the system"))?;
@@ -45,11 +45,11 @@ pub fn digest_of(token: &str) -> String {
     text
 }
 
-/// The token that was given, if it is one of ours and has not expired.
+/// Finds the stored token that matches `given`, unless it has expired.
 pub fn find<'a>(state: &'a State, given: &str, now_ms: u64) -> Option<&'a TokenObject> {
     let digest = digest_of(given);
     let mut found = None;
-    // All are looked at, so that the time tells nothing.
+    // Every token is compared, so that the timing reveals nothing.
     for token in state.tokens.values() {
         if bool::from(token.value.digest.as_bytes().ct_eq(digest.as_bytes())) {
             found = Some(&token.value);
@@ -58,7 +58,7 @@ pub fn find<'a>(state: &'a State, given: &str, now_ms: u64) -> Option<&'a TokenO
     found.filter(|token| token.expires.is_none_or(|at| now_ms < at))
 }
 
-/// Writes the bootstrap token where only the owner of the data directory can read it.
+/// Writes the bootstrap token to a file in the data directory that only its owner can read.
 pub fn leave(data_dir: &Path, token: &str) -> io::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt;
@@ -69,7 +69,7 @@ pub fn leave(data_dir: &Path, token: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Removes that file; it may be gone.
+/// Removes the bootstrap token file, if it exists.
 pub fn take_away(data_dir: &Path) {
     if let Err(error) = std::fs::remove_file(data_dir.join(BOOTSTRAP_FILE))
         && error.kind() != io::ErrorKind::NotFound

@@ -1,4 +1,4 @@
-//! The way of administration to the store: commits, and their answers.
+//! Commits admin changes to the store and waits until they are durable.
 
 use super::follow::Told;
 use crate::store::{Event, Sink, StoreHandle};
@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
-/// Commits that wait for their answer.
+/// Commits that await their result.
 #[derive(Debug, Default)]
 pub struct Waiting {
     open: Mutex<(u32, HashMap<u32, oneshot::Sender<CommitResult>>)>,
@@ -27,13 +27,13 @@ impl Waiting {
     fn end(&self, op: OpId, result: CommitResult) {
         let reply = self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&op.idx);
         if let Some(reply) = reply {
-            // Whoever asked may have given up.
+            // The requester may have been cancelled.
             reply.send(result).unwrap_or_default();
         }
     }
 }
 
-/// Takes the store's answers.
+/// Receives the store's events for the admin layer: commit results, and announcements of committed records.
 pub struct AnswerSink(pub Arc<Waiting>, pub Arc<Told>);
 
 impl Sink for AnswerSink {
@@ -42,17 +42,17 @@ impl Sink for AnswerSink {
             match event {
                 Event::CommitDone { op, result } => self.0.end(op, result),
                 Event::Committed(committed) => self.1.tell(&committed),
-                // Only shards read.
+                // The admin layer issues no reads through this sink.
                 Event::ReadDone { .. } => {}
             }
         }
     }
 }
 
-/// Writes.
+/// Submits the admin layer's commits.
 pub struct Writer {
     client: StoreHandle,
-    /// The number of our sink: the first behind those of the shards.
+    /// The index of the admin sink, which follows those of the shards.
     sink: ShardIx,
     waiting: Arc<Waiting>,
 }
@@ -62,12 +62,12 @@ impl Writer {
         Writer { client, sink, waiting }
     }
 
-    /// True if other nodes make changes too.
+    /// Whether other nodes share the store, and so can make changes too.
     pub fn is_shared(&self) -> bool {
         matches!(self.client, StoreHandle::Shared(_))
     }
 
-    /// Commits, and waits until it is on stable storage. All or nothing.
+    /// Commits the writes atomically, and waits until they are on stable storage.
     pub async fn commit(&self, writes: Vec<Write>) -> CommitResult {
         let (op, answer) = self.waiting.begin();
         if let Err(refusal) = self.client.commit(self.sink, op, writes, Durability::Synced) {

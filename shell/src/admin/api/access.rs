@@ -56,7 +56,7 @@ pub(super) fn passes_csrf(headers: &HeaderMap, given: Option<&[u8]>) -> bool {
         .is_none_or(|cookie| csrf_token(cookie).as_bytes().ct_eq(given.unwrap_or_default()).into())
 }
 
-/// Returns the required role.
+/// Checks a request's CSRF token and the caller's role. Returns the role that the route requires.
 pub(super) fn check(request: &Parts, role: Role) -> Result<Role, Problem> {
     if !request.method.is_safe()
         && !passes_csrf(&request.headers, request.headers.get("x-csrf-token").map(HeaderValue::as_bytes))

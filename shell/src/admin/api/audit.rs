@@ -1,4 +1,4 @@
-//! The audit: who changed what, and when.
+//! The route that lists the audit log.
 
 use super::Routes;
 use super::wire::{Caller, Page, Params, Part, answer, bad_cursor, page_size};
@@ -21,7 +21,7 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
         None => u64::MAX,
     };
     let state = caller.admin.state();
-    // What an earlier tenant of the same name did is none of this one's business.
+    // A tenant must not see the records of an earlier tenant with the same name.
     let own = caller.tenant.as_deref().and_then(|tenant| state.get::<TenantObject>(&[tenant]));
     let since = own.map_or(0, |kept| kept.value.created);
     let seen = |audit: &&AuditObject| {

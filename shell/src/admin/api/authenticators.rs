@@ -1,4 +1,4 @@
-//! Authenticators: who says who a client is, and in which order listeners ask them.
+//! Routes that configure authenticators, and the order in which each listener uses them.
 
 use super::Routes;
 use super::change::removed_by_put;
@@ -17,19 +17,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa_axum::routes;
 
-/// An authenticator, and the listeners that ask it.
+/// An authenticator, and the listeners that use it.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct AuthenticatorView {
     /// `certificate`, `jwt`, `password` or `http`.
     pub name: String,
-    /// Whether it is configured and not turned off: else the next one is asked.
+    /// Whether it is configured and enabled. Otherwise chains skip it.
     pub on: bool,
     pub listeners: Vec<String>,
-    /// `file`: the configuration sets it. `store`: this API does. `none`: nobody.
+    /// Where it is configured: `file` (the configuration file), `store` (this API) or `none`.
     pub owner: &'static str,
-    /// What the API set, as `[jwt]` and `[http_auth]` of the configuration have it; headers without their values.
+    /// The keys of `[jwt]` or `[http_auth]` that were set through the API. Header values are redacted.
     pub settings: BTreeMap<String, Value>,
-    /// Changes with every change; 0: the API has set nothing.
+    /// Changes with every update. 0 if nothing was set through the API.
     pub revision: u64,
 }
 
@@ -37,18 +37,19 @@ pub struct AuthenticatorView {
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAuthenticator {
-    /// `false`: it is not asked, but its settings stay. Absent: as it was, and on at first. `on` means the same.
+    /// `false` disables it and keeps its settings. If absent, it is unchanged; a new authenticator is enabled. `on` is
+    /// an alias.
     #[serde(alias = "on")]
     pub enabled: Option<bool>,
-    /// The keys of `[jwt]` or `[http_auth]`. PUT replaces all of them. PATCH keeps the others, and null removes one.
-    /// A header sent as `name: ...` keeps its value. Absent: as they were.
+    /// The keys of `[jwt]` or `[http_auth]`. PUT replaces all of them. PATCH keeps the others, and null removes one. A
+    /// header sent as `name: ...` keeps its value. If absent, the settings are unchanged.
     pub settings: Option<BTreeMap<String, Value>>,
 }
 
-/// An authenticator that was set.
+/// An authenticator after an update.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct SetAuthenticator {
-    /// What keeps it from being of use now, such as a server that does not answer.
+    /// Problems with the new settings, such as an unreachable server.
     pub warnings: Vec<String>,
     #[serde(flatten)]
     pub about: AuthenticatorView,
@@ -58,7 +59,7 @@ pub struct SetAuthenticator {
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewChain {
-    /// In the order in which they are asked; none: all that there are, in the usual order.
+    /// In evaluation order. Empty means all, in the default order.
     pub authenticators: Vec<String>,
 }
 
@@ -127,7 +128,7 @@ pub async fn list(caller: Caller) -> Result<Response, Problem> {
     Ok(answer(200, &Page::whole(items)))
 }
 
-/// The authenticator of this name, if it has settings that the configuration leaves open.
+/// The authenticator with this name, if it has settings and the configuration file does not set them.
 fn settable(admin: &Admin, name: &str) -> Result<Authenticator, Problem> {
     let config = admin.control.config();
     let found = Authenticator::ALL.into_iter().find(|a| a.as_str() == name);

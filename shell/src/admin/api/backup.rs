@@ -65,7 +65,7 @@ async fn backup(caller: Caller, Body(request): Body<Option<BackupRequest>>) -> R
     let (only, control) = (request.unwrap_or_default().tenant, &caller.admin.control);
     only.as_deref().map(|name| caller.tenant(name)).transpose()?;
     let object = only.as_ref().map_or_else(|| "all".to_owned(), |name| format!("tenant/{name}"));
-    // A store that is full cannot take the audit record, and is the one that needs a backup most.
+    // A full store cannot write the audit record, but needs a backup most, so this failure is only logged.
     if let Err(problem) = caller.note("backup", object.clone()).await {
         tracing::warn!(
             problem = problem.what,

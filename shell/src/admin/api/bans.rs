@@ -1,4 +1,4 @@
-//! Bans: clients that are not let in.
+//! Routes that list, create and remove client bans.
 
 use super::Routes;
 use super::wire::{
@@ -16,53 +16,53 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa_axum::routes;
 
-/// Bans that a tenant can have, and those of all tenants.
+/// The most API bans per tenant. Global bans have the same limit.
 const BANS_MAX: usize = 10_000;
 
 /// A ban.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct BanView {
     pub id: String,
-    /// Absent: all tenants.
+    /// Absent if the ban applies to all tenants.
     pub tenant: Option<String>,
-    /// With `*` for any text.
+    /// A client ID pattern, in which `*` matches any text.
     pub client_id: Option<String>,
     pub user: Option<String>,
     /// An address or a network.
     pub address: Option<String>,
-    /// Milliseconds since the epoch; absent: it has no end.
+    /// The expiry time, in milliseconds since the epoch. Absent for a permanent ban.
     pub until: Option<u64>,
     pub reason: String,
-    /// `api`; `file`: of the configuration, and to be changed there; `flapping`: by the broker itself.
+    /// `api`; `file`, which can be changed only in the configuration file; or `flapping`, which the broker created.
     pub source: &'static str,
-    /// 0 for bans that the API did not make.
+    /// 0 unless the ban was created through the API.
     pub revision: u64,
 }
 
-/// A ban to be made. It is about one of `client_id`, `user` and `address`.
+/// A ban to create. Set exactly one of `client_id`, `user` and `address`.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewBan {
-    /// Absent: the tenant of the token; with a global token all tenants.
+    /// Default: the token's tenant, or all tenants with a global token.
     pub tenant: Option<String>,
-    /// `*` stands for any text.
+    /// A client ID pattern, in which `*` matches any text.
     pub client_id: Option<String>,
     pub user: Option<String>,
     /// An address, or a network such as 192.0.2.0/24.
     pub address: Option<String>,
     #[serde(default)]
     pub reason: String,
-    /// It ends after so many seconds.
+    /// The ban's duration, in seconds.
     #[schema(minimum = 1)]
     pub expires_in: Option<u64>,
-    /// It ends then, in milliseconds since the epoch.
+    /// The expiry time, in milliseconds since the epoch.
     pub until: Option<u64>,
 }
 
-/// A ban that was made.
+/// A newly created ban.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct MadeBan {
-    /// Clients that were disconnected by it.
+    /// The number of clients that it disconnected.
     pub disconnected: usize,
     #[serde(flatten)]
     pub about: BanView,
@@ -92,12 +92,12 @@ fn view(source: BanSource, ban: Ban, revision: u64) -> BanView {
     }
 }
 
-/// A tenant's token sees that tenant's bans alone: those of all tenants may be about another's clients.
+/// A tenant's caller sees only that tenant's bans, because global bans may name the clients of other tenants.
 fn sees(caller: &Caller, ban: &Ban) -> bool {
     caller.tenant.is_none() || caller.tenant == ban.tenant
 }
 
-/// All bans in force that the caller may see, by id.
+/// The active bans that the caller may see, by ID.
 fn all(caller: &Caller) -> BTreeMap<String, BanView> {
     let admin = &caller.admin;
     let bans = admin.control.auth.bans.list(Wall(admin.now()));
@@ -130,7 +130,7 @@ pub async fn read(caller: Caller, Names(id): Names<String>) -> Result<Response, 
     Ok(answer_of(200, view.revision, &view))
 }
 
-/// When a new ban ends.
+/// The expiry time of a new ban, in milliseconds since the epoch. `None` for a permanent ban.
 fn end_of(new: &NewBan, now: u64) -> Result<Option<u64>, Problem> {
     match (new.expires_in, new.until) {
         (None, None) => Ok(None),
@@ -185,7 +185,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
             Ok(view(BanSource::Administration, wanted, revision))
         })
         .await?;
-    // In a task of its own, so that it is done whole also if whoever asked goes away.
+    // A separate task, so that the eviction completes even if the request is cancelled.
     let evicted = tokio::spawn(async move {
         let alone = Bans::default();
         let tenant = ban.tenant.clone();

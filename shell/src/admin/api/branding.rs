@@ -1,4 +1,4 @@
-//! The console's name, logo and colour.
+//! Routes for the console's name, logo and colour.
 
 use super::Routes;
 use super::wire::{AdminHandle, Body, Caller, admin_of, answer, answer_of, check_label, present};

@@ -1,4 +1,4 @@
-//! What changes of all kinds of objects share: the condition of `If-Match`, the store, and putting it in force.
+//! Steps shared by all routes that change objects: checking `If-Match`, committing and applying.
 
 use super::wire::{Caller, done};
 use crate::admin::Admin;
@@ -13,10 +13,10 @@ pub(super) fn removed_by_put(key: &str) -> String {
 }
 
 impl Caller {
-    /// Writes down in the audit what is done that is no change of an object.
+    /// Writes an audit record for an action that changes no object.
     ///
     /// # Errors
-    /// The store does not take it.
+    /// The commit failed.
     pub async fn note(&self, action: &'static str, object: String) -> Result<(), Problem> {
         let who = self.who.clone();
         let noted = self.admin.change(|admin| async move {
@@ -27,11 +27,11 @@ impl Caller {
         noted.await.map(|_| ())
     }
 
-    /// Keeps an object in place of its former state, if `If-Match` names that; gives its revision. Only within
+    /// Creates or replaces an object, subject to `If-Match`, and returns its new revision. Call it only within
     /// [`Admin::change`].
     ///
     /// # Errors
-    /// The object was changed meanwhile, or the store does not take it.
+    /// `If-Match` does not match the object's revision, or the commit failed.
     pub async fn keep<T: Kind + Send + 'static>(&self, admin: &Admin, object: T) -> Result<u64, Problem> {
         let revision = T::table(&admin.state()).get(&object.name()).map_or(0, |kept| kept.revision);
         self.check_match(revision)?;
@@ -50,11 +50,11 @@ impl Caller {
         self.delete(what, name, may, |_| async { Ok(()) }).await
     }
 
-    /// Deletes the object of this name, if `If-Match` names its state, and then runs `apply`. `may` refuses
-    /// what is not to be deleted; `what` is the word for it where there is none.
+    /// Deletes the object with this name, subject to `If-Match`, and then runs `apply`. `check` can refuse the
+    /// deletion. `what` names the kind of object in a "not found" error.
     ///
     /// # Errors
-    /// There is none, it was changed meanwhile, or the store does not take the change.
+    /// The object does not exist, `check` or `If-Match` refuses the deletion, or the commit failed.
     pub async fn delete<T, F>(
         self,
         what: &'static str,

@@ -1,4 +1,4 @@
-//! Finds clients: a tenant's sessions, searched and sorted.
+//! The route that searches and sorts a tenant's sessions.
 
 use super::Routes;
 use super::ranking::of_all_edges;

@@ -1,4 +1,4 @@
-//! The cluster as a whole: its members, its stream, what is wrong; and sending an edge's clients to others.
+//! Routes that report the cluster's status, scale and upgrade it, drain edges and remove cores.
 
 use super::Routes;
 use super::nodes::{pass_on, respond};
@@ -18,17 +18,17 @@ use utoipa_axum::routes;
 
 pub use crate::cluster::status::{NodeState, NodeView};
 
-/// How long members may take to say how they are.
+/// How long members may take to respond.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Part of its room in percent above which the stream is near its end: publishes are refused at 90.
+/// The stream usage from which a problem is reported. Publishes are refused at 90%.
 const NEARLY_FULL: u64 = 75;
-/// Messages that a copy may lack without a word.
+/// A replica that lags by more entries than this is reported as a problem.
 const LAG: u64 = 10_000;
-/// Entries that are on their way to a copy while others publish, and for how long, in nanoseconds, it may be silent meanwhile.
+/// Under load, a replica counts as current if it lags by at most this many entries and was active within this time.
 const ON_THEIR_WAY: u64 = 1_000;
 const SILENCE: u64 = 2_000_000_000;
 
-/// The cluster.
+/// The cluster's status.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct ClusterView {
     pub nodes: Vec<NodeView>,
@@ -42,7 +42,7 @@ pub struct ClusterView {
     pub format_level: u64,
     /// The highest format level that all edges support. `POST /api/v1/cluster/upgrade` switches to it.
     pub supported_format_level: u64,
-    /// What is wrong, in words.
+    /// A description of each current problem.
     pub problems: Vec<String>,
 }
 
@@ -50,37 +50,37 @@ pub struct ClusterView {
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct StreamView {
     pub name: String,
-    /// The core that leads it; absent: none does, and nothing is acknowledged.
+    /// The core that leads it. If absent, it has no leader and nothing is acknowledged.
     pub leader: Option<String>,
     pub messages: u64,
     pub bytes: u64,
-    /// Bytes that it may take on each core.
+    /// The most bytes that it may use on each core.
     pub max_bytes: u64,
-    /// Copies that there should be, the leader's among them.
+    /// The configured number of replicas, including the leader.
     pub wanted: u64,
     pub replicas: Vec<ReplicaView>,
 }
 
-/// A copy of the stream beside the leader's.
+/// A replica of a stream, other than the leader.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct ReplicaView {
     pub name: String,
-    /// It has what the leader has, but for what is on its way to it.
+    /// It is up to date, apart from entries in transit.
     pub current: bool,
     /// It cannot be reached.
     pub offline: bool,
-    /// Entries that it lacks.
+    /// The number of entries by which it trails the leader.
     pub lag: u64,
 }
 
 impl StreamView {
-    /// From JetStream's description.
+    /// Parses JetStream's stream info.
     fn read(info: &Value) -> StreamView {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let number = |value: &Value| value.as_u64().unwrap_or(0);
         let replica = |peer: &Value| {
             let (offline, lag) = (peer["offline"] == true, number(&peer["lag"]));
-            // 0: the leader has heard nothing of it.
+            // `active` is the time since the leader last heard from the replica, or 0 if it never has.
             let follows = (1..SILENCE).contains(&number(&peer["active"])) && lag <= ON_THEIR_WAY;
             ReplicaView {
                 name: text(&peer["name"]),
@@ -130,7 +130,7 @@ impl StreamView {
     }
 }
 
-/// This process as an edge of a cluster.
+/// This node's `Edge`. Fails on a single node.
 pub fn edge_of(caller: &Caller) -> Result<&Arc<Edge>, Problem> {
     caller.admin.edge.get().ok_or_else(|| {
         let way_out = "send the request to an edge of a cluster; docs/cluster.md shows how to start one";
@@ -138,10 +138,10 @@ pub fn edge_of(caller: &Caller) -> Result<&Arc<Edge>, Problem> {
     })
 }
 
-/// All members that this one knows of, with what they say of themselves.
+/// The status of every known member, including those that do not respond.
 async fn nodes(edge: &Edge) -> Vec<NodeView> {
     let members: &Members = &edge.members;
-    // As they were known before they were asked: one that is heard of first while others answer was asked nothing.
+    // Taken before the request: a member that appears while it runs was not asked, and must not be shown as cut off.
     let remembered = members.remembered();
     let heard = members.ask(Whom::All, &Question::Status, PATIENCE).await;
     let silent = remembered.into_iter().map(|(member, silent_for, stopped)| {
@@ -321,10 +321,10 @@ async fn rebalance(caller: Caller) -> Result<Response, Problem> {
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainOrder {
-    /// Clients that are sent away in a second; absent: `cluster.drain_rate`.
+    /// Clients to redirect per second. Default: `cluster.drain_rate`.
     #[schema(minimum = 1)]
     pub rate: Option<u32>,
-    /// Also where no other edge takes clients: they then have none, until one does.
+    /// Drain even if no other edge accepts clients. They then cannot connect until one does.
     #[serde(default)]
     pub force: bool,
 }

@@ -1,4 +1,4 @@
-//! A tenant's connectors: MQTT bridges, webhooks, Kafka and NATS.
+//! Routes for a tenant's connectors: MQTT bridges, webhooks, Kafka and NATS.
 
 use super::change::removed_by_put;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
@@ -118,7 +118,7 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
     let of_file = is_of_file(admin, &connector.tenant, &connector.name);
     let stored =
         admin.state().get::<ConnectorObject>(&[&connector.tenant, &connector.name]).map(|kept| kept.revision);
-    // The node's file names are not a tenant's business.
+    // File paths on the node are hidden from tenants.
     let shown = connector.shown.iter().filter(|(key, _)| caller.tenant.is_none() || !key.ends_with("_file"));
     let (last_error, last_error_at) = status.last_error.unzip();
     ConnectorView {

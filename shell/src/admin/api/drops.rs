@@ -1,4 +1,4 @@
-//! Messages that were not delivered.
+//! The route that lists a tenant's dropped messages.
 
 use super::Routes;
 use super::retained::ANY;
@@ -12,18 +12,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa_axum::routes;
 
-/// What comes first.
+/// The sort order.
 #[derive(Clone, Copy, Debug, Default, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Order {
-    /// What was dropped last.
+    /// The most recent drop first.
     #[default]
     Newest,
-    /// What was dropped most often.
+    /// The highest count first.
     Biggest,
 }
 
-/// Which drops.
+/// Filters and paging for the list of drops.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -34,20 +34,20 @@ pub struct DropsQuery {
     client: Option<String>,
     /// A topic filter.
     topic: Option<String>,
-    /// `newest` (where none is given) or `biggest`.
+    /// `newest` (the default) or `biggest`.
     #[param(inline)]
     order: Option<Order>,
-    /// Entries at most: 1 to 1000, 100 where none is given.
+    /// The page size: 1 to 1000. Default: 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Where to go on: `next` of the page before.
+    /// `next` of the previous page.
     after: Option<String>,
 }
 
-/// Messages of a tenant that were dropped.
+/// A tenant's dropped messages.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct DropsView {
-    /// All of the tenant by reason, whatever was asked for; exact.
+    /// The tenant's exact totals by reason, regardless of the filters.
     pub totals: BTreeMap<String, u64>,
     pub items: Vec<DropEntry>,
     /// The number of matching entries on all pages.
@@ -94,7 +94,7 @@ pub async fn list(
             && query.client.as_ref().is_none_or(|client| *client == entry.client)
             && query.topic.as_ref().is_none_or(|f| !entry.topic.is_empty() && matches(f, &entry.topic))
     };
-    // The place of an entry, in the order of which pages are cut: the largest number first.
+    // An entry's paging cursor. The number is inverted, so that the largest sorts first.
     let place = |entry: &DropEntry| {
         let number = match query.order.unwrap_or_default() {
             Order::Newest => entry.last,

@@ -1,4 +1,4 @@
-//! Whether a client may do something, and which rule says so.
+//! The route that explains whether a client may perform an action, and which rule decides.
 
 use super::Routes;
 use super::wire::{Body, Caller, Names, answer};
@@ -14,38 +14,38 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use utoipa_axum::routes;
 
-/// What is to be done.
+/// The action to check.
 #[derive(Debug, Clone, Copy, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Deed {
-    /// Also as a will.
+    /// Publish to the topic, including as a will.
     Publish,
     Subscribe,
-    /// Receive a message of the topic.
+    /// Receive a message on the topic.
     Receive,
 }
 
-/// A question about a client, which need not be there.
+/// An authorization request to evaluate. The client need not be connected.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Question {
     pub action: Deed,
     /// The topic; for `subscribe` the filter.
     pub topic: String,
-    /// Absent: a client without a user name.
+    /// If absent, the client is anonymous.
     pub user: Option<String>,
     #[serde(default)]
     pub client_id: String,
-    /// Empty: those of the user, if the API created it.
+    /// Default: the user's groups, if the user was created through the API.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// Absent: those of the user, if the API made it.
+    /// Default: the user's attributes, if the user was created through the API.
     pub attributes: Option<BTreeMap<String, String>>,
-    /// Absent: what the user is, if the API made it.
+    /// Default: the user's setting, if the user was created through the API.
     pub superuser: Option<bool>,
-    /// Address of the client; absent: it comes over a unix socket.
+    /// The client's IP address. If absent, the client uses a unix socket.
     pub source: Option<String>,
-    /// QoS of the publish, or that is asked for.
+    /// The QoS of the publish, or the requested QoS of the subscription.
     #[serde(default)]
     #[schema(maximum = 2)]
     pub qos: u8,

@@ -1,4 +1,4 @@
-//! Limits of a tenant, by the names of the table that docs/limits.md lists.
+//! Routes for a tenant's limits. docs/limits.md lists their names.
 
 use super::Routes;
 use super::nodes;
@@ -25,30 +25,30 @@ use utoipa_axum::routes;
 pub struct LimitView {
     pub name: String,
     pub unit: &'static str,
-    /// What is in force; absent: there is none.
+    /// The active value. Absent if there is no limit.
     pub value: Option<u64>,
-    /// It only counts what it would have refused.
+    /// Violations are counted, but the limit is not enforced.
     pub observe: bool,
-    /// What there is now, of limits whose use is counted.
+    /// The current usage, for limits that track it.
     pub used: Option<u64>,
-    /// How often it was met since the start.
+    /// How often the limit was hit since startup.
     pub hits: Hits,
-    /// Who set it.
+    /// Where the limit is set.
     pub source: Source,
-    /// Changes with every change; 0: the API has set none.
+    /// Changes with every update. 0 if the limit was not set through the API.
     pub revision: u64,
 }
 
-/// How often a limit was met.
+/// How often a limit was hit.
 #[derive(Clone, Copy, Debug, Serialize, utoipa::ToSchema)]
 pub struct Hits {
-    /// Something was refused, shortened or made to wait.
+    /// Times that something was refused, shortened or delayed.
     pub enforced: u64,
-    /// It would have been.
+    /// Violations that were only counted.
     pub observed: u64,
 }
 
-/// Who set a limit.
+/// Where a limit is set.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
@@ -56,13 +56,13 @@ pub enum Source {
     None,
     /// The configuration, for all tenants.
     AllTenants,
-    /// The configuration, for this one.
+    /// The configuration, for this tenant.
     File,
     /// This API.
     Api,
 }
 
-/// A limit to be set.
+/// A limit to set.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewLimit {
@@ -115,7 +115,7 @@ impl LimitChange {
     }
 }
 
-/// What a tenant has of its limits, all shards together.
+/// A tenant's usage and limit hits, summed over this node's shards, and its use of the log.
 async fn usage(admin: &Admin, tenant: &str, id: TenantId) -> Result<(TenantUsage, LogUse), Problem> {
     let answers = admin.desk.ask_all(&Ask::Limits { tenant: id }).await.map_err(|_| Problem::slow())?;
     let mut sum = TenantUsage::default();
@@ -133,7 +133,7 @@ async fn all(admin: &Admin, tenant: &str, id: TenantId) -> Result<Vec<LimitView>
     Ok(Row::all().map(|row| view(admin, &limits, (&usage, &log), tenant, row)).collect())
 }
 
-/// One of them.
+/// One limit of a tenant.
 async fn one(admin: &Admin, tenant: &str, id: TenantId, row: Row) -> Result<LimitView, Problem> {
     let (usage, log) = usage(admin, tenant, id).await?;
     Ok(view(admin, &admin.control.limits_of(tenant), (&usage, &log), tenant, row))
@@ -154,7 +154,7 @@ fn view(
         (None, None) => Source::None,
         (Some(_), None) => Source::AllTenants,
     };
-    // The store keeps the account of the log.
+    // The store, not the shards, accounts for the log.
     let (used, enforced, observed) = if row == Row::LogBytes {
         (Some(log.bytes), log.enforced, log.observed)
     } else {

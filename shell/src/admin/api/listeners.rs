@@ -1,4 +1,4 @@
-//! Listeners.
+//! Routes that list, create, update and delete listeners.
 
 use super::Routes;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
@@ -26,14 +26,14 @@ pub struct ListenerView {
     pub addresses: Vec<String>,
     pub tenant: Option<String>,
     pub allow_anonymous: bool,
-    /// Who says who a client is, in the order in which they are asked.
+    /// The active authenticators, in evaluation order.
     pub authenticators: Vec<&'static str>,
     /// The configuration file sets `authenticators`.
     pub chain_locked: bool,
     pub max_connections: usize,
-    /// `store`: made by the API. `file`: of the configuration, and to be changed there.
+    /// `store`: created through the API. `file`: defined in the configuration file, and changed only there.
     pub owner: &'static str,
-    /// 0 for listeners of the file.
+    /// 0 for listeners of the configuration file.
     pub revision: u64,
 }
 
@@ -71,7 +71,7 @@ impl PartialSchema for ListenerUpdate {
 
 impl ToSchema for ListenerUpdate {}
 
-/// `chain` is the one that was set through the API.
+/// Describes a listener. `chain` is the authenticator chain that was set through the API.
 fn view(
     admin: &Admin,
     listener: &Listener,
@@ -127,7 +127,7 @@ fn all_details(admin: &Admin) -> BTreeMap<String, ListenerDetails> {
         }
     }
     for listener in &config.listeners {
-        // The API can change only the chain of these, so its revision is theirs.
+        // For a configured listener, the API can change only the chain, so the chain's revision is the listener's.
         let stored = state.chains.get(std::slice::from_ref(&listener.name));
         let (revision, chain) =
             stored.map(|chain| (chain.revision, chain.value.authenticators.clone())).unwrap_or_default();
@@ -186,7 +186,7 @@ pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Resp
                 caller.tenant(tenant)?;
             }
             let name = door.name.clone();
-            // Files are read and sockets bound before anything is kept.
+            // Files are read and sockets bound before the commit, so that a failure stores nothing.
             let (at_work, wanted) = (admin.clone(), door.clone());
             let prepared = tokio::task::spawn_blocking(move || at_work.prepare_door(&wanted)).await;
             let open = prepared.map_err(|_| Problem::slow())??;

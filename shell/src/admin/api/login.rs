@@ -36,7 +36,7 @@ struct Credentials {
     token: Option<String>,
 }
 
-/// Providers add other parameters.
+/// The provider's redirect parameters. Unknown ones are allowed, because providers add their own.
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Callback {
@@ -49,7 +49,8 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(log_in, log_out)).routes(routes!(oidc_login)).routes(routes!(oidc_callback))
 }
 
-/// Without a `Path`, browsers limit the cookie to `/api/v1` under whichever prefix a proxy adds.
+/// Builds a `Set-Cookie` header; an empty value deletes the cookie. It has no `Path`, so browsers limit it to `/api/v1`
+/// under whichever prefix a proxy adds.
 fn set_cookie(
     admin: &Admin,
     request: &HeaderMap,

@@ -1,4 +1,4 @@
-//! Logins that were refused: what each authenticator said of a client.
+//! Routes that list refused MQTT logins, with each authenticator's result.
 
 use super::Routes;
 use super::nodes;
@@ -12,18 +12,18 @@ use serde::Serialize;
 use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
-/// A login that was refused, once or more often.
+/// A refused login. Identical attempts are counted together.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct RefusedLogin {
-    /// At most 128 bytes of it.
+    /// The client ID, truncated to 128 bytes.
     pub client_id: String,
-    /// As the client says it, at most 128 bytes; absent: it says none.
+    /// The user name that the client sent, truncated to 128 bytes. Absent if it sent none.
     pub user: Option<String>,
-    /// Absent: a unix socket.
+    /// Absent for a unix socket.
     pub address: Option<String>,
     /// In a cluster: the edge that refused it.
     pub node: Option<String>,
-    /// In the order in which they were asked. The last one decided.
+    /// The result of each check, in evaluation order. The last one decided.
     pub reasons: Vec<Reason>,
     pub count: u64,
     /// Milliseconds since the epoch.
@@ -31,7 +31,7 @@ pub struct RefusedLogin {
     pub last: u64,
 }
 
-/// What one check said.
+/// The result of one check.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct Reason {
     /// An authenticator such as `password`, or what was checked, such as `ban`.

@@ -1,5 +1,5 @@
-//! The HTTP API under `/api/v1`. Every route needs a token; a token of one tenant sees that tenant alone, and whatever is
-//! another's answers as if it did not exist.
+//! The HTTP API under `/api/v1`. Apart from the login routes, every route needs a token or a login. A tenant's caller
+//! sees only that tenant; the objects of other tenants appear not to exist.
 
 mod access;
 pub mod audit;
@@ -53,7 +53,7 @@ use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa_axum::router::OpenApiRouter;
 use wire::{AdminHandle, Caller, answer};
 
-/// The document that describes the API.
+/// The base of the OpenAPI document.
 #[derive(OpenApi)]
 #[openapi(
     info(title = "mast administration", description = "Tenants, users, tokens, sessions, retained messages."),
@@ -111,7 +111,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(user_import::routes())
 }
 
-/// The routes.
+/// The API's router, with its fallbacks and middleware.
 pub fn router(handle: AdminHandle) -> Router {
     Router::from(routes(&handle))
         .route("/api/v1/openapi.json", get(document))
@@ -155,9 +155,9 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     document
 });
 
-/// Names of the parameters that a query to this path may have.
+/// The names of the query parameters that a route accepts.
 fn query_of(method: &Method, path: &str) -> Vec<&'static str> {
-    // HEAD is answered as GET is.
+    // HEAD has the same parameters as GET.
     let method = if method == Method::HEAD { &Method::GET } else { method };
     let operation = &DOCUMENT["paths"][path][method.as_str().to_ascii_lowercase()];
     let parameters = operation["parameters"].as_array().into_iter().flatten();

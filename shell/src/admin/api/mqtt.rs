@@ -24,7 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use utoipa_axum::routes;
 
-/// For CONNECT and for each write.
+/// The timeout for CONNECT and for each write.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an idle connection checks that its login is still valid.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ impl Browser {
         }
     }
 
-    /// Also sends the pending control frames.
+    /// Sends the pending control frames, and then `packet` unless it is empty.
     async fn send(&mut self, packet: &[u8]) -> io::Result<()> {
         let mut frames = std::mem::take(&mut self.unsent);
         if !packet.is_empty() {
@@ -92,7 +92,8 @@ impl Browser {
     }
 }
 
-/// Publishing changes state, and a shared subscription takes messages from the other members.
+/// The role needed to send a packet. Publishing changes state, and a shared subscription takes messages from the other
+/// members, so both need an operator.
 fn required_role(packet: &[u8]) -> Role {
     match decode(packet) {
         Some(Packet::Subscribe(subscribe))

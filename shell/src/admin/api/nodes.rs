@@ -1,5 +1,5 @@
-//! The API over all edges of a cluster: what one of them cannot answer alone it asks the others. A request is passed on in
-//! the name of its token, whose rights the other edge looks up for itself.
+//! Extends API requests to all edges of a cluster: forwards a request to the other edges and combines their responses.
+//! A forwarded request carries the caller's credential, whose permissions the receiving edge looks up itself.
 
 use super::wire::{Caller, Door, answer, caller, escape, page_size};
 use crate::admin::edge::Edge;
@@ -20,27 +20,27 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How long another edge may take to read something.
+/// How long another edge may take to respond to a read.
 const READS: Duration = Duration::from_secs(5);
-/// How long another edge may take to change something: it waits for its store.
+/// How long another edge may take to respond to a change, which waits for the store.
 const WRITES: Duration = Duration::from_secs(25);
-/// Entries of a list that another edge is asked for at once: an answer has to fit into one message.
+/// The most list entries requested from another edge at once. The response must fit into one NATS message.
 const AT_ONCE: usize = 250;
-/// Pages that one request puts together at most: a filter that hardly anything passes is looked through in several
-/// requests.
+/// The most pages that one request combines. With a very selective filter, the client needs several requests.
 const PAGES: usize = 64;
-/// Counters that each edge has for itself; others are of the store, which all share.
+/// Usage counters that each edge keeps separately. The others describe the shared store, and must not be summed.
 const OWN: [&str; 6] =
     ["connections", "sessions", "subscriptions", "published", "published_bytes", "delivered"];
 
-/// Marks a request that another edge passed on: it is about this edge alone. Requests from outside cannot have it.
+/// Marks a request that another edge forwarded, and that therefore covers only this edge. External requests cannot
+/// carry it.
 #[derive(Clone, Debug)]
 pub struct PassedOn {
-    /// Id of the token with which it came.
+    /// The credential of the original caller.
     pub token: String,
 }
 
-/// Answers a request that another edge passed on.
+/// Runs a forwarded request through this edge's router.
 pub async fn serve(router: Router, asked: ApiRequest) -> Reply {
     let body = if asked.body.is_null() { Body::empty() } else { Body::from(asked.body.to_string()) };
     let request = Request::builder().method(asked.method.as_str()).uri(&asked.uri);
@@ -77,15 +77,15 @@ pub fn respond(reply: &Reply) -> Response {
     answer(reply.status, &reply.body)
 }
 
-/// Members by name, for people.
+/// The members' names, for messages.
 fn names(members: &[Member]) -> Vec<String> {
     members.iter().map(|member| member.name.clone()).collect()
 }
 
-/// Lets another edge do what is asked of it.
+/// Forwards a request for `/api/v1/cluster/nodes/{node}/{what}` to the edge `node`.
 ///
 /// # Errors
-/// There is no such edge, or it gives no answer.
+/// There is no such edge, or it does not respond.
 pub async fn pass_on(
     caller: &Caller,
     node: &str,
@@ -122,13 +122,13 @@ pub async fn pass_on(
     Err(Problem::slow())
 }
 
-/// The edge and the caller of a request that is about all edges; `None`: about this one alone.
+/// The edge and the caller, if a request must be extended to all edges. `None` if this node handles it alone.
 fn about_all(door: &Door, request: &Request) -> Option<(Arc<Edge>, Caller)> {
     if request.extensions().get::<PassedOn>().is_some() {
         return None;
     }
     let edge = door.load_full()?.edge.get().cloned()?;
-    // Whom this edge does not know it refuses by itself.
+    // An unauthenticated request is not forwarded: the local handler refuses it.
     Some((edge, caller(door, request.headers()).ok()?))
 }
 
@@ -138,7 +138,7 @@ fn question(request: &Request, caller: &Caller) -> Question {
     Question::Api(ApiRequest { method, uri, token, body: Value::Null })
 }
 
-/// For requests about one session, without a body: whichever edge has it answers.
+/// Middleware for bodiless requests about one session: the edge that holds the session responds.
 pub async fn wherever(State(door): State<Door>, request: Request, next: Next) -> Response {
     let Some((edge, caller)) = about_all(&door, &request) else { return next.run(request).await };
     let question = question(&request, &caller);
@@ -159,7 +159,7 @@ pub async fn wherever(State(door): State<Door>, request: Request, next: Next) ->
     respond(&reply_of(&Problem::new(503, "node_silent", what, "check `mast cluster status`, and try again")))
 }
 
-/// For what each edge counts: the sums.
+/// Middleware that sums the usage counters of all edges.
 pub async fn summed(State(door): State<Door>, request: Request, next: Next) -> Response {
     gathered(&door, request, next, |sum, part| {
         for name in OWN {
@@ -170,7 +170,7 @@ pub async fn summed(State(door): State<Door>, request: Request, next: Next) -> R
     .await
 }
 
-/// For what each edge remembers: all of it, the latest first.
+/// Middleware that merges the `items` of all edges, newest first.
 pub async fn merged(State(door): State<Door>, request: Request, next: Next) -> Response {
     gathered(&door, request, next, |all, part| {
         let Value::Array(mut items) = all["items"].take() else { return };
@@ -232,13 +232,13 @@ fn tell_missing(body: &mut Value, missing: Vec<String>) {
     }
 }
 
-/// A place in a list of all edges: the edge, by the token of its name, and the place in its own list.
+/// Splits a cursor of the form `EDGE@CURSOR` into the edge's name token and the cursor within that edge's list.
 fn place(after: &str) -> (String, Option<String>) {
     let (node, place) = after.split_once('@').unwrap_or((after, ""));
     (node.to_owned(), Some(place.to_owned()).filter(|place| !place.is_empty()))
 }
 
-/// For lists that come in pages: first those of one edge, then those of the next, by their names.
+/// Middleware for paged lists: concatenates the lists of all edges, in the order of their names.
 pub async fn listed(State(door): State<Door>, request: Request, next: Next) -> Response {
     let Some((edge, caller)) = about_all(&door, &request) else { return next.run(request).await };
     let pairs = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map(|query| query.0);
@@ -248,7 +248,7 @@ pub async fn listed(State(door): State<Door>, request: Request, next: Next) -> R
     let after = pairs.iter().find(|(name, _)| name == "after").map(|(_, after)| place(after));
     pairs.retain(|(name, _)| name != "limit" && name != "after");
     let (first, mut inner) = after.unwrap_or_default();
-    // One that has gone meanwhile is passed over.
+    // If the cursor's edge has left the cluster, the list continues with the next one.
     let edges = edge.members.edges().into_iter().map(|name| (token_of(&name), name));
     let nodes: BTreeMap<String, String> = edges.filter(|(token, _)| *token >= first).collect();
     if !nodes.contains_key(&first) {
@@ -281,7 +281,7 @@ pub async fn listed(State(door): State<Door>, request: Request, next: Next) -> R
                 }
                 inner = reply.body["next"].as_str().map(str::to_owned);
             }
-            // A wrong question is wrong everywhere.
+            // A client error would be the same on every edge.
             Some(reply) if reply.status < 500 => return respond(&reply),
             Some(_) | None => {
                 missing.push(node);
@@ -304,11 +304,11 @@ fn uri_of(path: &str, pairs: &[(String, String)], limit: usize, after: Option<&s
     for (name, value) in pairs.iter().map(|(n, v)| (n.as_str(), v.as_str())).chain(after) {
         text += &format!("&{}={}", escape(name), escape(value));
     }
-    // It is made of a path that was one, and of escaped text.
+    // Parsing cannot fail: the path came from a valid URI, and the rest is escaped.
     text.parse().unwrap_or_default()
 }
 
-/// An answerer's part for an edge.
+/// Responds to a request from another member of the cluster.
 pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Question) -> Reply {
     match question {
         Question::Status => Reply { status: 200, body: json!(edge.view().await) },
@@ -319,14 +319,14 @@ pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Q
         Question::Api(asked) => serve(router, asked).await,
         Question::EndTenant { name, step } => match admin.upgrade() {
             Some(admin) => ending::cluster::reply(&admin, &name, step).await,
-            // It stops.
+            // This edge is shutting down.
             None => reply_of(&Problem::slow()),
         },
         Question::Connectors(names) => {
             let owned = admin.upgrade().map(|admin| admin.connectors.heard_of(&edge.members.me.name, &names));
             Reply { status: 200, body: json!(owned) }
         }
-        // Cores are asked.
+        // Only cores handle this request.
         Question::RemoveCore { .. } => Reply { status: 404, body: Value::Null },
     }
 }

@@ -1,4 +1,4 @@
-//! Accounts with passwords, for the console.
+//! Routes for the console's password accounts.
 
 use super::Routes;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};

@@ -1,4 +1,4 @@
-//! The broker or one tenant at a glance: counters, their history, and alarms.
+//! Routes that summarise the broker or one tenant: counters, their history, and alarms.
 
 use super::wire::{AdminHandle, Caller, Page, Params, answer};
 use super::{Routes, nodes};
@@ -17,9 +17,9 @@ use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
 const CERTIFICATE_WARNING_DAYS: u64 = 30;
-/// A limit or the disk raises an alarm from this share on.
+/// A limit or the disk raises an alarm at this fraction of its capacity.
 const NEARLY_FULL: f64 = 0.9;
-/// Without a tenant, the limits of this many of the largest are checked.
+/// If no tenant is selected, the limits of this many of the largest tenants are checked.
 const CHECKED_TENANTS: usize = 50;
 
 #[derive(Deserialize, utoipa::IntoParams)]

@@ -1,4 +1,4 @@
-//! The messages that a session is owed.
+//! Routes that show and purge a session's queued messages.
 
 use super::sessions;
 use super::wire::{AdminHandle, Caller, Names, Page, answer};
@@ -79,7 +79,7 @@ async fn respond(
     }
 }
 
-/// Shows up to 100 of the oldest messages that a session is owed, without removing them.
+/// Shows up to 100 of a session's oldest queued messages, without removing them.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/sessions/{client}/queue", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
     responses((status = 200, body = Page<QueuedMessage>), (status = "4XX", body = Problem)))]

@@ -56,7 +56,7 @@ impl<T> Ranking<T> {
 
     pub fn offer(&mut self, cursor: String, item: impl FnOnce() -> T) {
         self.total += 1;
-        // One entry more than the page shows that there is a next page.
+        // One extra entry is kept, to detect that there is a next page.
         let full = self.first.len() > self.limit;
         if cursor > self.after && (!full || Some(&cursor) < self.first.keys().next_back()) {
             self.first.insert(cursor, item());

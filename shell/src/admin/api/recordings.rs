@@ -1,4 +1,4 @@
-//! Recordings of what goes into the core of this node, for `mast replay`.
+//! Routes that record the input of this node's shards, for `mast replay`.
 
 use super::Routes;
 use super::wire::{Body, Caller, answer, done};
@@ -16,27 +16,27 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use utoipa_axum::routes;
 
-/// How long a shard may take to write down what it holds.
+/// How long a shard may take to write its snapshot, or to finish its file.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A recording to be made. All fields may be missing.
+/// A recording to start. All fields are optional.
 #[derive(Debug, Default, Deserialize, utoipa::ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewRecording {
-    /// Record the shards that have this tenant's clients alone, and payloads of this tenant alone. They record what they do
-    /// for others as well, or it could not be played again. Absent: all shards.
+    /// Record only the shards that serve this tenant, and only this tenant's payloads. Their work for other tenants is
+    /// recorded too, because replay needs it. Default: all shards.
     pub tenant: Option<String>,
-    /// Record the shard alone that has this client of the tenant.
+    /// Record only the shard that serves this client of the tenant.
     pub client: Option<String>,
-    /// Record payloads of messages too; absent: `record.payloads`.
+    /// Also record message payloads. Default: `record.payloads`.
     pub payloads: Option<bool>,
-    /// It ends by itself after so many seconds.
+    /// Stop the recording after this many seconds.
     #[schema(minimum = 1, maximum = 31_536_000)]
     pub seconds: Option<u64>,
-    /// Bytes that all recordings in the directory may take together; absent: `record.max_bytes`.
+    /// The most bytes of all recordings in the directory together. Default: `record.max_bytes`.
     #[schema(minimum = 1_048_576)]
     pub max_bytes: Option<u64>,
-    /// Keep the last of it in place of the first; absent: `record.ring`.
+    /// At the size limit, discard the oldest data instead of stopping. Default: `record.ring`.
     pub ring: Option<bool>,
 }
 
@@ -46,16 +46,16 @@ pub struct RecordingView {
     pub name: String,
     /// Its size so far.
     pub bytes: u64,
-    /// It is being written.
+    /// The file is still being written.
     pub runs: bool,
 }
 
 /// The recordings of this node.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct RecordingsView {
-    /// Where they are, on this node.
+    /// The directory of the files, on this node.
     pub directory: String,
-    /// The oldest first.
+    /// The files, oldest first.
     pub items: Vec<RecordingView>,
 }
 
@@ -64,7 +64,7 @@ fn failed(caller: &Caller, error: &std::io::Error) -> Problem {
     Problem::new(503, "disk", format!("{dir}: {error}"), "fix the error, or set record.dir")
 }
 
-/// All recordings, those of earlier starts included.
+/// All recordings, including those from earlier runs.
 fn view(caller: &Caller) -> Result<RecordingsView, Problem> {
     let kept = caller.admin.recordings.list().map_err(|error| failed(caller, &error))?;
     let items = kept.into_iter().map(|Kept { name, bytes, runs }| RecordingView { name, bytes, runs });
@@ -86,7 +86,7 @@ pub async fn list(caller: Caller) -> Result<Response, Problem> {
     Ok(answer(200, &view(&caller)?))
 }
 
-/// The shards that are to be recorded, and whose payloads.
+/// Selects the shards to record, and the payloads to include.
 fn chosen(caller: &Caller, new: &NewRecording) -> Result<(Vec<ShardIx>, Payloads), Problem> {
     let admin = &caller.admin;
     let shards = admin.desk.shards();
@@ -200,7 +200,7 @@ pub async fn end(caller: Caller) -> Result<Response, Problem> {
     caller.note("end recording", "all".to_owned()).await?;
     tracing::info!(token = caller.who, "stopping the recording");
     stop(&caller, &running);
-    // They are whole when the answer comes.
+    // Wait, so that the files are complete when the request returns.
     let ended = async {
         while running.iter().any(|progress| progress.file().is_some()) {
             tokio::time::sleep(Duration::from_millis(10)).await;

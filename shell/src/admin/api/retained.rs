@@ -1,4 +1,4 @@
-//! Retained messages of a tenant.
+//! Routes that list, read and delete a tenant's retained messages.
 
 use super::Routes;
 use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa_axum::routes;
 
-/// Questions after which a request is content with what it has found.
+/// After this many shard requests, a list request returns the matches that it has, if any.
 const QUESTIONS: usize = 64;
-/// Topics and filters of any length that MQTT knows.
+/// Topic limits that allow everything that MQTT does.
 pub(super) const ANY: Limits = Limits { max_bytes: 65_535, max_levels: 65_535, max_plus: u16::MAX };
 
 /// A retained message, without its payload.
@@ -25,9 +25,9 @@ pub(super) const ANY: Limits = Limits { max_bytes: 65_535, max_levels: 65_535, m
 pub struct RetainedView {
     pub topic: String,
     pub qos: u8,
-    /// Bytes of the payload.
+    /// The payload size, in bytes.
     pub size: usize,
-    /// Milliseconds since the epoch; absent: never.
+    /// The expiry time, in milliseconds since the epoch. Absent if it never expires.
     pub expires: Option<u64>,
 }
 
@@ -40,21 +40,21 @@ pub struct RetainedMessage {
     pub payload: String,
 }
 
-/// Which messages.
+/// The filter and paging for the list of retained messages.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct RetainedQuery {
-    /// A topic filter; absent: `#`.
+    /// A topic filter. Default: `#`.
     filter: Option<String>,
-    /// Entries at most: 1 to 1000.
+    /// The page size: 1 to 1000.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Where to go on: `next` of the page before.
+    /// `next` of the previous page.
     after: Option<String>,
 }
 
-/// Which topic.
+/// Selects one topic.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -125,7 +125,7 @@ pub async fn list(
             break;
         }
     }
-    // So many topics between two matches that the look for them was given up: the last match is where to go on.
+    // The page is full, or the scan reached its request limit. The next page continues after the last match.
     let next = items.last().map(|last| last.topic.clone());
     Ok(answer(200, &Page { total: None, items, next }))
 }

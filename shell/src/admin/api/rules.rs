@@ -1,5 +1,5 @@
-//! Ordered rules: those of the node, which are asked first, and those of each tenant. A list is read and written whole,
-//! because its order is its meaning.
+//! Routes for the ordered access rules: the node rules, which are evaluated first, and each tenant's. A list is always
+//! read and written as a whole, because its order matters.
 
 use super::Routes;
 use super::nodes;
@@ -20,11 +20,11 @@ use utoipa_axum::routes;
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct RulesView {
     pub rules: Vec<RuleSpec>,
-    /// Changes with every change; 0: there is no list.
+    /// Changes with every update. 0 if no list is stored.
     pub revision: u64,
 }
 
-/// A list to be put in place of the former.
+/// The rules that replace the stored list.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewRules {
@@ -36,7 +36,7 @@ pub struct NewRules {
 #[schema(as = RulesView)]
 struct RuleList {
     rules: Vec<RuleSpec>,
-    /// Changes with every change. 0: no list is stored.
+    /// Changes with every update. 0 if no list is stored.
     revision: u64,
     /// An empty list is stored. Unlike no list, it denies by default.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -54,7 +54,7 @@ struct Replacement {
     revision: Option<u64>,
 }
 
-/// What a client was denied.
+/// A client's denied requests for one action and topic.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct DeniedView {
     pub client: String,
@@ -65,7 +65,7 @@ pub struct DeniedView {
     /// Milliseconds since the epoch.
     pub first: u64,
     pub last: u64,
-    /// The rule of the last time.
+    /// The rule that denied the latest request.
     pub why: String,
 }
 

@@ -1,4 +1,4 @@
-//! Sessions and subscriptions of a tenant, as its shards have them now.
+//! Routes for a tenant's sessions and subscriptions. The data comes directly from the shards.
 
 use super::Routes;
 use super::nodes;
@@ -18,30 +18,30 @@ use std::time::Duration;
 use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
-/// Questions that one request asks at most: a filter that hardly anything passes is looked through in several requests.
+/// The most shard requests per API request. With a very selective filter, the client needs several API requests.
 const QUESTIONS: usize = 64;
 
 /// A session.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct SessionView {
     pub client: String,
-    /// In a cluster: the edge that has it.
+    /// In a cluster: the edge that holds the session.
     pub node: Option<String>,
-    /// Absent: anonymous.
+    /// Absent for an anonymous client.
     pub user: Option<String>,
     pub connected: bool,
     pub connection: Option<ConnectionView>,
-    /// Milliseconds since the epoch, of a session without a connection.
+    /// When an offline session lost its connection, in milliseconds since the epoch.
     pub away_since: Option<u64>,
-    /// It outlives its connections.
+    /// The session outlives its connection.
     pub persistent: bool,
     /// `device` or `application`.
     #[serde(default)]
     pub client_type: String,
-    /// Seconds; absent: never.
+    /// The Session Expiry Interval, in seconds. Absent if it never expires.
     pub expiry: Option<u32>,
     pub subscriptions: u32,
-    /// Messages sent and not acknowledged, and how many the client takes at once.
+    /// Messages that were sent and not acknowledged. `inflight_max` is their limit.
     pub inflight: u32,
     pub inflight_max: u16,
     /// QoS 2 messages received and not released.
@@ -52,7 +52,7 @@ pub struct SessionView {
     /// How many of the queued messages are in the log. Null if the session receives messages live.
     pub lag: Option<u64>,
     pub will: bool,
-    /// How often it was connected.
+    /// How many times a client has connected to this session.
     pub connects: u64,
     /// How its last connection on this node ended. A restart forgets it.
     pub last_disconnect: Option<String>,
@@ -64,13 +64,13 @@ pub struct ConnectionView {
     pub address: String,
     /// `3.1`, `3.1.1` or `5`.
     pub version: &'static str,
-    /// Seconds; 0: none.
+    /// In seconds; 0 means disabled.
     pub keep_alive: u32,
     /// Milliseconds since the epoch.
     pub since: u64,
-    /// When what the client proved itself with ends.
+    /// When the client's credentials expire, in milliseconds since the epoch.
     pub expires: Option<u64>,
-    /// Bytes that wait for its socket.
+    /// Bytes waiting to be written to the socket.
     pub out_bytes: u64,
 }
 
@@ -82,45 +82,45 @@ pub struct SubscriptionView {
     pub qos: u8,
     pub no_local: bool,
     pub retain_as_published: bool,
-    /// 0: retained messages at every subscribe; 1: at a new one; 2: never.
+    /// When retained messages are sent. 0: at every subscribe; 1: only for a new subscription; 2: never.
     pub retain_handling: u8,
     /// Subscription Identifier.
     pub id: Option<u32>,
 }
 
-/// Which sessions.
+/// Filters and paging for the list of sessions.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct SessionQuery {
-    /// Entries at most: 1 to 1000.
+    /// The page size: 1 to 1000.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Where to go on: `next` of the page before.
+    /// `next` of the previous page.
     after: Option<String>,
-    /// The client id begins so.
+    /// Only client IDs that start with this.
     client_prefix: Option<String>,
-    /// The user that owns it.
+    /// Only the sessions of this user.
     user: Option<String>,
-    /// With a connection, or without.
+    /// Only connected (true) or offline (false) sessions.
     connected: Option<bool>,
 }
 
-/// Which part of a list of subscriptions.
+/// Paging for a list of subscriptions.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct SubscriptionQuery {
-    /// Entries at most: 1 to 1000.
+    /// The page size: 1 to 1000.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Where to go on: `next` of the page before.
+    /// `next` of the previous page.
     after: Option<String>,
 }
 
 pub(super) fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView {
     let connection = info.connection.as_ref().map(|conn| ConnectionView {
-        // What the log calls a connection has the client's name behind it.
+        // `peer` has the form `ADDRESS (CLIENT_ID)`.
         address: peer.split(" (").next().unwrap_or_default().to_owned(),
         version: match conn.version {
             Version::V31 => "3.1",
@@ -172,8 +172,8 @@ pub(super) fn subscription_view(client: &str, info: &SubscriptionInfo) -> Subscr
     }
 }
 
-/// A place among the sessions of a node: shard and slot. It stays good however sessions come and go; those that are
-/// there all the time are told exactly once.
+/// A paging cursor in a node's sessions. It stays valid as sessions come and go: a session that exists throughout is
+/// listed exactly once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Place {
     shard: u16,
@@ -195,7 +195,7 @@ impl Place {
     }
 }
 
-/// Sessions from a place on, and the place behind them.
+/// Lists sessions from `cursor` on, and returns the cursor of the next page.
 async fn page(
     admin: &Admin,
     tenant: TenantId,
@@ -298,7 +298,7 @@ pub async fn read(
     Ok(answer(200, &one(&caller.admin, id, &client).await?))
 }
 
-/// Writes down in the audit what was done to a session.
+/// Writes an audit record for an action on a session.
 pub(super) async fn note(
     caller: &Caller,
     action: &'static str,
@@ -412,7 +412,7 @@ pub async fn all_subscriptions(
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     let size = page_size(query.limit)?;
-    // The place of a session, and the filter behind which to go on within it.
+    // The cursor has the form `SHARD.SLOT:FILTER`: a session, and the filter after which its list continues.
     let (at, mut after) = match query.after.as_deref().map(|text| text.split_once(':').unwrap_or((text, "")))
     {
         Some((at, filter)) => (Some(at), Some(filter).filter(|f| !f.is_empty()).map(str::to_owned)),
@@ -425,7 +425,7 @@ pub async fn all_subscriptions(
         if let Some(session) = sessions.first() {
             let left = size - items.len();
             let found = subscriptions_of(&caller.admin, id, &session.client, after.as_deref(), left).await;
-            // It may have ended in between.
+            // The session may have ended meanwhile.
             let (more_items, more) = found.unwrap_or_default();
             items.extend(more_items);
             if let (true, Some(last)) = (more, items.last()) {

@@ -1,4 +1,4 @@
-//! Who receives a topic: subscriptions by filter, and shared groups.
+//! Routes that list a tenant's subscribers by topic or filter, and its shared groups.
 
 use super::Routes;
 use super::clients::contains;

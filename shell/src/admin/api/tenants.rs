@@ -1,4 +1,4 @@
-//! Tenants.
+//! Routes that list, create, update and delete tenants, and report their usage.
 
 use super::Routes;
 use super::nodes;
@@ -27,34 +27,34 @@ pub struct TenantView {
     pub description: String,
     /// `serving`, or `ending` while it is being deleted.
     pub state: &'static str,
-    /// `store`: made by the API. `file`: of the configuration, and to be changed there.
+    /// `store`: created through the API. `file`: defined in the configuration file, and changed only there.
     pub owner: &'static str,
     /// A password file holds its users, so the API cannot change them.
     pub users_locked: bool,
-    /// Milliseconds since the epoch; 0 for tenants of the file.
+    /// Milliseconds since the epoch; 0 for tenants of the configuration file.
     pub created: u64,
-    /// Changes with every change; 0 for tenants of the file.
+    /// Changes with every update; 0 for tenants of the configuration file.
     pub revision: u64,
 }
 
-/// A tenant to be made.
+/// A tenant to create.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewTenant {
-    /// 1 to 64 of A-Z, a-z, 0-9, _ and -.
+    /// 1 to 64 characters from A-Z, a-z, 0-9, _ and -.
     pub name: String,
     #[serde(default)]
     pub description: String,
 }
 
-/// What is to be changed of a tenant.
+/// Changes to a tenant.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TenantChange {
     pub description: Option<String>,
 }
 
-/// What a tenant uses now.
+/// A tenant's current usage.
 #[derive(Debug, Default, Serialize, utoipa::ToSchema)]
 pub struct Usage {
     pub connections: u64,
@@ -85,7 +85,7 @@ fn view(name: &str, made: Option<(&TenantObject, u64)>, of_file: bool) -> Tenant
     }
 }
 
-/// The view of one tenant, if there is one of the name.
+/// The configured or stored tenant with this name.
 fn look(admin: &Admin, name: &str) -> Option<TenantView> {
     let of_file = admin.control.is_of_file(name);
     let users_locked = admin
@@ -289,7 +289,7 @@ pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Respons
     Ok(answer(200, &sum))
 }
 
-/// The metrics of one tenant, as a scrape with a token of that tenant gets them.
+/// Renders one tenant's metrics, for a scrape that uses a token of that tenant.
 pub async fn metrics(admin: &Admin, name: &str) -> Result<String, Problem> {
     let id = admin.control.tenant(name).ok_or_else(|| Problem::missing("tenant"))?;
     let answers = admin.desk.ask_all(&Ask::Usage { tenant: id }).await.map_err(|_| Problem::slow())?;

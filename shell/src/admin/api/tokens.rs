@@ -1,4 +1,4 @@
-//! Tokens of this API.
+//! Routes that list, create and revoke API tokens.
 
 use super::Routes;
 use super::wire::Door;
@@ -19,33 +19,33 @@ use utoipa_axum::routes;
 pub struct TokenView {
     pub id: String,
     pub description: String,
-    /// The tenant that it is for; absent: all, and the broker itself.
+    /// The tenant to which the token is limited. Absent for a global token.
     pub tenant: Option<String>,
     pub read_only: bool,
-    /// Milliseconds since the epoch; absent: never.
+    /// The expiry time, in milliseconds since the epoch. Absent if it never expires.
     pub expires: Option<u64>,
     pub created: u64,
     pub role: Role,
 }
 
-/// A token to be made.
+/// A token to create.
 #[derive(Debug, Default, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewToken {
     #[serde(default)]
     pub description: String,
-    /// The tenant that it is for; absent: all, and the broker itself.
+    /// The tenant to which the token is limited. Absent for a global token.
     pub tenant: Option<String>,
     #[serde(default)]
     pub read_only: bool,
-    /// It ends after so many seconds; absent: never.
+    /// The token's lifetime, in seconds. If absent, it never expires.
     #[schema(minimum = 1)]
     pub expires_in: Option<u64>,
     /// The default is `admin`, or `viewer` with `read_only`.
     pub role: Option<Role>,
 }
 
-/// A new token. Its secret is told here and never again.
+/// A newly created token. Only this response contains its secret.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct MadeToken {
     /// Creating this token revoked the bootstrap token.
@@ -68,7 +68,7 @@ fn view(token: &TokenObject) -> TokenView {
     }
 }
 
-/// A caller for one tenant sees that tenant's tokens.
+/// A tenant's caller sees only that tenant's tokens.
 fn sees(caller: &Caller, token: &TokenObject) -> bool {
     caller.tenant.is_none() || caller.tenant == token.tenant
 }

@@ -76,7 +76,7 @@ async fn list_topics(
             }
         }
     }
-    // A level can be empty, and a cursor cannot.
+    // The cursor gets a `/` prefix, because a level can be empty and a cursor cannot.
     let children = children.into_iter().map(|(level, child)| {
         (format!("/{level}"), TopicView { topic: format!("{prefix}{level}"), ..child })
     });

@@ -35,7 +35,7 @@ pub(super) fn parse(
         .flexible(true)
         .delimiter(delimiter)
         .from_reader(text.as_bytes());
-    // A row's position is that of the blank lines before it.
+    // The CSV reader reports a row's position as that of any blank lines before it, so skip those.
     let line = |at: &csv::Position| {
         at.line() as usize + text.bytes().skip(at.byte() as usize).take_while(|byte| *byte == b'\n').count()
     };

@@ -160,7 +160,7 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<(Vec<NewUser>, Op
                 *skipped.as_mut().ok_or_else(|| rejected("this user already exists"))? += 1;
                 return Ok(None);
             }
-            // Only a valid password is slow to check.
+            // Hashing a valid password is slow, so only passwords that `hash_of` will reject are passed to it here.
             let invalid =
                 user.password.clone().filter(|password| user.hash.is_some() || password.len() > PASSWORD_MAX);
             runtime.block_on(hash_of(invalid, user.hash.clone())).map(|_| Some(user))
@@ -245,7 +245,7 @@ impl Import {
                 Err(problem) => result = Err(problem),
             }
         }
-        // Activation copies all users, so this copy goes first.
+        // Activation copies all users, so free this copy first.
         drop(self);
         let applied = admin.change(|admin| async move { admin.apply_users().await }).await;
         result.and(applied).map_err(|problem| match progress.stored {

@@ -1,4 +1,4 @@
-//! Users of a tenant and what they prove themselves with.
+//! Routes that manage a tenant's users and their credentials.
 
 use super::Routes;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, check_label, page_of};
@@ -16,16 +16,16 @@ use std::sync::Arc;
 use utoipa_axum::routes;
 use zeroize::Zeroizing;
 
-/// Longest user name and password, bytes.
+/// The longest user name and password, in bytes.
 const NAME_MAX: usize = 256;
 pub(super) const PASSWORD_MAX: usize = 1024;
 
-/// A user. Its password is not told, nor the hash of it.
+/// A user. Neither its password nor its hash is ever returned.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct UserView {
     pub tenant: String,
     pub name: String,
-    /// What the client id must match; absent: any.
+    /// A pattern that the client ID must match. If absent, any ID is allowed.
     pub client_id: Option<String>,
     pub client_type: Option<ClientType>,
     pub attributes: BTreeMap<String, String>,
@@ -34,42 +34,43 @@ pub struct UserView {
     pub enabled: bool,
     /// Milliseconds since the epoch.
     pub created: u64,
-    /// Changes with every change.
+    /// Changes with every update.
     pub revision: u64,
 }
 
-/// A user to be made: with a password, or with the hash of one.
+/// A user to create, with either a password or a password hash.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
     pub name: String,
-    /// Kept as an argon2id hash.
+    /// It is stored as an argon2id hash.
     pub password: Option<String>,
-    /// A hash as password files have them: argon2id, bcrypt, $7$, $6$ or SCRAM-SHA-256. It may cost six times what `password` does.
+    /// A hash in password file format: argon2id, bcrypt, $7$, $6$ or SCRAM-SHA-256. It may be up to six times as
+    /// expensive to verify as the hash of `password`.
     pub hash: Option<String>,
-    /// What the client id must match: `*` is any text, `%u` the user name.
+    /// A pattern that the client ID must match: `*` is any text, and `%u` the user name.
     pub client_id: Option<String>,
     pub client_type: Option<ClientType>,
-    /// Values for the placeholders of rules. They hold none of `/ + #`.
+    /// Values for the placeholders in rules. They must not contain `/`, `+` or `#`.
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
     /// The groups that rules can name.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// Rules do not bind it, within its tenant.
+    /// Exempts the user from its tenant's access rules.
     #[serde(default)]
     pub superuser: bool,
-    /// `false`: it cannot log in.
+    /// `false` prevents the user from logging in.
     pub enabled: Option<bool>,
 }
 
-/// What is to be changed of a user; what is absent stays.
+/// Changes to a user. Absent fields stay unchanged.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserChange {
     pub password: Option<String>,
     pub hash: Option<String>,
-    /// An empty one: any client id.
+    /// An empty string allows any client ID.
     pub client_id: Option<String>,
     pub client_type: Option<ClientType>,
     pub attributes: Option<BTreeMap<String, String>>,
@@ -115,7 +116,7 @@ pub async fn list(
     Ok(answer(200, &page))
 }
 
-/// The users of a tenant belong to its file where the configuration names one.
+/// Fails if the configuration gives the tenant a password file, because the API cannot change its users then.
 pub(super) fn owned_by_file(admin: &Admin, tenant: &str, reader: Reader) -> Result<(), Problem> {
     let config = admin.control.config();
     let of_file = config.tenant_sections.get(tenant).is_some_and(|section| section.password_file.is_some());
@@ -146,7 +147,7 @@ fn check_attributes(attributes: &BTreeMap<String, String>) -> Result<(), Problem
     Ok(())
 }
 
-/// A pattern takes the user name in, so such a name must not reach further than itself.
+/// Validates a client ID pattern. `%u` inserts the user name, so that name must not contain pattern characters.
 fn check_pattern(pattern: &str, user: &str) -> Result<(), Problem> {
     check_label("a pattern for client ids", pattern, 256)?;
     if pattern.contains("%u") && user.contains(['*', '%']) {
@@ -159,7 +160,7 @@ fn check_pattern(pattern: &str, user: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The hash of a password, or a ready one. Hashing takes its time, and not that of a thread that serves others.
+/// Hashes a password, or validates a given hash. Hashing is slow, so it runs on a blocking thread.
 pub(super) async fn hash_of(
     password: Option<String>,
     hash: Option<String>,
@@ -297,7 +298,7 @@ pub async fn create(
     Ok(answer_of(201, view.revision, &view))
 }
 
-/// Stores a user and puts it in force.
+/// Stores and applies a user.
 async fn keep(caller: &Caller, admin: &Arc<Admin>, user: UserObject) -> Result<UserView, Problem> {
     let revision = caller.keep(admin, user.clone()).await?;
     Ok(view(&Kept { value: user, revision }))

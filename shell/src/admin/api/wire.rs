@@ -1,4 +1,4 @@
-//! What all resources share: who calls, how bodies, queries and names are read, how answers are written.
+//! Building blocks of all routes: the caller, extractors for bodies, queries and paths, paging, and JSON responses.
 
 use super::access;
 use super::nodes::PassedOn;
@@ -18,29 +18,28 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
-/// Entries of a list where none are asked for.
 const PAGE: usize = 100;
-/// Entries of a list at most.
+/// The largest page size.
 pub const PAGE_MAX: usize = 1000;
 
-/// Where the API finds the broker: empty until it runs.
+/// The API's handle on the broker. It is empty until the broker runs.
 pub type AdminHandle = Arc<ArcSwapOption<Admin>>;
 
 /// The released name of [`AdminHandle`].
 pub type Door = AdminHandle;
 
-/// Who calls, by its token.
+/// The authenticated caller of a request, and its permissions.
 pub struct Caller {
     pub admin: Arc<Admin>,
     /// The ID of its token, `operator:ID` or `oidc:NAME`.
     pub who: String,
-    /// `None` = all tenants, and the broker itself.
+    /// The tenant to which the caller is limited. `None` for a global caller.
     pub tenant: Option<String>,
     read_only: bool,
     pub(super) role: Role,
     /// See [`Principal::credential`].
     pub(super) credential: String,
-    /// Headers, for conditions.
+    /// The request's headers, for `If-Match` and cookies.
     pub(super) headers: HeaderMap,
 }
 
@@ -61,7 +60,7 @@ pub(super) fn admin_of(handle: &AdminHandle) -> Result<Arc<Admin>, Problem> {
     })
 }
 
-/// The caller of a request with these headers.
+/// Authenticates a request by its login cookie or bearer token.
 pub fn caller(handle: &AdminHandle, headers: &HeaderMap) -> Result<Caller, Problem> {
     let admin = admin_of(handle)?;
     if let Some(cookie) = access::login_cookie(headers) {
@@ -108,14 +107,14 @@ impl FromRequestParts<Door> for Caller {
             Some(passed) => with_credential(door, &passed.token, &parts.headers),
             None => caller(door, &parts.headers),
         }?;
-        // Here, since every route has a caller, and not every one reads its query.
+        // The query is checked here because every route extracts a caller, but not every route parses its query.
         check_query(parts)?;
         let required = access::check(parts, caller.role)?;
         Ok(Caller { read_only: caller.read_only && required != Role::Operator, ..caller })
     }
 }
 
-/// A parameter that the route does not have is refused: it may be a misspelt filter, and the answer would be about all.
+/// Rejects unknown query parameters. Ignoring a misspelt filter would return unfiltered results.
 pub(super) fn check_query(parts: &Parts) -> Result<(), Problem> {
     let Ok(Query(given)) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri) else { return Ok(()) };
     if given.is_empty() {
@@ -147,7 +146,7 @@ impl Caller {
         }
     }
 
-    /// It may change what it may see.
+    /// Fails if the caller is read-only.
     pub fn may_write(&self) -> Result<(), Problem> {
         if self.read_only {
             let way_out = "use a token that is not read-only";
@@ -156,7 +155,7 @@ impl Caller {
         Ok(())
     }
 
-    /// It is for all tenants and for the broker itself.
+    /// Fails if the caller is limited to one tenant.
     pub fn is_global(&self) -> Result<(), Problem> {
         if self.tenant.is_some() {
             let way_out = "use a global token";
@@ -165,17 +164,17 @@ impl Caller {
         Ok(())
     }
 
-    /// What it may hear of the node.
+    /// Determines which details of the node, such as file paths, the caller may see.
     pub fn reader(&self) -> Reader {
         if self.tenant.is_some() { Reader::Tenant } else { Reader::Operator }
     }
 
-    /// Whether it may see things of this tenant.
+    /// Whether the caller may see this tenant's objects.
     pub fn sees(&self, tenant: &str) -> bool {
         self.tenant.as_deref().is_none_or(|own| own == tenant)
     }
 
-    /// A tenant that is served and that the caller may see. To all others a foreign one is as good as none.
+    /// The ID of a served tenant that the caller may see. Another caller's tenant is reported as not found.
     pub fn tenant(&self, name: &str) -> Result<TenantId, Problem> {
         if !self.sees(name) {
             return Err(Problem::missing("tenant"));
@@ -190,7 +189,7 @@ impl Caller {
         Err(Problem::missing("tenant"))
     }
 
-    /// Holds a change to the revision that `If-Match` names, if there is one.
+    /// Fails if the request has an `If-Match` header that does not match `revision`.
     pub fn check_match(&self, revision: u64) -> Result<(), Problem> {
         let Some(wanted) = self.headers.get(header::IF_MATCH) else { return Ok(()) };
         let wanted = wanted.to_str().unwrap_or_default().trim().trim_matches('"');
@@ -206,7 +205,7 @@ impl Caller {
     }
 }
 
-/// A JSON body. Unknown fields are refused by its type, and no body by all but `Option`.
+/// Extracts a JSON body. `T` rejects unknown fields. An empty body is accepted only if `T` is an `Option`.
 pub struct Body<T>(pub T);
 
 impl<T: DeserializeOwned> FromRequest<Door> for Body<T> {
@@ -247,7 +246,7 @@ pub(super) fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
     T::deserialize(input).map(Some)
 }
 
-/// The query. Unknown parameters are refused by its type.
+/// Extracts the query parameters. `T` rejects unknown ones.
 pub struct Params<T>(pub T);
 
 impl<T: DeserializeOwned> FromRequestParts<Door> for Params<T> {
@@ -266,7 +265,7 @@ impl<T: DeserializeOwned> FromRequestParts<Door> for Params<T> {
     }
 }
 
-/// The names in the path.
+/// Extracts the path parameters.
 pub struct Names<T>(pub T);
 
 impl<T: DeserializeOwned + Send> FromRequestParts<Door> for Names<T> {
@@ -280,19 +279,19 @@ impl<T: DeserializeOwned + Send> FromRequestParts<Door> for Names<T> {
     }
 }
 
-/// Which part of a list.
+/// Selects a page of a list.
 #[derive(Debug, Clone, Default, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct Part {
-    /// Entries at most: 1 to 1000, 100 where none is given.
+    /// The page size: 1 to 1000. Default: 100.
     #[param(minimum = 1, maximum = 1000)]
     pub limit: Option<usize>,
-    /// Where to go on: `next` of the page before.
+    /// `next` of the previous page.
     pub after: Option<String>,
 }
 
-/// How many entries are asked for.
+/// Validates the `limit` parameter, and applies its default.
 pub fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     match limit {
         None => Ok(PAGE),
@@ -304,12 +303,12 @@ pub fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     }
 }
 
-/// A place in a list that is none.
+/// The error for an invalid `after` parameter.
 pub fn bad_cursor() -> Problem {
     Problem::invalid("after is not a valid cursor for this list", "use `next` from the previous page")
 }
 
-/// A text as one part of a path or a query.
+/// Percent-encodes a path segment or query value.
 pub fn escape(text: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
     utf8_percent_encode(text, RESERVED).to_string()
@@ -333,7 +332,7 @@ impl<T> Page<T> {
     }
 }
 
-/// A page of what `all` gives in the order of its names: what lies behind `after`.
+/// Returns the page that follows the cursor `after`. `all` yields each item with its cursor, in ascending order.
 pub fn page_of<T>(all: impl Iterator<Item = (String, T)>, part: &Part) -> Result<Page<T>, Problem> {
     let size = page_size(part.limit)?;
     let after = part.after.as_deref();
@@ -349,7 +348,7 @@ pub fn page_of<T>(all: impl Iterator<Item = (String, T)>, part: &Part) -> Result
     Ok(Page { items, next, total: Some(total) })
 }
 
-/// An answer in JSON.
+/// A JSON response.
 pub fn answer<T: Serialize>(status: u16, value: &T) -> Response {
     let mut body = serde_json::to_vec(value).unwrap_or_default();
     body.push(b'\n');
@@ -357,7 +356,7 @@ pub fn answer<T: Serialize>(status: u16, value: &T) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// An answer in JSON that tells the revision of an object.
+/// A JSON response with an object's revision as its `ETag`.
 pub fn answer_of<T: Serialize>(status: u16, revision: u64, value: &T) -> Response {
     let mut response = answer(status, value);
     if let Ok(tag) = HeaderValue::from_str(&format!("\"{revision}\"")) {
@@ -366,12 +365,12 @@ pub fn answer_of<T: Serialize>(status: u16, revision: u64, value: &T) -> Respons
     response
 }
 
-/// Done, and nothing to tell.
+/// An empty response with status 204.
 pub fn done() -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// A name of something that administration makes.
+/// Validates a name: 1 to `max` bytes without control characters. `what` describes it in the error.
 pub fn check_label(what: &str, name: &str, max: usize) -> Result<(), Problem> {
     if name.is_empty() || name.len() > max || name.chars().any(char::is_control) {
         let what = format!("{what} must be 1 to {max} bytes without control characters");
@@ -380,7 +379,7 @@ pub fn check_label(what: &str, name: &str, max: usize) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A description.
+/// Validates a description: at most 1024 bytes without control characters.
 pub fn check_description(text: &str) -> Result<(), Problem> {
     if text.len() > 1024 || text.chars().any(char::is_control) {
         let what = "a description must be at most 1024 bytes without control characters";

@@ -24,7 +24,7 @@ const ROUTES: [&str; 12] = [
     "/api/v1/tenants/{tenant}/users",
     "/api/v1/tenants/{tenant}/users/{user}",
 ];
-/// Its PUT returns the whole listener, whose other settings it cannot change.
+/// PUT on this route returns the whole listener but changes only the chain, so its fields are taken from GET.
 const CHAIN: &str = "/api/v1/listeners/{name}/authenticators";
 const OPERATOR: &str = "/api/v1/operators/{id}";
 

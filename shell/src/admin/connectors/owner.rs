@@ -17,7 +17,8 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long an owner may be silent. Each edge adds a delay of its own, which spreads the connectors.
+/// How long an owner may go unheard before another edge claims its connector. Each edge adds its own delay, which
+/// spreads the connectors over the edges.
 const SILENCE: Duration = Duration::from_secs(4);
 const MAX_DELAY_MS: u32 = 2000;
 /// How long startup and API requests wait for a connector's subscriptions.

@@ -1,4 +1,4 @@
-//! The life of one connector on this node: resume its session, update its subscriptions, and deliver.
+//! Runs one connector on this node: resumes its session, updates its subscriptions and delivers its messages.
 
 use super::Start;
 use crate::accept::local::{self, LocalClient};
@@ -25,7 +25,7 @@ pub(in crate::admin) fn client_id(name: &str) -> String {
     format!("{CONNECTOR_PREFIX}{name}")
 }
 
-/// An application and a superuser of its tenant, so only the node's rules apply.
+/// A connector's identity: an application client and a superuser of its tenant, so only the node rules apply.
 fn identity(tenant: TenantId) -> Identity {
     let claims =
         Claims { superuser: true, ..Claims::default() }.with_client_type(Some(ClientType::Application));

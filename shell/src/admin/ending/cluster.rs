@@ -1,10 +1,11 @@
-//! The end of a tenant where nodes share the store.
+//! Coordinates the deletion of a tenant between the edges of a cluster.
 //!
-//! Each edge that is told that a tenant is ending lets its clients go and ends their sessions in its memory, by itself. One
-//! edge leads: it waits until all have done so, lets all forget the tenant, removes what is stored under its name, and at last
-//! its record. That frees the name, on every edge at the same place in the order of records. Who is there, and who leads,
-//! the store says: the first of the nodes that have a lease. So another one goes on where the leader died; should two
-//! lead for a while, nothing is done twice that may not be.
+//! Each edge that sees a tenant marked `ending` disconnects its clients and ends its sessions in memory. One edge
+//! leads: it waits until all edges have done so, has them forget the tenant, purges its stored data and finally deletes
+//! its record. That frees the name on every edge at the same point in the record order.
+//!
+//! The leader is the node with the lowest ID among those that hold a lease, so another edge continues if it dies. Every
+//! step is safe even if two edges lead for a while.
 
 use super::{LONG_PAUSE, PAUSE, end_sessions, is_ending, remove_records};
 use crate::admin::problem::Problem;
@@ -20,20 +21,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long other edges may take to say how far they are.
+/// How long other edges may take to report their progress.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How far this edge is with the end of a tenant.
+/// This edge's progress in deleting a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Begun,
-    /// It has no sessions of it, and gets none any more.
+    /// This edge has none of the tenant's sessions, and accepts no new ones.
     Ended,
-    /// Its shards hold nothing of it.
+    /// This edge's shards hold no data of the tenant.
     Forgotten,
 }
 
-/// The tenants that are ending, as far as this edge is with them.
+/// The tenants that are being deleted, each with this edge's progress.
 #[derive(Debug, Default)]
 pub struct Endings(Mutex<BTreeMap<String, Stage>>);
 
@@ -42,7 +43,7 @@ impl Endings {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// True if it has not begun here yet.
+    /// Registers a deletion. Returns false if it had already begun on this edge.
     fn begin(&self, name: &str) -> bool {
         let mut stages = self.stages();
         let begins = !stages.contains_key(name);
@@ -54,18 +55,18 @@ impl Endings {
         self.stages().get(name).is_some_and(|stage| *stage >= least)
     }
 
-    /// The name is free. True if the shards have forgotten whose it was.
+    /// Unregisters a deletion once the name is free. Returns whether the shards have already forgotten the tenant.
     pub fn over(&self, name: &str) -> bool {
         self.stages().remove(name) == Some(Stage::Forgotten)
     }
 }
 
-/// Lets the end begin here, unless it has.
+/// Starts this edge's part of a tenant's deletion, unless it is already running.
 pub fn start(admin: &Arc<Admin>, name: String) {
     if !admin.endings.begin(&name) {
         return;
     }
-    // At once: its clients are not to come back while they are sent away.
+    // Close the tenant first, so that disconnected clients cannot reconnect.
     let id = admin.control.close_tenant(&name);
     let admin = Arc::clone(admin);
     tokio::spawn(async move {
@@ -96,7 +97,8 @@ async fn end_here(admin: &Arc<Admin>, id: TenantId) {
     }
 }
 
-/// The name was freed before this edge was through: it was cut off, or has just started.
+/// Removes a tenant from the shards if its name was freed before this edge finished, because the edge was cut off or
+/// has just started.
 pub async fn end_late(admin: Arc<Admin>, id: TenantId) {
     end_here(&admin, id).await;
     while forget(&admin, id).await.is_err() {
@@ -108,7 +110,7 @@ async fn forget(admin: &Admin, id: TenantId) -> Result<(), Silent> {
     admin.desk.ask_all(&Ask::ForgetTenant { tenant: id }).await.map(|_| ())
 }
 
-/// This node, and all that are there.
+/// This node's ID, and the IDs of all nodes with a lease.
 async fn nodes(admin: &Admin) -> Result<(NodeId, Vec<NodeId>), Problem> {
     match admin.desk.ask(ShardIx(0), Ask::Nodes).await {
         Ok((Answer::Nodes { own, there }, _)) => Ok((own, there)),
@@ -120,7 +122,7 @@ fn store(admin: &Admin) -> Result<&NatsClient, Problem> {
     admin.control.shared_store().ok_or_else(Problem::slow)
 }
 
-/// Goes as far as all edges are, if it is this one that leads.
+/// If this edge is the leader, advances the deletion as far as the progress of all edges allows.
 async fn lead(admin: &Arc<Admin>, name: &str, leads: &mut bool) -> Result<(), Problem> {
     let (own, there) = nodes(admin).await?;
     if there.iter().min() != Some(&own) {
@@ -139,7 +141,8 @@ async fn lead(admin: &Arc<Admin>, name: &str, leads: &mut bool) -> Result<(), Pr
         Problem::slow()
     })?;
     loop {
-        // What comes behind this place may be of a later tenant of the name, if another edge has led as well.
+        // Purge only up to this position. If another edge also led, later data may belong to a new tenant with the same
+        // name.
         let before = store.barrier().await.ok_or_else(Problem::slow)?;
         admin.take_in(None);
         if !is_ending(admin, name) {
@@ -155,7 +158,8 @@ async fn lead(admin: &Arc<Admin>, name: &str, leads: &mut bool) -> Result<(), Pr
     remove_records(admin, name).await
 }
 
-/// The names of the edges that have completed a step, once all edges with a lease have.
+/// Asks all edges to complete a step. Returns the other edges that confirmed it, or `None` unless every node with a
+/// lease has.
 async fn all_did(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Option<BTreeSet<String>>, Problem> {
     let Some(edge) = admin.edge.get() else { return Ok(None) };
     let Some(own) = take_part(admin, name, step).await? else { return Ok(None) };
@@ -170,14 +174,15 @@ async fn all_did(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Option
     let did = heard.replies.into_values().filter(|reply| reply.status == 200);
     let mut did: BTreeSet<u64> = did.filter_map(|reply| reply.body["node"].as_u64()).collect();
     did.insert(own.0);
-    // Looked up afterwards: one that came meanwhile has to answer too.
+    // The nodes are read after the request, so that an edge that joined meanwhile must confirm too.
     let (_, there) = nodes(admin).await?;
     Ok(there.iter().all(|node| did.contains(&node.0)).then_some(confirmed))
 }
 
-/// Does this edge's part of a step. Gives its number, or `None` if it is not so far yet.
+/// Performs this edge's part of a step. Returns its node ID if the step is complete here, and otherwise `None`.
 async fn take_part(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Option<NodeId>, Problem> {
-    // Whoever asks may have been told of more than this edge; and no message may come behind the last step.
+    // Catch up with the store first: the leader may have seen more records than this edge, and no message of the tenant
+    // may arrive after the last step.
     store(admin)?.barrier().await.ok_or_else(Problem::slow)?;
     admin.take_in(None);
     let ending = admin.state().get::<TenantObject>(&[name]).map(|kept| kept.value.ending);
@@ -186,7 +191,7 @@ async fn take_part(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Opti
         (Some(false), _) => false,
         (Some(true), EndStep::End) => admin.endings.is(name, Stage::Ended),
         (Some(true), EndStep::Forget) => {
-            // A change that began before its end may still write something of it.
+            // Wait for a running change, which may still write data of the tenant.
             let _alone = admin.changing.lock().await;
             let ended = admin.endings.is(name, Stage::Ended);
             if let Some(id) = admin.control.id_of(name).filter(|_| ended) {
@@ -202,7 +207,7 @@ async fn take_part(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Opti
     Ok(did.then_some(own))
 }
 
-/// The answer to the edge that leads.
+/// Responds to the leader's request to complete a step.
 pub async fn reply(admin: &Arc<Admin>, name: &str, step: EndStep) -> Reply {
     match take_part(admin, name, step).await {
         Ok(Some(node)) => Reply { status: 200, body: json!({ "node": node.0 }) },
