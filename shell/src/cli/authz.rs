@@ -1,5 +1,5 @@
-//! `mast authz explain`: whether a client may do something, and which rule says so: by the configuration and the files
-//! that it names, or by the rules that a running broker has in force.
+//! `mast authz explain`: shows whether a client may perform an action, and which rule decides. It uses the
+//! configuration and its files, or the active rules of a running broker.
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc};
 
@@ -87,7 +87,7 @@ fn attribute(text: &str) -> Result<(String, String), String> {
     pair.map(|(name, value)| (name.into(), value.into())).ok_or_else(|| "expected name=value".into())
 }
 
-/// `before`: the flags that stood before the command.
+/// Runs the command. `before` holds the flags given before the subcommand.
 pub fn run(command: AuthzCommand, before: ConfigArgs) -> Result<(), Failure> {
     let AuthzCommand::Explain(args) = command;
     if args.running {
@@ -107,7 +107,7 @@ fn tell(allowed: bool, why: &str) -> Result<(), Failure> {
     if allowed { Ok(()) } else { Err(Failure::new("")) }
 }
 
-/// The same from the running broker.
+/// Asks the running broker for the verdict and its explanation.
 fn ask(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, String), Failure> {
     let access = super::admin::Access {
         address: args.address.clone(),
@@ -129,12 +129,12 @@ fn ask(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, String), Failure
     });
     let answer = super::admin::explain(access, args.tenant.clone(), &question)?;
     let why = answer["why"].as_str().unwrap_or_default();
-    // What came from elsewhere cannot steer the terminal.
+    // Replace control characters, so that text from the broker cannot control the terminal.
     let why = why.chars().map(|c| if c.is_control() { '\u{FFFD}' } else { c }).collect();
     Ok((answer["allowed"] == true, why))
 }
 
-/// The verdict and what gave it.
+/// Evaluates the request against the configuration, and returns the verdict with its explanation.
 fn explain(args: &ExplainArgs, config: &Config, rights: &Rights) -> Result<(Verdict, String), Failure> {
     let given = super::admin::named_tenant(args.tenant.clone());
     let named = given.as_ref().or(config.default_tenant.as_ref());

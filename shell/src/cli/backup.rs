@@ -73,7 +73,7 @@ fn load(config: ConfigArgs) -> Result<Config, Failure> {
     config.sources().load().map_err(|error| Failure { message: error.to_string(), code: EXIT_CONFIG })
 }
 
-/// Writes what is read.
+/// A reader that also writes everything it reads.
 struct Copied<R, W>(R, W);
 
 impl<R: Read, W: Write> Read for Copied<R, W> {
@@ -101,7 +101,7 @@ fn take(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
     };
     let config =
         load(ConfigArgs { data_dir: Some(data_dir), ..ConfigArgs::of_file(args.access.config.clone()) })?;
-    // Warnings tell what the store has lost.
+    // The store logs any lost data as warnings.
     let _log = crate::obs::log::start(LogLevel::Warn, LogFormat::Text);
     let (input, pipe) = io::pipe().map_err(|error| failed(&error))?;
     std::thread::scope(|scope| {
@@ -172,7 +172,7 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
             "a cluster is restored through an edge: use --role edge, or an edge's configuration",
         ));
     }
-    // Warnings tell what a connection to the cluster is waiting for.
+    // Warnings show what a connection to the cluster is waiting for.
     let _log = crate::obs::log::start(LogLevel::Warn, LogFormat::Text);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
     created.map_err(|error| Failure::new(format!("{}: {error}", config.data_dir.display())))?;

@@ -1,4 +1,4 @@
-//! `mast sub`, `mast pub` and `mast bench` on the command line: runtime, signals, standard streams.
+//! Runs `mast sub`, `mast pub` and `mast bench`: sets up their runtime, signals and standard streams.
 
 use std::io::{BufWriter, IsTerminal};
 
@@ -9,7 +9,7 @@ use crate::client::{ClientError, PubArgs, SubArgs, publish, subscribe};
 pub fn sub(args: SubArgs) -> Result<(), Failure> {
     let quiet = args.client.quiet;
     let mut out = BufWriter::with_capacity(64 << 10, std::io::stdout().lock());
-    // If the signal cannot be taken over, it does what it always does.
+    // If the handler cannot be installed, Ctrl-C keeps its default effect.
     let stop = async {
         if tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
@@ -47,7 +47,7 @@ fn run(quiet: bool, work: impl Future<Output = Result<(), ClientError>>) -> Resu
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| Failure::new(e.to_string()))?;
     let done = runtime.block_on(work);
-    // A thread may still wait for a line of standard input.
+    // Do not wait for the runtime's threads: one may be blocked reading standard input.
     runtime.shutdown_background();
     done.map_err(|e| Failure { message: if quiet { String::new() } else { e.message }, code: e.code })
 }

@@ -27,7 +27,7 @@ pub enum ConfigCommand {
     Reference,
 }
 
-/// `before`: the flags that stood before the command.
+/// Runs the command. `before` holds the flags given before the subcommand.
 pub fn run(command: ConfigCommand, before: ConfigArgs) -> Result<(), Failure> {
     match command {
         ConfigCommand::Check(args) => check(args.behind(before)),

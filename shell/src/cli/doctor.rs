@@ -1,4 +1,4 @@
-//! `mast doctor`: what would keep the broker from starting or serving, each with the way out.
+//! `mast doctor`: prints the problems that would keep the broker from starting or serving, each with a hint.
 
 use super::{ConfigArgs, Failure, print};
 use crate::doctor::{Grade, examine};

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command line: defines the commands and dispatches to them.
 
 mod admin;
 mod authz;
@@ -25,7 +25,7 @@ use clap::{
 use crate::cluster::child::ChildArgs;
 use crate::config::{FlagValue, LogLevel, Place, Role, Sources, default_file};
 
-/// Ends of a command: an error was printed already, or is to be printed.
+/// A failed command, with its exit code. An empty message means that the error was already printed.
 #[derive(Debug)]
 pub struct Failure {
     pub message: String,
@@ -156,7 +156,7 @@ enum Command {
     },
 }
 
-/// Flags that name or change the configuration.
+/// Flags that select or override the configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct ConfigArgs {
     /// Configuration file; /etc/mast/mast.toml if it exists.
@@ -202,12 +202,12 @@ pub struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// Of a file alone.
+    /// Selects a configuration file, without any other flags.
     fn of_file(config: Option<PathBuf>) -> Self {
         Self { config, ..Self::default() }
     }
 
-    /// With the flags that stood before the subcommand; those behind it win.
+    /// Merges in the flags given before the subcommand. Those given after it take precedence.
     fn behind(self, before: ConfigArgs) -> ConfigArgs {
         ConfigArgs {
             config: self.config.or(before.config),
@@ -255,7 +255,8 @@ pub fn main(serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> ExitCode {
     // clap ends the process itself: 2 for wrong usage, 0 for --help and --version.
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let cli = parse(&arguments).unwrap_or_else(|e| e.exit());
-    // The Kafka client links a second TLS provider, so libraries cannot choose one by themselves. It fails only if one is set.
+    // The Kafka client links a second TLS provider, so libraries cannot choose a default. Installing one fails only if
+    // one is already set.
     drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
     let done = run(cli, serve);
     match done {
@@ -269,8 +270,8 @@ pub fn main(serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> ExitCode {
     }
 }
 
-/// Parses a command line. `-h` is the host in the client commands, as in mosquitto's clients; where no host follows,
-/// help was meant.
+/// Parses a command line. In the client commands, `-h` sets the host, as in Mosquitto's clients. A final `-h` without a
+/// host shows the help instead.
 fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(arguments).map_err(|error| {
         let of_host = |value: &ContextValue| matches!(value, ContextValue::String(s) if s.contains("--host"));
@@ -363,7 +364,7 @@ fn man_page() -> std::io::Result<Vec<u8>> {
     Ok(lines.collect::<String>().into_bytes())
 }
 
-/// Writes to standard output. A reader that has gone (`| head`) is no failure.
+/// Writes to standard output. A closed pipe, as with `| head`, is not an error.
 fn print(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {

@@ -1,4 +1,5 @@
-//! `mast passwd`: users of a password file. Takes mosquitto_passwd's flags and file formats; writes argon2id.
+//! `mast passwd`: edits the users of a password file. It accepts the flags and file formats of mosquitto_passwd, and
+//! writes argon2id hashes.
 
 use std::{
     io::{BufRead, IsTerminal, Read, Write},
@@ -110,7 +111,7 @@ fn io_failure(file: &Path, e: &std::io::Error) -> Failure {
     Failure::new(format!("{}: {e}", file.display()))
 }
 
-/// Asks twice on a terminal without echo; reads one line otherwise.
+/// Reads a password. On a terminal it prompts twice, without echo; otherwise it reads one line.
 fn ask() -> Result<Zeroizing<Vec<u8>>, Failure> {
     if !std::io::stdin().is_terminal() {
         return read_line();
@@ -141,7 +142,7 @@ fn read_line() -> Result<Zeroizing<Vec<u8>>, Failure> {
     Ok(line)
 }
 
-/// The terminal shows nothing that is typed for as long as this lives.
+/// Disables terminal echo until it is dropped.
 struct Silence {
     before: rustix::termios::Termios,
 }

@@ -1,4 +1,4 @@
-//! `mast replay`: plays a recording again.
+//! `mast replay`: replays a recording and compares the core's output with the recorded output.
 
 use super::Failure;
 use crate::recording::file::{Blocks, Ends, Head};
@@ -28,19 +28,19 @@ pub struct ReplayArgs {
 /// How the replay ended.
 #[derive(Debug, PartialEq)]
 enum Stop {
-    /// The recording says so.
+    /// The recording has an end marker.
     End(End),
-    /// At the time that was asked for.
+    /// The time given with `--until` was reached.
     Until,
-    /// Behind a whole step, without a word.
+    /// The file ends after a complete step, without an end marker.
     Silent(Ends),
-    /// A step that makes no sense to this version.
+    /// This version cannot decode a step.
     Senseless,
     /// The core panicked.
     Panic,
 }
 
-/// What is told at the end.
+/// The summary that is printed after a replay.
 struct Report {
     begin: Now,
     now: Now,
@@ -78,7 +78,7 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
             };
             return Err(Failure::new(format!("{}: {what}", args.file.display())));
         }
-        // A reader that has gone (`| head`) is no failure.
+        // A closed pipe, as with `| head`, is not an error.
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
         Err(e) => return Err(failed(e)),
     };
@@ -87,13 +87,13 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
         Ok(()) | Err(_) => {}
     }
     if report.difference.is_some() || matches!(report.stop, Stop::Senseless | Stop::Panic) {
-        // It was told above.
+        // The report has already described the failure.
         return Err(Failure::new(""));
     }
     Ok(())
 }
 
-/// Plays block after block; an inner error if there is nothing to play.
+/// Replays all blocks. The inner error means that the file ends before its first step.
 fn play(
     args: &ReplayArgs,
     (head, is_own): (&Head, bool),
@@ -161,7 +161,7 @@ fn play(
     Ok(Ok(Report { begin, now, steps, inputs, difference, stop }))
 }
 
-/// Seconds since the beginning.
+/// Formats the seconds from `begin` to `now`.
 fn since(begin: Now, now: Now) -> String {
     let micros = now.mono.micros_since(begin.mono);
     format!("{:>6}.{:06}", micros / 1_000_000, micros % 1_000_000)

@@ -1,4 +1,4 @@
-//! `mast salvage`: copies what is intact of a damaged store to a new data directory.
+//! `mast salvage`: copies the intact data of a damaged store to a new data directory.
 
 use super::{Failure, print};
 use crate::store::files::{Files, os::OsFiles};
@@ -6,7 +6,7 @@ use crate::store::salvage::salvage_with_findings;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Exit codes if the copy lacks data, and if access to it is also closed.
+/// Exit codes: the copy lacks data; the copy lacks data, and client access was closed as a result.
 const EXIT_LOST: u8 = 3;
 const EXIT_CLOSED: u8 = 4;
 

@@ -1,4 +1,4 @@
-//! Arguments of the commands that administrate a running broker.
+//! Arguments of the commands that administer a running broker.
 
 use crate::model::client_type::ClientType;
 use clap::{Args, Subcommand};
@@ -14,7 +14,7 @@ pub struct Access {
     #[arg(long, global = true, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Configuration file to read the address from.
-    // By an id of its own: it would be taken for the flag of the same name before the command.
+    // It needs its own clap ID, or it would be confused with the flag of the same name before the command.
     #[arg(id = "access_config", short = 'c', long = "config", global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Print the response as JSON.

@@ -1,4 +1,4 @@
-//! `mast authenticator`: who says who a client is.
+//! `mast authenticator`: lists and configures authenticators and their chains.
 
 use super::args::Access;
 use super::http::escape;

@@ -1,4 +1,4 @@
-//! `mast ban`: clients that are not let in.
+//! `mast ban`: lists, adds and removes client bans.
 
 use super::args::Access;
 use super::http::escape;

@@ -1,4 +1,4 @@
-//! `mast cluster` and `mast drain`: how the cluster is, and sending an edge's clients to others.
+//! `mast cluster` and `mast drain`: show and manage a cluster, and move an edge's clients to other edges.
 
 use super::args::Access;
 use super::http::escape;
@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How often it is looked whether clients are left.
+/// How often to poll the progress of a drain or rebalancing.
 const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
@@ -100,7 +100,7 @@ fn rebalance(job: &Job) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The whole answer for people.
+/// Formats the cluster status as text.
 fn text(status: &Value) -> String {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let columns = ["name", "role", "state", "version", "clients", "disk_used", "disk_limit", "address"];
@@ -163,7 +163,7 @@ pub fn drain(args: DrainArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Clients that are connected to an edge.
+/// The number of clients connected to an edge.
 fn clients(job: &Job, node: &str) -> Result<u64, Failure> {
     let status = job.client.send("GET", "/api/v1/cluster", None)?;
     let mut nodes = status["nodes"].as_array().into_iter().flatten();

@@ -1,4 +1,4 @@
-//! A small HTTP client for the broker's own API: one request a connection.
+//! A small HTTP client for the admin API. It opens one connection per request.
 
 pub use crate::admin::api::wire::escape;
 use crate::auth::http::client::{HttpClient, HttpError};
@@ -11,19 +11,18 @@ use std::io;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// How long an answer may take.
+/// How long to wait for a response.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The longest pause within a download.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// The largest answer that is read, bytes.
 const LARGEST: usize = 256 << 20;
-/// A smaller request fits into the socket buffers, bytes.
+/// A request body below this size fits into the socket buffers.
 const LARGE_BODY: usize = 64 << 10;
 
-/// Pauses before a change that was overtaken by another is sent again.
+/// The pauses before each retry of a change that failed with a write conflict.
 const OVERTAKEN_PAUSES_MS: [u64; 4] = [20, 50, 100, 200];
 
-/// Where the API is, and the token for it.
+/// A client for one admin API address and token.
 pub struct Client {
     pub address: String,
     pub token: String,
@@ -37,8 +36,8 @@ impl Client {
         Ok(self.ask("GET", "/api/v1/scope", None)?.1["tenant"].as_str().map(str::to_owned))
     }
 
-    /// Sends a request; the body of a success. Where another edge of a cluster was faster with a change, and nothing was
-    /// changed, it is sent again.
+    /// Sends a request, and returns the body of a successful response. A write conflict with another edge changes
+    /// nothing, so the request is then retried.
     pub fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
         let mut pauses = OVERTAKEN_PAUSES_MS.into_iter();
         loop {
@@ -71,7 +70,8 @@ impl Client {
         ))
     }
 
-    /// A broker that rejects a request before its body has arrived resets the connection, so its response is lost.
+    /// Explains a failed request. A broker that rejects a large request before its body has arrived resets the
+    /// connection and its response is lost, so a second request looks for the cause.
     fn failure(&self, error: &(dyn std::error::Error + 'static), body_size: usize) -> Failure {
         if body_size < LARGE_BODY || !matches!(error.downcast_ref(), Some(HttpError::Failed(_))) {
             return self.unreachable(&error);
@@ -115,7 +115,7 @@ impl Client {
         }
     }
 
-    /// Whether there is something at a path.
+    /// Whether an object exists at `path`.
     pub fn has(&self, path: &str) -> Result<bool, Failure> {
         match self.ask("GET", path, None)? {
             (404, _) => Ok(false),
@@ -124,14 +124,14 @@ impl Client {
         }
     }
 
-    /// Sends a request once; the status and body of the answer.
+    /// Sends a request once, and returns the response's status and body.
     fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value), Failure> {
         let body = body.map(Value::to_string).unwrap_or_default();
         let size = body.len();
         let (status, body) =
             self.exchange(method, path, body).map_err(|error| self.failure(&*error, size))?;
         let value = if body.is_empty() { Ok(Value::Null) } else { serde_json::from_slice(&body) };
-        // Errors may come from something between here and there, and are told by their status.
+        // An error response may come from a proxy and not be JSON. It is then reported by its status.
         value.map(|value| (status, value)).or_else(|_| {
             let success = (200..300).contains(&status);
             if success {

@@ -1,4 +1,4 @@
-//! `mast limit` and `mast logins`: what a tenant may have and has, and who was not let in.
+//! `mast limit` and `mast logins`: a tenant's limits and usage, and refused logins.
 
 use super::args::{Access, Of};
 use super::http::escape;

@@ -1,4 +1,4 @@
-//! `mast listener`.
+//! `mast listener`: lists, opens, updates and closes listeners.
 
 use super::{Access, Job, escape, print, show};
 use crate::cli::Failure;
@@ -217,7 +217,7 @@ pub fn run(args: ListenerArgs) -> Result<(), Failure> {
             });
             show_listener(&job, job.client.send("POST", LISTENERS, Some(&body))?)
         }
-        // Not PUT to `/certificate`, on which a broker of an earlier release resets the settings that are absent.
+        // This uses PATCH, because with PUT to `/certificate` an older broker resets the absent settings.
         ListenerCommand::Update(update) | ListenerCommand::Certificate(update) => {
             let path = at(&update.name);
             show_listener(&job, job.client.send("PATCH", &path, Some(&update.body()?))?)

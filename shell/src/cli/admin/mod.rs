@@ -1,4 +1,4 @@
-//! Commands that administrate a running broker through its API.
+//! Commands that administer a running broker through its API.
 
 mod args;
 mod authenticators;
@@ -38,7 +38,7 @@ pub use status::{StatusArgs, health, reload, status};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
 
-/// A command at work.
+/// The context of an admin command: its API client and output format.
 struct Job {
     client: Client,
     json: bool,
@@ -125,7 +125,7 @@ impl Job {
         self.show(&created)
     }
 
-    /// Prints an object, or nothing where there is none.
+    /// Prints an object. Null prints nothing, except with `--json`.
     fn show(&self, value: &Value) -> Result<(), Failure> {
         if self.json {
             return print(format!("{value}\n").as_bytes());
@@ -141,7 +141,7 @@ impl Job {
         self.show(&self.client.send(method, path, body)?)
     }
 
-    /// Prints a list, page by page.
+    /// Fetches up to `at_most` items of a paged list and prints them.
     fn list(&self, path: &str, columns: &[&str], at_most: u64) -> Result<(), Failure> {
         let (mut items, mut after) = (Vec::new(), String::new());
         let mut missing = BTreeSet::new();
@@ -167,14 +167,14 @@ impl Job {
     }
 }
 
-/// Names edges that gave no answer.
+/// Warns about each edge that did not respond.
 fn say_missing(nodes: &BTreeSet<String>) {
     for node in nodes {
         eprintln!("mast: no answer from {node}: its data is missing from this result");
     }
 }
 
-/// A password from the standard input: one line.
+/// Reads a password from standard input, without its line ending.
 fn read_password() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
         eprint!("password (input is visible): ");

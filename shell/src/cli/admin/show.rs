@@ -1,4 +1,4 @@
-//! Answers of the API as tables of plain text, or as they came.
+//! Formats API responses as plain-text tables and field lists.
 
 use crate::timestamp::rfc3339;
 use serde_json::Value;
@@ -30,7 +30,7 @@ fn field(column: &str, value: &Value) -> String {
     }
 }
 
-/// One object: a line for each field.
+/// Formats an object with one line per field.
 pub fn object(value: &Value) -> String {
     let mut out = String::new();
     lines(value, "", &mut out);
@@ -74,7 +74,7 @@ fn find<'a>(item: &'a Value, path: &str) -> &'a Value {
     path.split('.').fold(item, |value, part| &value[part])
 }
 
-/// What came from clients cannot steer the terminal.
+/// Formats one value. Control characters are replaced, so that text from clients cannot control the terminal.
 pub fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
