@@ -7,7 +7,7 @@ use mast_core::codec::Version;
 
 use super::ClientError;
 
-/// Names of protocol versions as mosquitto's clients take them.
+/// Protocol versions, named as in Mosquitto's clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProtocolName {
     #[value(name = "mqttv31", alias = "31")]
@@ -131,7 +131,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// The same broker's other node, at `HOST[:PORT]`. An IPv6 address with a port stands in brackets.
+    /// The target for another node of the same cluster, at `HOST[:PORT]`. An IPv6 address with a port needs brackets.
     pub fn other(&self, address: &str) -> Option<Target> {
         let (host, port) = if address.parse::<std::net::Ipv6Addr>().is_ok() {
             (address, None)
@@ -143,7 +143,7 @@ impl Target {
     }
 }
 
-/// An IPv6 address stands in brackets.
+/// Splits `HOST[:PORT]`. An IPv6 address must be in brackets.
 fn host_and_port(text: &str) -> (&str, Option<&str>) {
     match text.strip_prefix('[').and_then(|h| h.split_once(']')) {
         Some((address, port)) => (address, port.strip_prefix(':')),
@@ -152,7 +152,7 @@ fn host_and_port(text: &str) -> (&str, Option<&str>) {
 }
 
 impl ClientArgs {
-    /// Puts the parts of -L in their places and checks what hangs together.
+    /// Expands `-L` into the individual flags, checks that the flags are consistent, and returns the target.
     pub fn normalise(&mut self) -> Result<Target, ClientError> {
         let mut secure = self.cafile.is_some() || self.tls_use_os_certs || self.cert.is_some();
         if let Some(url) = self.url.clone() {
@@ -174,7 +174,7 @@ impl ClientArgs {
         Ok(Target { host: self.host.clone(), port, tls: secure })
     }
 
-    /// Takes a URL apart; gives whether it asks for TLS.
+    /// Sets the flags from a URL. Returns whether it requires TLS.
     fn take_url(&mut self, url: &str) -> Result<bool, ClientError> {
         let wrong =
             || ClientError::usage(format!("{url} is not mqtt(s)://[user[:password]@]host[:port]/topic"));
@@ -211,7 +211,7 @@ impl ClientArgs {
         Ok(secure)
     }
 
-    /// Session expiry in seconds: -x, or without end for a kept session, as mosquitto's clients do.
+    /// The session expiry in seconds, from `-x`. With `-c`, the default is never, as in Mosquitto's clients.
     pub fn session_expiry_seconds(&self) -> Result<Option<u32>, ClientError> {
         match self.session_expiry.as_deref() {
             None => Ok(self.keep_session.then_some(u32::MAX)),

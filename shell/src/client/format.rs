@@ -7,12 +7,12 @@ use mast_core::codec::Publish;
 
 use super::ClientError;
 
-/// How to print.
+/// The output options of `mast sub`.
 #[derive(Debug)]
 pub struct Output {
     pub format: Option<Vec<Piece>>,
     pub verbose: bool,
-    /// A line feed behind each message; off with -N. A format has its own.
+    /// Print a line feed after each message. `-N` turns this off.
     pub line_feed: bool,
 }
 
@@ -148,7 +148,7 @@ fn field(letter: char) -> Option<Field> {
 }
 
 impl Output {
-    /// Writes one message that came at `now` (since 1970).
+    /// Writes one message. `now` is its arrival time, since the Unix epoch.
     pub fn write(&self, out: &mut impl Write, message: &Publish<'_>, now: Duration) -> std::io::Result<()> {
         if let Some(pieces) = &self.format {
             for piece in pieces {
@@ -219,7 +219,8 @@ fn value(field: Field, message: &Publish<'_>, now: Duration) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// A message as JSON, in mosquitto_sub's order; with `parsed` the payload is a JSON value itself, if it is one.
+/// Formats a message as JSON, in mosquitto_sub's field order. With `parsed`, a payload that is valid JSON is embedded
+/// as a value instead of a string.
 fn json(message: &Publish<'_>, now: Duration, parsed: bool) -> String {
     use serde_json::Value;
     let payload_text = String::from_utf8_lossy(message.payload).into_owned();
@@ -287,7 +288,7 @@ fn date(letter: char, now: Duration) -> String {
         'T' => format!("{:02}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60),
         'Z' => "UTC".to_owned(),
         'z' => "+0000".to_owned(),
-        // 'j', the last letter that `parse` lets through: the day of the year.
+        // This is 'j', the only other letter that `parse` accepts: the day of the year.
         _ => {
             let year_day = date.ordinal() - 1;
             format!("{:03}", year_day + 1)

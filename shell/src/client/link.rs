@@ -1,4 +1,4 @@
-//! One MQTT connection of a command line client: CONNECT, packets both ways, keep alive.
+//! The MQTT connection of a command-line client: CONNECT, sending and receiving packets, and keep alive.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::{
     transport::Transport,
 };
 
-/// The longest packet a client takes: all of them.
+/// The client accepts packets of any size.
 const MAX_PACKET: u32 = u32::MAX;
 /// How long the broker may take for CONNACK and PINGRESP.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,27 +30,27 @@ pub struct Link {
     id: String,
     debug: bool,
     input: Vec<u8>,
-    /// How much of `input` was handed out.
+    /// The number of bytes at the start of `input` that were already returned as packets.
     used: usize,
     output: Vec<u8>,
     queued: Vec<u8>,
     keep_alive: Duration,
     last_sent: Instant,
     ping_sent: Option<Instant>,
-    /// QoS 1 and 2 messages that the broker takes unacknowledged.
+    /// The broker's Receive Maximum: how many unacknowledged QoS 1 and 2 messages it accepts.
     pub receive_maximum: u16,
     pub max_qos: u8,
 }
 
-/// What came.
+/// The result of waiting for a packet.
 pub enum Event {
-    /// The bytes of a whole packet that is no PINGRESP.
+    /// A complete packet other than PINGRESP or DISCONNECT.
     Packet(Vec<u8>),
-    /// The connection is gone.
+    /// The connection has ended, for this reason.
     Closed(String),
 }
 
-/// QoS of a number that the command line has checked.
+/// Converts a QoS level that the argument parser has validated.
 pub fn qos(level: u8) -> QoS {
     QoS::from_bits(level).unwrap_or_default()
 }
@@ -153,7 +153,7 @@ impl Link {
         sent.map_err(|e| ClientError::new(format!("connection lost: {e}")))
     }
 
-    /// Encodes a packet for the next [`Link::flush`]: many packets, one write.
+    /// Queues a packet for the next [`Link::flush`], so that many packets share one write.
     pub fn queue(&mut self, packet: &Packet<'_>) -> Result<(), ClientError> {
         let encoded = packet.encode(self.version, &mut self.queued);
         encoded.map_err(|e| ClientError::usage(format!("{}: {e}", packet.packet_type().name())))
@@ -175,7 +175,7 @@ impl Link {
         sent.map_err(|e| ClientError::new(format!("connection lost: {e}")))
     }
 
-    /// Sends one of the four acknowledgements.
+    /// Sends a PUBACK, PUBREC, PUBREL or PUBCOMP.
     pub async fn acknowledge(
         &mut self,
         packet: fn(Ack<'static>) -> Packet<'static>,
@@ -184,7 +184,7 @@ impl Link {
         self.send(&packet(Ack { packet_id, reason: Reason::SUCCESS, props: Props::EMPTY })).await
     }
 
-    /// The same with the next [`Link::flush`].
+    /// Queues an acknowledgement for the next [`Link::flush`].
     pub fn acknowledge_later(
         &mut self,
         packet: fn(Ack<'static>) -> Packet<'static>,
@@ -197,7 +197,7 @@ impl Link {
         self.queue(&packet)
     }
 
-    /// Whether the next packet is here already.
+    /// Whether [`Link::next`] has a packet to process without reading from the socket.
     pub fn has_packet(&self) -> bool {
         matches!(cut(&self.input[self.used..], MAX_PACKET), Ok(Some(_)) | Err(_))
     }
@@ -225,7 +225,7 @@ impl Link {
         }
     }
 
-    /// `None` for PINGRESP, which is for the link itself.
+    /// Turns a received packet into an event. PINGRESP is handled here and gives `None`.
     fn sort(&mut self, bytes: Vec<u8>) -> Option<Event> {
         match parse(&bytes, self.version) {
             Err(e) => Some(Event::Closed(e.message)),
@@ -248,7 +248,7 @@ impl Link {
         }
     }
 
-    /// Reads once, or sends a ping when it is time.
+    /// Reads once from the socket, or sends PINGREQ if it is due first.
     async fn fill(&mut self) -> Result<(), String> {
         let deadline = match self.ping_sent {
             _ if self.keep_alive.is_zero() => None,
@@ -278,7 +278,7 @@ impl Link {
         }
     }
 
-    /// Sends DISCONNECT and closes. That the broker was faster with closing is no failure.
+    /// Sends DISCONNECT and closes the connection. It is not an error if the broker closes it first.
     pub async fn disconnect(mut self, props: &PropsBuf) -> Result<(), ClientError> {
         let reason = Reason::NORMAL_DISCONNECTION;
         self.send(&Packet::Disconnect(Disconnect { reason, props: props.as_props() })).await?;
@@ -288,7 +288,7 @@ impl Link {
     }
 }
 
-/// Decodes a whole packet of the broker.
+/// Decodes and validates a complete packet from the broker.
 pub fn parse(bytes: &[u8], version: Version) -> Result<Packet<'_>, ClientError> {
     let broken =
         |e: &dyn std::fmt::Display| ClientError::new(format!("the broker violated the protocol: {e}"));
@@ -299,7 +299,7 @@ pub fn parse(bytes: &[u8], version: Version) -> Result<Packet<'_>, ClientError> 
     Ok(packet)
 }
 
-/// The words of mosquitto's clients for the codes of MQTT 3; the reason's name for MQTT 5.
+/// Describes a refused CONNECT: in the words of Mosquitto's clients for MQTT 3, and by the reason's name for MQTT 5.
 fn refusal(code: Reason, version: Version, props: Props<'_>) -> String {
     if version.is_v5() {
         return explain(code, props);
@@ -314,7 +314,7 @@ fn refusal(code: Reason, version: Version, props: Props<'_>) -> String {
     }
 }
 
-/// A reason's name and what the broker says to it.
+/// A reason code's name, followed by the broker's Reason String if there is one.
 pub fn explain(reason: Reason, props: Props<'_>) -> String {
     match props.reason_string() {
         Some(text) => format!("{} ({})", reason.name(), crate::obs::log::ClientText::new(text, 256)),

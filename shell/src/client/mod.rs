@@ -13,8 +13,8 @@ mod transport;
 pub use publish::PubArgs;
 pub use subscribe::SubArgs;
 
-/// What ended a client, with its exit code: 1, 2 for wrong usage, 27 for the end of `-W`, or the broker's
-/// reason code where it refused.
+/// The error that ended a client. Its exit code is 1, 2 for wrong usage, 27 if `-W` expired, or the reason code with
+/// which the broker refused a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ClientError {
@@ -22,7 +22,7 @@ pub struct ClientError {
     pub code: u8,
 }
 
-/// The exit code when `-W` ends the wait, as mosquitto_sub has it.
+/// The exit code when `-W` expires, as in mosquitto_sub.
 pub const EXIT_TIMEOUT: u8 = 27;
 
 impl ClientError {

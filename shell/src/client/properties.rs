@@ -13,11 +13,11 @@ pub struct PacketProps {
     pub unsubscribe: PropsBuf,
     pub disconnect: PropsBuf,
     pub will: PropsBuf,
-    /// Whether -D set a session expiry, which then counts instead of -x.
+    /// Whether `-D` set a session expiry, which overrides `-x`.
     pub has_session_expiry: bool,
 }
 
-/// Which names each packet takes.
+/// The property names that each packet type accepts.
 const ALLOWED: [(&str, &[&str]); 6] = [
     (
         "connect",
@@ -62,7 +62,7 @@ const ALLOWED: [(&str, &[&str]); 6] = [
     ),
 ];
 
-/// Parses the values of all -D flags in a row.
+/// Parses the concatenated values of all `-D` flags.
 pub fn parse(values: &[String]) -> Result<PacketProps, ClientError> {
     let mut props = PacketProps::default();
     let mut rest = values.iter().map(String::as_str);

@@ -1,4 +1,4 @@
-//! `mast pub`.
+//! `mast pub`: publishes messages from the command line, a file or standard input.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::user_file::Limit;
 
-/// QoS 1 and 2 messages under way at a time, where the broker takes as many.
+/// The most QoS 1 and 2 messages in flight, unless the broker's Receive Maximum is lower.
 const WINDOW: u16 = 20;
 
 #[derive(Debug, Clone, Args)]
@@ -147,7 +147,7 @@ struct Flow<'a> {
     topic: &'a str,
     props: &'a PacketProps,
     link: Link,
-    /// Packet ids without their last acknowledgement.
+    /// The packet IDs that await their final acknowledgement.
     under_way: BTreeMap<u16, ()>,
     next_id: u16,
     /// The highest reason code of a refused publish.

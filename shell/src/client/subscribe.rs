@@ -1,4 +1,4 @@
-//! `mast sub`.
+//! `mast sub`: subscribes and prints messages, and reconnects if the connection is lost.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -22,9 +22,9 @@ use super::{
     properties::{self, PacketProps},
 };
 
-/// Time between two attempts after the connection was lost.
+/// The pause between attempts to reconnect.
 const RETRY: Duration = Duration::from_secs(1);
-/// Acknowledgements that are sent in one go, bytes.
+/// Queued acknowledgements are sent once they reach this size, even during a burst.
 const ACKNOWLEDGE_FROM: usize = 4096;
 
 #[derive(Debug, Clone, Args)]
@@ -73,11 +73,11 @@ pub struct SubArgs {
     verbose: bool,
 }
 
-/// Why a session ended in order.
+/// How a connection ended without a fatal error.
 #[derive(PartialEq, Eq)]
 enum End {
     Done,
-    /// The connection is gone; try again.
+    /// The connection was lost, so the client reconnects.
     Lost,
 }
 
@@ -90,12 +90,12 @@ struct Session<'a, W> {
     /// QoS 2 messages between PUBLISH and PUBREL.
     half: BTreeMap<u16, Vec<u8>>,
     aliases: HashMap<u16, String>,
-    /// Acknowledgements of SUBSCRIBE and UNSUBSCRIBE that are missing.
+    /// The number of outstanding SUBACK and UNSUBACK packets.
     missing: u32,
     next_removal: u16,
 }
 
-/// Runs until it is done, or until `stop`; messages go to `out`.
+/// Prints messages to `out` until an exit condition is met or `stop` completes.
 pub async fn run(
     mut args: SubArgs,
     out: &mut impl Write,
@@ -152,7 +152,7 @@ async fn reconnecting(
                     return Ok(());
                 }
             }
-            // What fails at first will fail again; what worked before is worth waiting for.
+            // Retry only if the client was connected before, and the broker did not refuse it.
             Err(e) if !connected || e.code != 1 => return Err(e),
             Err(_) => {}
         }
@@ -171,7 +171,8 @@ impl<W: Write> Session<'_, W> {
     ) -> Result<End, ClientError> {
         self.subscribe(&mut link).await?;
         loop {
-            // What is printed shows at once, but a burst is written in one go; and only then acknowledged, or it could be lost.
+            // Output is flushed at once, or in batches during a burst. Messages are acknowledged only after that, so
+            // that none is lost.
             if !link.has_packet() || link.queued() >= ACKNOWLEDGE_FROM {
                 self.out.flush().map_err(|e| output_gone(&e))?;
                 if let Err(error) = link.flush().await {
@@ -194,7 +195,7 @@ impl<W: Write> Session<'_, W> {
         }
     }
 
-    /// An orderly end: what is printed is acknowledged, and the broker does not publish the will.
+    /// Ends cleanly: acknowledges the printed messages and sends DISCONNECT, so that the will is not published.
     async fn finish(&mut self, mut link: Link) -> Result<End, ClientError> {
         self.out.flush().map_err(|e| output_gone(&e))?;
         link.flush().await?;
@@ -244,7 +245,7 @@ impl<W: Write> Session<'_, W> {
         Ok(())
     }
 
-    /// Handles one packet; true when the work is done.
+    /// Handles one packet. Returns true if the client should exit.
     async fn packet(&mut self, link: &mut Link, bytes: Vec<u8>) -> Result<bool, ClientError> {
         match parse(&bytes, link.version)? {
             Packet::SubAck(ack) => {
@@ -303,7 +304,7 @@ impl<W: Write> Session<'_, W> {
         self.missing == 0 && self.args.exit_after_subscribe
     }
 
-    /// Prints a message, unless it is to be skipped; true when it was the last one.
+    /// Prints a message, unless it is filtered out. Returns true if the client should exit.
     async fn deliver(&mut self, link: &mut Link, message: &Publish<'_>) -> Result<bool, ClientError> {
         let mut message = *message;
         let aliased;
@@ -343,7 +344,7 @@ impl<W: Write> Session<'_, W> {
     }
 }
 
-/// The reader of our output has gone: the end, quietly.
+/// The error for a failed write to the output. A closed pipe ends the client without a message.
 fn output_gone(e: &std::io::Error) -> ClientError {
     let message = if e.kind() == std::io::ErrorKind::BrokenPipe { String::new() } else { e.to_string() };
     ClientError { message, code: 1 }

@@ -42,7 +42,7 @@ impl Peer {
         Self { socket, input: vec![], version }
     }
 
-    /// Takes the next packet, checks its type and shows it to `look`.
+    /// Reads the next packet, checks its type and passes it to `inspect`.
     async fn expect<T>(&mut self, kind: PacketType, look: impl FnOnce(&Packet<'_>) -> T) -> T {
         loop {
             if let Some(frame) = cut(&self.input, u32::MAX).expect("a frame") {
@@ -101,7 +101,7 @@ async fn listen() -> (TcpListener, String) {
     (listener, port)
 }
 
-/// Runs `mast sub` with these flags; gives its output and exit code.
+/// Runs `mast sub` with these flags, and returns its output and exit code.
 async fn sub(port: &str, flags: &[&str]) -> (String, u8) {
     let words = ["sub", "-h", "127.0.0.1", "-p", port].into_iter().chain(flags.iter().copied());
     let args = SubCli::try_parse_from(words).unwrap_or_else(|e| panic!("{e}")).args;

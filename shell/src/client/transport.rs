@@ -18,7 +18,7 @@ use crate::listen::{
 
 pub use crate::listen::outbound::Io;
 
-/// Where the operating systems keep the authorities they trust.
+/// The paths of the CA bundle on common operating systems.
 const OS_AUTHORITIES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
@@ -35,7 +35,7 @@ struct Ws {
 }
 
 impl Transport {
-    /// Connects, with all handshakes below MQTT.
+    /// Connects, and completes the TLS and WebSocket handshakes.
     pub async fn connect(args: &ClientArgs, target: &Target) -> Result<Self, ClientError> {
         let place = format!("{}:{}", target.host, target.port);
         let mut io: Box<dyn Io> = if let Some(path) = &args.unix {
@@ -70,7 +70,8 @@ impl Transport {
         Ok(Self { io, ws: None })
     }
 
-    /// Appends what arrives to `out`; 0: the peer closed. Dropping the future loses nothing.
+    /// Appends received bytes to `out` and returns their number, or 0 if the peer closed. Dropping the future loses
+    /// nothing.
     pub async fn read(&mut self, out: &mut Vec<u8>) -> std::io::Result<usize> {
         let Some(ws) = &mut self.ws else { return self.io.read_buf(out).await };
         loop {
@@ -110,7 +111,7 @@ impl Transport {
         self.io.flush().await
     }
 
-    /// Ends the stream in order.
+    /// Shuts the stream down cleanly.
     pub async fn close(mut self) -> std::io::Result<()> {
         self.io.shutdown().await
     }
@@ -146,7 +147,7 @@ fn tls_config(args: &ClientArgs) -> Result<ClientConfig, ClientError> {
 fn add_authorities(roots: &mut RootCertStore, path: &Path) -> Result<(), ClientError> {
     let in_file = |e: &dyn std::fmt::Display| ClientError::new(format!("{}: {e}", path.display()));
     let certs = Pem::read(path).and_then(Pem::certificates).map_err(|e| in_file(&e))?;
-    // A list of an operating system may hold some that are not understood.
+    // A system bundle may contain certificates that cannot be parsed. They are skipped.
     let (added, _) = roots.add_parsable_certificates(certs);
     if added == 0 { Err(in_file(&"there is no certificate in this file")) } else { Ok(()) }
 }
