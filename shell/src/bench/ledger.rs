@@ -1,6 +1,6 @@
-//! What one subscriber got from one publisher: what is missing, came twice, or came out of order.
+//! Tracks the messages that one subscriber received from one publisher, to detect losses, duplicates and reordering.
 
-/// Messages by number.
+/// The sequence numbers received from one publisher. `seen` is a bitmap.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     seen: Vec<u64>,
@@ -11,7 +11,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Number `seq` came.
+    /// Records the arrival of message `seq`.
     pub fn record(&mut self, seq: u64) {
         let (word, bit) = ((seq / 64) as usize, 1u64 << (seq % 64));
         if self.seen.len() <= word {
@@ -29,12 +29,13 @@ impl Ledger {
         }
     }
 
-    /// How many different ones came.
+    /// The number of distinct messages received.
     pub fn unique(&self) -> u64 {
         self.unique
     }
 
-    /// Adds what another subscriber of the same group got: together they get each message once.
+    /// Merges the tracker of another member of the same shared group. A message that both received counts as a
+    /// duplicate.
     pub fn join(&mut self, other: &Ledger) {
         if self.seen.len() < other.seen.len() {
             self.seen.resize(other.seen.len(), 0);

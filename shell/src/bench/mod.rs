@@ -1,8 +1,9 @@
-//! `mast bench`: a load generator. Publishers send at a fixed rate, whatever the broker does, or as fast as a window
-//! of unacknowledged messages allows; subscribers check that everything comes, once and in order, and measure.
+//! `mast bench`: a load generator. Publishers send at a fixed rate regardless of the broker's speed, or as fast as a
+//! window of unacknowledged messages allows. Subscribers measure latency, and check that each message arrives once and
+//! in order.
 //!
-//! Latency counts from the time a message was *due*, not from when it could be sent: a broker that makes its
-//! publishers wait does not look faster for it.
+//! Latency is measured from when a message was *due*, not from when it was sent, so a broker that stalls its publishers
+//! does not appear faster.
 
 mod histogram;
 mod ledger;
@@ -36,11 +37,11 @@ use crate::{
 use histogram::Histogram;
 use ledger::Ledger;
 
-/// Connections that are opened at the same time.
+/// How many connections are opened concurrently.
 const CONNECTING: usize = 64;
 /// Part of a subscriber's client id.
 const SUBSCRIBER: &str = "s";
-/// Bytes that say which message it is: run, publisher, number, due time.
+/// The size of the header in each payload: run ID, publisher, sequence number and due time.
 const STAMP: usize = 32;
 
 /// How messages are routed from publishers to subscribers.
@@ -98,30 +99,30 @@ pub struct BenchArgs {
 /// What all clients of a run share.
 struct Run {
     args: BenchArgs,
-    /// Of the publishers.
+    /// The broker to which publishers connect.
     target: Target,
-    /// Of the subscribers.
+    /// The broker to which subscribers connect.
     other: Target,
     clock: Clock,
-    /// Tells this run's messages from those of others.
+    /// Distinguishes this run's messages from those of other runs.
     id: u64,
     qos: u8,
-    /// Zero µs until the run begins.
+    /// The start time in microseconds, or 0 until the run begins.
     start: AtomicU64,
-    /// Publishers send no more.
+    /// Set when the publishers must stop sending.
     over: AtomicBool,
     publishers: Vec<Publishing>,
     subscribers: Vec<Mutex<Received>>,
-    /// When the last message came, µs.
+    /// When the last message arrived, in microseconds.
     last_received: AtomicU64,
-    /// From when a message was due to its acknowledgement.
+    /// Latencies from a message's due time to its acknowledgement.
     acknowledgements: Mutex<Histogram>,
 }
 
-/// One publisher, as the pacer and the report see it.
+/// A publisher's counters, shared with the pacer and the report.
 #[derive(Default)]
 struct Publishing {
-    /// Messages that are due.
+    /// The number of messages that have become due.
     due: AtomicU64,
     bell: Notify,
     sent: AtomicU64,
@@ -129,13 +130,13 @@ struct Publishing {
     refused: AtomicU64,
 }
 
-/// What one subscriber got.
+/// One subscriber's results.
 #[derive(Default)]
 struct Received {
-    /// By publisher; one alone where each subscriber hears one.
+    /// One per publisher, or just one with [`Pattern::Pairs`].
     ledgers: Vec<Ledger>,
     latency: Histogram,
-    /// The same since the last progress line.
+    /// The latencies since the last progress line.
     recent: Histogram,
     foreign: u64,
 }
@@ -187,7 +188,7 @@ impl Run {
         })
     }
 
-    /// The topic that publishers' topics lie below.
+    /// The common prefix of all publishers' topics.
     fn root(&self) -> String {
         let below = self.args.client.topics.first().map_or("bench", |t| t.trim_end_matches('/'));
         format!("{below}/{:016x}", self.id)
@@ -204,7 +205,7 @@ impl Run {
         Link::open(&self.args.client, target, &format!("{base}-{role}{number}"), &props).await
     }
 
-    /// When message `seq` of a publisher is due: all publishers' messages follow each other evenly.
+    /// When a publisher's message `seq` is due. The messages of all publishers are interleaved at even intervals.
     fn due(&self, publisher: usize, seq: u64, rate: u32) -> Mono {
         let number = seq * self.publishers.len() as u64 + publisher as u64;
         let micros = u128::from(number) * 1_000_000 / u128::from(rate);
@@ -272,7 +273,7 @@ async fn connect_all(run: &Arc<Run>, role: &'static str, count: usize) -> Result
 
 type Tasks = tokio::task::JoinSet<Result<(), ClientError>>;
 
-/// Waits until everything is sent and has come, or nothing comes any more; gives the time of sending.
+/// Reports progress until all messages have arrived or the idle timeout expires. Returns how long the publishers sent.
 async fn watch(
     run: &Run,
     listeners: &mut Tasks,
@@ -306,7 +307,7 @@ async fn watch(
         if senders.is_empty() && (report::all_here(run) || age(last) >= patience) {
             return Ok(sending);
         }
-        // Publishers whose acknowledgements do not come are not waited for without end.
+        // Give up on publishers whose acknowledgements never arrive.
         if age(last) >= patience + Duration::from_secs(10) {
             return Ok(sending);
         }

@@ -1,4 +1,4 @@
-//! A publisher, and the thread that says when messages are due.
+//! A benchmark publisher, and the pacer thread that signals when messages are due.
 
 use std::{
     collections::BTreeMap,
@@ -19,10 +19,10 @@ use crate::client::{
     link::{Event, Link, parse, qos},
 };
 
-/// Bytes that one write takes, about.
+/// The approximate size of one write.
 const BATCH: usize = 64 * 1024;
 
-/// Starts the thread that keeps time, where there is a rate. The runtime's timers are too coarse: a millisecond.
+/// Starts the pacer thread if `--rate` is set. The runtime's timers are too coarse for this, at one millisecond.
 pub fn pace(run: &Arc<Run>) -> Result<Option<JoinHandle<()>>, ClientError> {
     let Some(rate) = run.args.rate else { return Ok(None) };
     let run = Arc::clone(run);
@@ -37,7 +37,7 @@ fn keep_time(run: &Run, rate: u32) {
         let due = run.due(publisher, seq, rate);
         let now = run.clock.mono();
         if due > now {
-            // In pieces, so that the end is noticed.
+            // Sleep in short steps, to notice the end of the run.
             std::thread::sleep(Duration::from_micros(due.micros_since(now)).min(Duration::from_millis(20)));
             continue;
         }
@@ -57,7 +57,7 @@ struct Publisher<'a> {
     qos: QoS,
     window: usize,
     next: u64,
-    /// When what is not acknowledged was due, by packet id.
+    /// The due time of each unacknowledged message, by packet ID.
     under_way: BTreeMap<u16, Mono>,
     next_id: u16,
 }

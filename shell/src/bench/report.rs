@@ -1,4 +1,4 @@
-//! What a run says: a line each second, and the result.
+//! A benchmark's output: a progress line each second, and the final report.
 
 use std::{
     fmt,
@@ -11,7 +11,7 @@ use super::{Pattern, Run, histogram::Histogram, ledger::Ledger};
 /// Percentiles in thousandths, with their names.
 const PERCENTILES: [(u64, &str); 4] = [(500, "p50"), (900, "p90"), (990, "p99"), (999, "p99.9")];
 
-/// The line of each second.
+/// The counters as of the last progress line.
 #[derive(Default)]
 pub(super) struct Progress {
     second: u64,
@@ -20,7 +20,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// A line, if a second has passed since the last.
+    /// The next progress line, if a second has passed since the last one.
     pub fn line(&mut self, run: &Run, elapsed: Duration) -> Option<String> {
         if elapsed.as_secs() <= self.second {
             return None;
@@ -47,18 +47,19 @@ impl Progress {
     }
 }
 
-/// How many messages of a publisher must reach those who hear it: at QoS 0 what was sent, else what was acknowledged.
+/// How many of a publisher's messages its subscribers should receive: at QoS 0 all that were sent, and otherwise all
+/// that were acknowledged.
 fn promised(run: &Run, publisher: usize) -> u64 {
     let p = &run.publishers[publisher];
     if run.qos == 0 { p.sent.load(Ordering::Relaxed) } else { p.acknowledged.load(Ordering::Relaxed) }
 }
 
-/// Whether everything has come that must.
+/// Whether every expected message has arrived.
 pub(super) fn all_here(run: &Run) -> bool {
     missing(run, &ledgers(run)) == 0
 }
 
-/// By subscriber; a group counts as one.
+/// Each subscriber's trackers. A shared group counts as one subscriber.
 fn ledgers(run: &Run) -> Vec<Vec<Ledger>> {
     let all =
         run.subscribers.iter().map(|s| s.lock().unwrap_or_else(PoisonError::into_inner).ledgers.clone());
@@ -83,7 +84,7 @@ fn missing(run: &Run, ledgers: &[Vec<Ledger>]) -> u64 {
     missing
 }
 
-/// The result.
+/// The result of a benchmark.
 #[derive(Debug, Clone)]
 pub struct Report {
     qos: u8,
@@ -132,7 +133,7 @@ impl Report {
         report
     }
 
-    /// What the broker did that it must not do, if anything. At QoS 0 it may lose messages.
+    /// Describes the broker's delivery faults, if there were any. Losses at QoS 0 are not faults.
     pub fn fault(&self) -> Option<String> {
         let faults = [
             (self.missing, self.qos > 0, "missing"),
@@ -158,7 +159,7 @@ impl Report {
         (n as f64 / self.sending.as_secs_f64().max(0.001)) as u64
     }
 
-    /// The result for machines.
+    /// The report as JSON.
     pub fn json(&self) -> String {
         let latency = |h: &Histogram| {
             let mut all: serde_json::Map<String, serde_json::Value> = PERCENTILES

@@ -1,4 +1,4 @@
-//! A subscriber: checks and measures what comes.
+//! A benchmark subscriber: checks the messages that arrive and measures their latency.
 
 use std::{
     collections::BTreeSet,
