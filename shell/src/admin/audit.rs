@@ -24,13 +24,13 @@ pub fn short_name(mut name: String) -> String {
 
 /// The names of the records to delete, to make room for `new` more.
 #[must_use]
-pub fn surplus(kept: &Table<AuditObject>, new: usize) -> Vec<Vec<String>> {
-    let surplus = (kept.len() + new).saturating_sub(RECORDS_MAX);
+pub fn surplus(records_by_name: &Table<AuditObject>, new: usize) -> Vec<Vec<String>> {
+    let surplus = (records_by_name.len() + new).saturating_sub(RECORDS_MAX);
     if surplus == 0 {
         return Vec::new();
     }
     let mut tenants: BTreeMap<Option<&str>, VecDeque<&Vec<String>>> = BTreeMap::new();
-    for (name, record) in kept {
+    for (name, record) in records_by_name {
         tenants.entry(record.value.tenant.as_deref()).or_default().push_back(name);
     }
     let oldest = |_| {
@@ -44,7 +44,7 @@ pub fn surplus(kept: &Table<AuditObject>, new: usize) -> Vec<Vec<String>> {
 mod tests {
     use super::*;
     use crate::admin::records::Object as _;
-    use crate::admin::state::Kept;
+    use crate::admin::state::Stored;
 
     fn record(number: u64, tenant: Option<&str>) -> AuditObject {
         AuditObject {
@@ -60,21 +60,21 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_is_shortened() {
+    fn a_long_object_name_is_truncated() {
         assert!(short_name("é".repeat(TEXT_MAX)).ends_with("é... (4096 bytes)"));
     }
 
     #[test]
-    fn the_tenant_with_the_most_records_loses_its_oldest() {
+    fn the_tenant_with_the_most_audit_records_loses_its_oldest() {
         let of = |number: u64| match number {
             0..10 => None,
             10..20 => Some("quiet"),
             _ => Some("loud"),
         };
         let records = (0..RECORDS_MAX as u64).map(|number| record(number, of(number)));
-        let kept: Table<AuditObject> =
-            records.map(|value| (value.name(), Kept { value, revision: 0 })).collect();
-        assert!(surplus(&kept, 0).is_empty());
-        assert_eq!(surplus(&kept, 2), [record(20, None).name(), record(21, None).name()]);
+        let records_by_name: Table<AuditObject> =
+            records.map(|value| (value.name(), Stored { value, revision: 0 })).collect();
+        assert!(surplus(&records_by_name, 0).is_empty());
+        assert_eq!(surplus(&records_by_name, 2), [record(20, None).name(), record(21, None).name()]);
     }
 }

@@ -2,11 +2,11 @@
 //! and `http`, and each listener's authenticator chain.
 
 use super::Admin;
-use super::doors::{DoorObject, chain_of};
+use super::listeners::{ListenerObject, chain_of};
 use super::problem::Problem;
 use super::reconcile::{Cause, Resource};
 use super::records::Object;
-use super::state::Kept;
+use super::state::Stored;
 use crate::auth::http::HttpAuthenticator;
 use crate::auth::jwt::JwtVerifier;
 use crate::config::given::{self, Settings};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the reachability check waits for a TCP connection.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings of an authenticator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -144,11 +144,12 @@ impl AuthenticatorObject {
         let uri: hyper::Uri = self.server()?.trim().parse().ok()?;
         let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
         let host = uri.host()?.trim_start_matches('[').trim_end_matches(']');
-        let why = match tokio::time::timeout(PATIENCE, tokio::net::TcpStream::connect((host, port))).await {
-            Ok(Ok(_)) => return None,
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "timed out".to_owned(),
-        };
+        let why =
+            match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect((host, port))).await {
+                Ok(Ok(_)) => return None,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "timed out".to_owned(),
+            };
         Some(format!(
             "{host}:{port} cannot be reached now ({why}); clients that need it are refused until it can"
         ))
@@ -198,7 +199,7 @@ impl Admin {
     /// settings.
     pub async fn apply_authenticators(self: &Arc<Admin>) {
         let all = Vec::from_iter(self.state().authenticators.values().cloned());
-        for Kept { value: object, revision } in all {
+        for Stored { value: object, revision } in all {
             let name = object.name.clone();
             // Disabling must not depend on this node's files.
             if !object.enabled {
@@ -225,14 +226,20 @@ impl Admin {
     pub fn apply_chains(&self) {
         let config = self.control.config();
         let state = self.state();
-        let doors = state.listeners.values().map(|kept| &kept.value);
-        let doors = doors.map(|door: &DoorObject| (&door.name, &door.authenticators));
-        let open = |name: &String| config.listeners.iter().any(|l| l.name == *name && l.automatic);
-        let files = state.chains.values().map(|kept| &kept.value).filter(|chain| open(&chain.listener));
-        let files = files.map(|chain| (&chain.listener, &chain.authenticators));
+        let api_chains = state.listeners.values().map(|stored| &stored.value);
+        let api_chains =
+            api_chains.map(|listener: &ListenerObject| (&listener.name, &listener.authenticators));
+        let accepts_api_chain =
+            |name: &String| config.listeners.iter().any(|l| l.name == *name && l.automatic);
+        let file_chains = state
+            .chains
+            .values()
+            .map(|stored| &stored.value)
+            .filter(|chain| accepts_api_chain(&chain.listener));
+        let file_chains = file_chains.map(|chain| (&chain.listener, &chain.authenticators));
         let mut chains = BTreeMap::new();
-        for (listener, words) in doors.chain(files) {
-            match chain_of(words) {
+        for (listener, names) in api_chains.chain(file_chains) {
+            match chain_of(names) {
                 Ok(chain) => {
                     chains.insert(listener.clone(), chain);
                 }

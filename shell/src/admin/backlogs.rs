@@ -14,11 +14,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 /// How long a request waits for a count.
-const WAIT: Duration = Duration::from_millis(400);
+const COUNT_TIMEOUT: Duration = Duration::from_millis(400);
 /// A count is reused for this multiple of the time it took, unless it was quick.
-const REUSE: u32 = 30;
-const QUICK: Duration = Duration::from_millis(20);
-const PARALLEL: usize = 16;
+const REUSE_FACTOR: u32 = 30;
+const QUICK_COUNT: Duration = Duration::from_millis(20);
+const PARALLEL_REQUESTS: usize = 16;
 
 #[derive(Default)]
 struct Count {
@@ -68,7 +68,7 @@ async fn recount(admin: Arc<Admin>, tenant: TenantId, count: watch::Sender<Count
     };
     each_session(admin, tenant, &SessionFilter::default(), lags).await.unwrap_or_default();
     count.send_modify(|count| count.logged.retain(|client, _| behind.contains(client)));
-    let one = |client: Box<str>| async move {
+    let count_client = |client: Box<str>| async move {
         if let Ok((Answer::Session(info), _)) =
             admin.ask_of(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.clone() }).await
         {
@@ -80,10 +80,10 @@ async fn recount(admin: Arc<Admin>, tenant: TenantId, count: watch::Sender<Count
             });
         }
     };
-    futures_util::stream::iter(behind).for_each_concurrent(PARALLEL, one).await;
+    futures_util::stream::iter(behind).for_each_concurrent(PARALLEL_REQUESTS, count_client).await;
     count.send_modify(|count| {
         (count.running, count.valid_until) =
-            (false, Some(Instant::now() + REUSE * started.elapsed().saturating_sub(QUICK)))
+            (false, Some(Instant::now() + REUSE_FACTOR * started.elapsed().saturating_sub(QUICK_COUNT)))
     });
 }
 
@@ -94,7 +94,7 @@ pub(super) async fn of(admin: &Arc<Admin>, name: &str, tenant: TenantId) -> (Has
         count.valid_until <= Some(Instant::now()) && !std::mem::replace(&mut count.running, true)
     }) {
         tokio::spawn(recount(Arc::clone(admin), tenant, count.clone()));
-        drop(timeout(WAIT, count.subscribe().wait_for(|count| !count.running)).await);
+        drop(timeout(COUNT_TIMEOUT, count.subscribe().wait_for(|count| !count.running)).await);
     }
     let count = count.borrow();
     (count.logged.clone(), count.running)

@@ -1,7 +1,7 @@
 //! Selects what a backup contains.
 
-use super::doors::DoorObject;
 use super::drops::DropsObject;
+use super::listeners::ListenerObject;
 use super::records::{AuditObject, Object, TenantObject, encode, key};
 use super::state::{State, StoredObject};
 use crate::backup::Contents;
@@ -13,8 +13,9 @@ use std::io;
 /// never backed up. A listener opens a port on the machine, so a tenant's backup omits it.
 pub(crate) fn includes(object: &StoredObject, only: Option<&str>) -> bool {
     ![LoginObject::KIND, DropsObject::KIND].contains(&object.kind)
-        && only
-            .is_none_or(|tenant| object.tenant.as_deref() == Some(tenant) && object.kind != DoorObject::KIND)
+        && only.is_none_or(|tenant| {
+            object.tenant.as_deref() == Some(tenant) && object.kind != ListenerObject::KIND
+        })
 }
 
 /// Selects the objects and tenants to back up, except for tenants that are being deleted.
@@ -24,7 +25,7 @@ pub(crate) fn contents(
     only: Option<String>,
 ) -> io::Result<Contents> {
     let deleting =
-        |name: &str| state.tenants.get(&[name.to_owned()][..]).is_some_and(|kept| kept.value.ending);
+        |name: &str| state.tenants.get(&[name.to_owned()][..]).is_some_and(|stored| stored.value.ending);
     let mut objects = state.stored()?;
     objects.retain(|object| {
         includes(object, only.as_deref()) && !object.tenant.as_deref().is_some_and(deleting)
@@ -32,9 +33,9 @@ pub(crate) fn contents(
     let mut objects = Vec::from_iter(objects.into_iter().map(|object| (object.key, object.value)));
     if let Some(tenant) = only.as_deref() {
         // Older records are those of an earlier tenant with the same name.
-        let since = state.get::<TenantObject>(&[tenant]).map_or(0, |kept| kept.value.created);
+        let since = state.get::<TenantObject>(&[tenant]).map_or(0, |stored| stored.value.created);
         let is_own = |record: &&AuditObject| record.tenant.as_deref() == Some(tenant) && record.at >= since;
-        for record in state.audit.values().map(|kept| &kept.value).filter(is_own) {
+        for record in state.audit.values().map(|stored| &stored.value).filter(is_own) {
             objects.push((key(record), encode(record)?));
         }
     }

@@ -12,12 +12,15 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
+// Released path.
+pub use remove_expired as let_ended_go;
+
 /// How often expired bans are removed. They stop applying as soon as they expire.
-const LOOK: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failure to remove expired bans.
-const LONG_PAUSE: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// The most bans that one change removes.
-const AT_ONCE: usize = 1000;
+const MAX_REMOVALS_PER_CHANGE: usize = 1000;
 
 /// A stored ban. Exactly one of `client_id`, `user` and `address` is set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,11 +93,13 @@ impl Admin {
     /// Applies the stored bans.
     pub fn apply_bans(&self) {
         let mut bans = Vec::new();
-        for kept in self.state().bans.values() {
-            match kept.value.ban() {
+        for stored in self.state().bans.values() {
+            match stored.value.ban() {
                 Ok(ban) => bans.push(ban),
                 // Not expected: the ban was validated before it was stored.
-                Err(problem) => tracing::error!(ban = kept.value.id, "failed to apply ban: {}", problem.what),
+                Err(problem) => {
+                    tracing::error!(ban = stored.value.id, "failed to apply ban: {}", problem.what)
+                }
             }
         }
         self.control.auth.bans.replace(BanSource::Administration, bans);
@@ -102,27 +107,30 @@ impl Admin {
 }
 
 /// Periodically removes expired bans from the store. Never returns.
-pub async fn let_ended_go(admin: Arc<Admin>) {
+pub async fn remove_expired(admin: Arc<Admin>) {
     loop {
-        tokio::time::sleep(LOOK).await;
-        if ended(&admin).is_empty() {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        if expired(&admin).is_empty() {
             continue;
         }
         let removed = admin.change(|admin| async move {
             let mut batch = admin.batch(SELF);
-            ended(&admin).iter().for_each(|ban| batch.delete(ban));
+            expired(&admin).iter().for_each(|ban| batch.delete(ban));
             admin.commit(batch).await
         });
         if let Err(problem) = removed.await {
             tracing::warn!(problem = problem.what, "failed to remove expired bans from the store");
-            tokio::time::sleep(LONG_PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-fn ended(admin: &Admin) -> Vec<BanObject> {
+fn expired(admin: &Admin) -> Vec<BanObject> {
     let now = admin.now();
     let state = admin.state();
-    let all = state.bans.values().map(|kept| &kept.value);
-    all.filter(|ban| ban.until.is_some_and(|until| until <= now)).take(AT_ONCE).cloned().collect()
+    let all = state.bans.values().map(|stored| &stored.value);
+    all.filter(|ban| ban.until.is_some_and(|until| until <= now))
+        .take(MAX_REMOVALS_PER_CHANGE)
+        .cloned()
+        .collect()
 }

@@ -1,7 +1,7 @@
 //! Stored listeners that this node failed to open, for example because a file is missing or the port is taken.
 
 use super::Admin;
-use super::doors::DoorObject;
+use super::listeners::ListenerObject;
 use crate::nats::shared::lock;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, Weak};
@@ -43,9 +43,9 @@ pub(super) async fn retry(admin: Weak<Admin>) {
         // This runs under the change lock, so that it cannot reopen a listener that a request is deleting.
         let attempt = admin.change(|admin| async move {
             for name in admin.doors.closed.causes().into_keys() {
-                let stored = admin.state().get::<DoorObject>(&[&name]).map(|stored| stored.value.clone());
+                let stored = admin.state().get::<ListenerObject>(&[&name]).map(|stored| stored.value.clone());
                 match stored {
-                    Some(listener) => admin.open_one(&listener),
+                    Some(listener) => admin.open_stored_listener(&listener),
                     None => admin.doors.closed.remove(&name),
                 }
             }

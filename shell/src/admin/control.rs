@@ -4,7 +4,7 @@
 use super::problem::Problem;
 use super::records::{LimitObject, UserObject};
 use super::rules::{NODE, RulesObject, build};
-use super::state::{Kept, State, Table};
+use super::state::{State, Stored, Table};
 use crate::accept::{Acceptor, InForce};
 use crate::auth::hash::StoredHash;
 use crate::auth::rights::{Reader, Rights};
@@ -51,7 +51,7 @@ pub struct Control {
     /// Users, authenticators, bans.
     pub auth: Arc<AuthState>,
     /// Stored rules by tenant. The node rules are under [`NODE`].
-    rules: ArcSwap<BTreeMap<String, Kept<Arc<RuleList>>>>,
+    rules: ArcSwap<BTreeMap<String, Stored<Arc<RuleList>>>>,
     /// Stored limits by tenant.
     limits: ArcSwap<BTreeMap<String, TenantLimits>>,
     /// The client events that connectors want, by tenant.
@@ -66,7 +66,7 @@ pub struct Control {
 /// The registry of configured and stored tenants, including those being deleted.
 pub fn registry_of(config: &Config, state: &State) -> Result<Registry, (Box<str>, NameError)> {
     let mut names = config.placed_tenants();
-    names.extend(state.tenants.values().map(|kept| (kept.value.name.as_str(), false)));
+    names.extend(state.tenants.values().map(|stored| (stored.value.name.as_str(), false)));
     Registry::placed(&names)
 }
 
@@ -79,8 +79,8 @@ impl Control {
         acceptor: Arc<Acceptor>,
         mailboxes: Vec<Arc<Mailbox>>,
     ) -> Control {
-        let ending = state.tenants.values().filter(|kept| kept.value.ending);
-        let closed = ending.filter_map(|kept| registry.id(&kept.value.name)).collect();
+        let ending = state.tenants.values().filter(|stored| stored.value.ending);
+        let closed = ending.filter_map(|stored| registry.id(&stored.value.name)).collect();
         let tenants = Tenants { all: registry, closed };
         acceptor.authenticator.set_tenants(tenants.served());
         let config = ArcSwap::new(Arc::clone(config));
@@ -132,7 +132,7 @@ impl Control {
     }
 
     /// Sends the current settings, tenants, rules and limits to all shards, and updates the store's log limits.
-    pub fn tell_shards(&self) {
+    pub fn reconfigure_shards(&self) {
         let registry = self.tenants().served();
         let (rules, limits) = (self.rights().rules(&registry), self.limits(&registry));
         self.store.set_log_limits(&registry, &limits);
@@ -151,11 +151,16 @@ impl Control {
         }
     }
 
+    /// The released name of [`Control::reconfigure_shards`].
+    pub fn tell_shards(&self) {
+        self.reconfigure_shards();
+    }
+
     /// Tells the shards which client events to append, if that has changed.
     pub(crate) fn set_client_events(&self, events: BTreeMap<String, u8>) {
         if **self.client_events.load() != events {
             self.client_events.store(Arc::new(events));
-            self.tell_shards();
+            self.reconfigure_shards();
         }
     }
 
@@ -176,11 +181,11 @@ impl Control {
     /// Replaces the stored rule lists. An unchanged list is reused, so that shards can see at once that it is the same.
     pub fn set_rules(&self, lists: &Table<RulesObject>) -> Result<(), Problem> {
         let former = self.rules.load();
-        let built = lists.values().map(|Kept { value: list, revision }| {
-            let same = former.get(&list.of).filter(|kept| kept.revision == *revision);
+        let built = lists.values().map(|Stored { value: list, revision }| {
+            let same = former.get(&list.of).filter(|stored| stored.revision == *revision);
             let rules = match same {
                 Some(same) => same.clone(),
-                None => Kept { value: build(&list.of, &list.rules)?, revision: *revision },
+                None => Stored { value: build(&list.of, &list.rules)?, revision: *revision },
             };
             Ok((list.of.clone(), rules))
         });
@@ -191,11 +196,16 @@ impl Control {
     /// Replaces the stored limits.
     pub fn set_limits(&self, limits: &[LimitObject]) {
         let mut tenants: BTreeMap<String, TenantLimits> = BTreeMap::new();
-        for kept in limits {
-            let limit = Limit { value: kept.value, observe: kept.observe };
-            let own = tenants.entry(kept.tenant.clone()).or_default();
-            if let Err(bad) = own.set(&kept.name, Some(limit)) {
-                tracing::error!(tenant = kept.tenant, limit = kept.name, "failed to apply limit: {}", bad.0);
+        for stored in limits {
+            let limit = Limit { value: stored.value, observe: stored.observe };
+            let own = tenants.entry(stored.tenant.clone()).or_default();
+            if let Err(bad) = own.set(&stored.name, Some(limit)) {
+                tracing::error!(
+                    tenant = stored.tenant,
+                    limit = stored.name,
+                    "failed to apply limit: {}",
+                    bad.0
+                );
             }
         }
         self.limits.store(Arc::new(tenants));
@@ -250,14 +260,14 @@ impl Control {
     /// Applies a configuration and adds its new tenants. Tenants that it no longer names stay until a restart.
     pub fn reload(&self, config: &Arc<Config>, in_force: InForce) {
         self.config.store(Arc::clone(config));
-        self.enter(&config.placed_tenants());
-        self.tell_shards();
+        self.register_tenants(&config.placed_tenants());
+        self.reconfigure_shards();
         self.acceptor.reconfigure(in_force);
         self.acceptor.authenticator.set_tenants(self.tenants().served());
     }
 
     /// Registers tenants. Each entry is a validated name, and whether the tenant is spread over all shards.
-    fn enter(&self, names: &[(&str, bool)]) {
+    fn register_tenants(&self, names: &[(&str, bool)]) {
         let mut tenants = self.tenants();
         match tenants.all.with_all(names) {
             Ok(all) => {
@@ -273,8 +283,8 @@ impl Control {
     /// order, so a shard learns of a tenant before any of its clients arrives.
     pub fn open_tenants(&self, names: &[&str]) {
         let names: Vec<(&str, bool)> = names.iter().map(|name| (*name, false)).collect();
-        self.enter(&names);
-        self.tell_shards();
+        self.register_tenants(&names);
+        self.reconfigure_shards();
         self.acceptor.authenticator.set_tenants(self.tenants().served());
     }
 
@@ -286,7 +296,7 @@ impl Control {
         let served = tenants.served();
         drop(tenants);
         self.acceptor.authenticator.set_tenants(served);
-        self.tell_shards();
+        self.reconfigure_shards();
         Some(id)
     }
 

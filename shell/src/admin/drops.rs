@@ -15,12 +15,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+// Released path.
+pub use save_periodically as keep;
+
 /// How often changed statistics are saved.
-const WRITTEN_EVERY: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// Limits on the entries in a tenant's stored record: their number, and their size in JSON.
-const ENTRIES: usize = 256;
-const BYTES: usize = 64 * 1024;
-const TENANTS: usize = 32;
+const MAX_ENTRIES: usize = 256;
+const MAX_ENTRY_BYTES: usize = 64 * 1024;
+const TENANTS_PER_COMMIT: usize = 32;
 
 /// Dropped messages with the same reason, client and topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -101,13 +104,13 @@ impl DropsObject {
     /// Merges entries that have the same identity.
     fn merge(&mut self) {
         self.entries.sort_by(|a, b| a.name().cmp(&b.name()));
-        self.entries.dedup_by(|next, kept| {
-            let equal = next.name() == kept.name();
+        self.entries.dedup_by(|next, merged| {
+            let equal = next.name() == merged.name();
             if equal {
-                kept.count += next.count;
-                kept.bytes += next.bytes;
-                kept.first = kept.first.min(next.first);
-                kept.last = kept.last.max(next.last);
+                merged.count += next.count;
+                merged.bytes += next.bytes;
+                merged.first = merged.first.min(next.first);
+                merged.last = merged.last.max(next.last);
             }
             equal
         });
@@ -121,12 +124,12 @@ impl DropsObject {
         for entry in self.entries.drain(..) {
             by_reason.entry(entry.reason.clone()).or_default().push_back(entry);
         }
-        let mut left = BYTES;
-        while self.entries.len() < ENTRIES && !by_reason.is_empty() {
+        let mut left = MAX_ENTRY_BYTES;
+        while self.entries.len() < MAX_ENTRIES && !by_reason.is_empty() {
             for entries in by_reason.values_mut() {
                 let Some(entry) = entries.pop_front() else { continue };
                 let size = serde_json::to_vec(&entry).map_or(0, |text| text.len());
-                if size > left || self.entries.len() == ENTRIES {
+                if size > left || self.entries.len() == MAX_ENTRIES {
                     return;
                 }
                 left -= size;
@@ -155,7 +158,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Drops {
     /// Takes this node's statistics from the state that was loaded at startup.
     pub fn new(state: &State, node: Option<String>) -> Drops {
-        let own = state.drops.values().map(|kept| &kept.value).filter(|drops| drops.node == node);
+        let own = state.drops.values().map(|stored| &stored.value).filter(|drops| drops.node == node);
         let before = own.map(|drops| (drops.tenant.clone(), drops.clone())).collect();
         Drops { node, before: Mutex::new(before), written: Mutex::default() }
     }
@@ -169,12 +172,12 @@ impl Drops {
 /// A tenant's drop statistics: this node's current ones, plus those that other nodes last saved.
 pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObject, Problem> {
     let mut all = of_node(admin, name, tenant).await?;
-    for kept in admin.state().of_tenant::<DropsObject>(name) {
-        if kept.value.node != all.node {
-            for (reason, count) in &kept.value.totals {
+    for stored in admin.state().of_tenant::<DropsObject>(name) {
+        if stored.value.node != all.node {
+            for (reason, count) in &stored.value.totals {
                 *all.totals.entry(reason.clone()).or_default() += count;
             }
-            all.entries.extend(kept.value.entries.iter().cloned());
+            all.entries.extend(stored.value.entries.iter().cloned());
         }
     }
     all.merge();
@@ -223,7 +226,7 @@ pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
             Some((id, name, *sums.get(&id)?))
         })
         .collect();
-    for part in changed.chunks(TENANTS) {
+    for part in changed.chunks(TENANTS_PER_COMMIT) {
         let mut objects = Vec::new();
         for (id, name, _) in part {
             let mut object = of_node(admin, name, *id).await?;
@@ -236,7 +239,7 @@ pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
                 for (id, object) in objects {
                     // The tenant may have been deleted meanwhile, and its name reused.
                     if admin.control.tenant(&object.tenant) == Some(id) {
-                        batch.put_unseen(object)?;
+                        batch.put_unaudited(object)?;
                     }
                 }
                 admin.commit(batch).await
@@ -248,9 +251,9 @@ pub async fn save(admin: &Arc<Admin>) -> Result<(), Problem> {
 }
 
 /// Saves the statistics periodically. Never returns.
-pub async fn keep(admin: Arc<Admin>) {
+pub async fn save_periodically(admin: Arc<Admin>) {
     loop {
-        tokio::time::sleep(WRITTEN_EVERY).await;
+        tokio::time::sleep(SAVE_INTERVAL).await;
         if let Err(problem) = save(&admin).await {
             tracing::warn!(problem = problem.what, "failed to store the drop statistics; will retry");
         }
@@ -276,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_entries_of_two_lives_and_shards_are_one() {
+    fn drop_entries_with_the_same_identity_are_merged() {
         let entries =
             vec![entry("expired", "a", "t", 5), entry("expired", "b", "t", 1), entry("expired", "a", "t", 3)];
         let mut all = DropsObject { entries, ..DropsObject::default() };
@@ -287,20 +290,20 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_bounded_and_what_is_rare_stays_in_it() {
+    fn the_stored_drop_record_is_bounded_and_keeps_rare_reasons() {
         let mut entries: Vec<_> = (0..10_000).map(|n| entry("slow", &n.to_string(), "t", 100 + n)).collect();
         entries.push(entry("expired", "rare", "t", 1));
         let mut all = DropsObject { entries, ..DropsObject::default() };
         all.shorten();
-        assert_eq!(all.entries.len(), ENTRIES);
+        assert_eq!(all.entries.len(), MAX_ENTRIES);
         assert!(
             all.entries.iter().any(|e| e.client == "rare") && all.entries.iter().any(|e| e.last == 10_099)
         );
         let long = "\u{1}".repeat(256);
-        let entries = (0..ENTRIES as u64).map(|n| entry("slow", &long, &long, n)).collect();
+        let entries = (0..MAX_ENTRIES as u64).map(|n| entry("slow", &long, &long, n)).collect();
         let mut all = DropsObject { entries, ..DropsObject::default() };
         all.shorten();
         let size = super::super::records::encode(&all).expect("a record").len();
-        assert!((BYTES / 2..BYTES + 1024).contains(&size), "{size}");
+        assert!((MAX_ENTRY_BYTES / 2..MAX_ENTRY_BYTES + 1024).contains(&size), "{size}");
     }
 }

@@ -3,9 +3,9 @@
 
 use super::Admin;
 use super::api::cluster::{NodeState, NodeView};
-use super::api::wire::Door;
+use super::api::wire::AdminHandle;
 use super::api::{self, nodes};
-use super::desk::Desk;
+use super::shard_rpc::ShardRpc;
 use crate::cluster::members::{Answerer, Member, Members, Part, Question, Whom};
 use crate::config::Config;
 use crate::driver::mailbox::Mail;
@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 
 /// How long other edges may take to report their status and address.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a drain refreshes the addresses to which it redirects clients.
-const LOOK: Duration = Duration::from_secs(5);
+const ADDRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How often shutdown checks whether all clients have left.
-const TICK: Duration = Duration::from_millis(20);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// This node as an edge of a cluster.
 pub struct Edge {
@@ -30,11 +30,11 @@ pub struct Edge {
     health: Health,
     /// The health component that makes the edge unready during a drain.
     clients: Component,
-    desk: Desk,
+    desk: ShardRpc,
     /// This edge's public address for clients.
     address: Option<String>,
     /// The task that refreshes the redirect addresses. It exists only during a drain.
-    sending: Mutex<Option<AbortHandle>>,
+    drain_task: Mutex<Option<AbortHandle>>,
 }
 
 /// Joins the cluster: announces this edge, tracks the other members and starts responding to their requests.
@@ -43,14 +43,14 @@ pub struct Edge {
 /// The NATS subscriptions could not be created.
 pub async fn join(
     admin: &Arc<Admin>,
-    door: &Door,
+    handle: &AdminHandle,
     health: &Health,
     store: &NatsClient,
 ) -> Result<(), String> {
     let config = admin.control.config();
     let me = Member { name: config.node_name.clone(), part: Part::Edge };
     let gone_after = config.cluster.lease + config.cluster.grace;
-    let router = api::router(Arc::clone(door));
+    let router = api::router(Arc::clone(handle));
     let answerer = |members: &Arc<Members>| -> Answerer {
         let edge = Arc::new(Edge::new(&config, Arc::clone(members), health.clone(), admin.desk.clone()));
         let edge = Arc::clone(admin.edge.get_or_init(|| edge));
@@ -67,22 +67,22 @@ pub async fn join(
 }
 
 impl Edge {
-    fn new(config: &Config, members: Arc<Members>, health: Health, desk: Desk) -> Edge {
+    fn new(config: &Config, members: Arc<Members>, health: Health, desk: ShardRpc) -> Edge {
         let clients = health.register("clients");
         clients.ready();
         let address = config.cluster.public_address.clone();
-        Edge { members, health, clients, desk, address, sending: Mutex::default() }
+        Edge { members, health, clients, desk, address, drain_task: Mutex::default() }
     }
 
-    fn sending(&self) -> MutexGuard<'_, Option<AbortHandle>> {
-        self.sending.lock().unwrap_or_else(PoisonError::into_inner)
+    fn drain_task(&self) -> MutexGuard<'_, Option<AbortHandle>> {
+        self.drain_task.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// This edge's status.
     pub async fn view(&self) -> NodeView {
-        let drains = self.sending().is_some();
+        let is_draining = self.drain_task().is_some();
         let problems = self.health.problems();
-        let state = match (drains, self.health.is_ready()) {
+        let state = match (is_draining, self.health.is_ready()) {
             (true, _) => NodeState::Draining,
             (false, true) => NodeState::Ready,
             (false, false) => NodeState::NotReady,
@@ -97,9 +97,9 @@ impl Edge {
 
     /// The other edges that accept clients.
     pub async fn others(&self) -> impl Iterator<Item = NodeView> {
-        let heard = self.members.ask(Whom::Edges, &Question::Status, PATIENCE).await;
+        let responses = self.members.ask(Whom::Edges, &Question::Status, STATUS_TIMEOUT).await;
         let views =
-            heard.replies.into_values().filter_map(|r| serde_json::from_value::<NodeView>(r.body).ok());
+            responses.replies.into_values().filter_map(|r| serde_json::from_value::<NodeView>(r.body).ok());
         views.filter(|view| view.state == NodeState::Ready)
     }
 
@@ -108,17 +108,17 @@ impl Edge {
         self.others().await.filter_map(|view| view.address).map(Into::into).collect()
     }
 
-    fn order(&self, order: Option<&MoveOrder>) {
+    fn send_move_order(&self, order: Option<&MoveOrder>) {
         self.desk.tell_all(|| Mail::Move(order.cloned()));
     }
 
     /// Orders the shards to redirect their clients, and returns the number of clients.
-    async fn send_away(&self, rate: u32, at_most: Duration, references: &Arc<[Box<str>]>) -> u64 {
+    async fn redirect_clients(&self, rate: u32, at_most: Duration, references: &Arc<[Box<str>]>) -> u64 {
         // If a shard does not report its client count, assume the maximum, which gives the slowest drain.
         let clients = self.desk.connections().await.unwrap_or(u64::from(u32::MAX));
         let within = Duration::from_secs_f64(clients as f64 / f64::from(rate.max(1))).min(at_most);
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-        self.order(Some(&MoveOrder { within_ms, references: Arc::clone(references) }));
+        self.send_move_order(Some(&MoveOrder { within_ms, references: Arc::clone(references) }));
         clients
     }
 
@@ -128,31 +128,31 @@ impl Edge {
         self.clients
             .not_ready("clients are redirected to other edges until a restart or `mast drain NODE --undo`");
         let mut references = self.references().await;
-        let clients = self.send_away(rate, at_most, &references).await;
+        let clients = self.redirect_clients(rate, at_most, &references).await;
         tracing::info!(clients, rate, ?references, "redirecting clients to other edges");
         let edge = Arc::clone(self);
         let task = tokio::spawn(async move {
             loop {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(ADDRESS_REFRESH_INTERVAL).await;
                 let now = edge.references().await;
                 if now != references {
                     references = now;
-                    edge.send_away(rate, at_most, &references).await;
+                    edge.redirect_clients(rate, at_most, &references).await;
                 }
             }
         });
-        if let Some(former) = self.sending().replace(task.abort_handle()) {
+        if let Some(former) = self.drain_task().replace(task.abort_handle()) {
             former.abort();
         }
     }
 
     /// Cancels a drain: connected clients stay, and new ones are accepted.
     pub fn undo_drain(&self) {
-        if let Some(task) = self.sending().take() {
+        if let Some(task) = self.drain_task().take() {
             task.abort();
             tracing::info!("drain cancelled; accepting clients again");
         }
-        self.order(None);
+        self.send_move_order(None);
         self.clients.ready();
     }
 
@@ -163,7 +163,7 @@ impl Edge {
         self.drain(config.cluster.drain_rate, time / 4).await;
         let gone = async {
             while self.desk.connections().await != Ok(0) {
-                tokio::time::sleep(TICK).await;
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
         if tokio::time::timeout(time / 2, gone).await.is_err() {

@@ -1,7 +1,7 @@
 //! Disconnects clients that were banned while they were connected.
 
 use super::Admin;
-use super::desk::Silent;
+use super::shard_rpc::TimedOut;
 use crate::auth::{Bans, Suspect};
 use mast_core::ask::{Answer, Ask, SessionFilter};
 use mast_core::codec::Reason;
@@ -10,35 +10,36 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// The most sessions that one shard request returns.
-const PAGE: u32 = 1000;
+const SESSIONS_PER_REQUEST: u32 = 1000;
 
 /// Disconnects (0x98) the banned clients of the tenant `of`, or of all tenants if it is `None`. Returns their number.
 ///
 /// # Errors
 /// A shard did not respond in time. Its clients stay connected.
-pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<usize, Silent> {
+pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<usize, TimedOut> {
     if bans.is_empty() {
         return Ok(0);
     }
     // Two passes: a client whose CONNECT was waiting for its home shard's quota check during the first pass is
     // connected by the second.
-    Ok(look(admin, bans, of).await? + look(admin, bans, of).await?)
+    Ok(evict_once(admin, bans, of).await? + evict_once(admin, bans, of).await?)
 }
 
-async fn look(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<usize, Silent> {
-    let mut gone = 0;
+/// One pass over the connected clients.
+async fn evict_once(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<usize, TimedOut> {
+    let mut disconnected = 0;
     for name in admin.control.tenant_names().into_iter().filter(|name| of.is_none_or(|of| of == name)) {
         let Some(tenant) = admin.control.tenant(&name) else { continue };
         for shard in 0..admin.desk.shards() {
             for client in banned_on(admin, bans, (&name, tenant), ShardIx(shard)).await? {
                 let ask = Ask::Disconnect { tenant, client, reason: Reason::ADMINISTRATIVE_ACTION };
                 if matches!(admin.desk.ask(ShardIx(shard), ask).await?.0, Answer::Done) {
-                    gone += 1;
+                    disconnected += 1;
                 }
             }
         }
     }
-    Ok(gone)
+    Ok(disconnected)
 }
 
 async fn banned_on(
@@ -46,13 +47,13 @@ async fn banned_on(
     bans: &Bans,
     (name, tenant): (&str, TenantId),
     shard: ShardIx,
-) -> Result<Vec<Box<str>>, Silent> {
+) -> Result<Vec<Box<str>>, TimedOut> {
     let now = admin.clock.now().wall;
     let mut found = Vec::new();
     let mut from = Some(0);
     while let Some(at) = from {
         let filter = SessionFilter { connected: Some(true), ..SessionFilter::default() };
-        let ask = Ask::Sessions { tenant, from: at, max: PAGE, filter };
+        let ask = Ask::Sessions { tenant, from: at, max: SESSIONS_PER_REQUEST, filter };
         let (Answer::Sessions { sessions, next }, peers) = admin.desk.ask(shard, ask).await? else { break };
         for (session, peer) in sessions.into_iter().zip(peers) {
             let user = session.user.as_deref();
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_is_read_from_what_is_told_of_a_connection() {
+    fn the_ip_address_is_parsed_from_a_connection_description() {
         let ip = |text: &str| text.parse::<IpAddr>().ok();
         assert_eq!(address("192.0.2.1:4711 (c 1)"), ip("192.0.2.1"));
         assert_eq!(address("[2001:db8::1]:4711 (c)"), ip("2001:db8::1"));

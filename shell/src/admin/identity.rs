@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Distinguishes a login's digest from a token's ID.
-const LOGIN: &str = "login:";
+const LOGIN_PREFIX: &str = "login:";
 /// Logins per token or account. A further one ends the oldest.
 const MAX_LOGINS: usize = 20;
 /// After five wrong passwords, an address may try an account once in this many seconds.
-const GUESS_SECS: u32 = 12;
+const GUESS_INTERVAL_SECS: u32 = 12;
 
 /// A caller and its current permissions.
 pub(super) struct Principal {
@@ -34,7 +34,7 @@ pub(super) struct Principal {
 
 /// The credential of a login cookie.
 pub(super) fn credential_of(cookie: &str) -> String {
-    format!("{LOGIN}{}", digest_of(cookie))
+    format!("{LOGIN_PREFIX}{}", digest_of(cookie))
 }
 
 impl Principal {
@@ -43,14 +43,14 @@ impl Principal {
             LoginSource::Token { id } => {
                 let token = &state
                     .get::<TokenObject>(&[id])
-                    .filter(|kept| kept.value.expires.is_none_or(|at| admin.now() < at))?
+                    .filter(|stored| stored.value.expires.is_none_or(|at| admin.now() < at))?
                     .value;
                 (id.clone(), token.tenant.as_deref(), token.role())
             }
             LoginSource::Password { id, hash_digest } => {
                 let account = &state
                     .get::<OperatorObject>(&[id])
-                    .filter(|kept| digest_of(&kept.value.hash) == *hash_digest)?
+                    .filter(|stored| digest_of(&stored.value.hash) == *hash_digest)?
                     .value;
                 (format!("operator:{id}"), account.tenant(), account.role)
             }
@@ -67,11 +67,11 @@ impl Principal {
     /// `None` if the credential has expired or was revoked.
     pub fn find(admin: &Admin, credential: &str) -> Option<Principal> {
         let state = admin.state();
-        let source = match credential.strip_prefix(LOGIN) {
+        let source = match credential.strip_prefix(LOGIN_PREFIX) {
             Some(digest) => {
                 &state
                     .get::<LoginObject>(&[digest])
-                    .filter(|kept| admin.now() < kept.value.expires)?
+                    .filter(|stored| admin.now() < stored.value.expires)?
                     .value
                     .source
             }
@@ -116,7 +116,7 @@ pub(super) async fn verify(
     let (throttle, now) = (&admin.login_throttle, Duration::from_micros(admin.clock.mono().0));
     let keys = [format!("{source:?}"), digest_of(id), digest_of(&format!("{source:?} {id}"))];
     // In this order, guesses at one account do not use up the budget of a proxy's address or of the account.
-    if ![(2, now / GUESS_SECS), (0, now), (1, now)]
+    if ![(2, now / GUESS_INTERVAL_SECS), (0, now), (1, now)]
         .into_iter()
         .all(|(at, now)| lock(&throttle.rates)[at].take(keys[at].clone(), now))
     {
@@ -124,12 +124,15 @@ pub(super) async fn verify(
             429,
             "throttled",
             "too many failed logins",
-            format!("wait {GUESS_SECS} seconds and try again"),
+            format!("wait {GUESS_INTERVAL_SECS} seconds and try again"),
         ));
     }
     let permit = Arc::clone(&throttle.hashing).acquire_owned().await;
-    let hash =
-        admin.state().get::<OperatorObject>(&[id]).map(|kept| kept.value.hash.clone()).unwrap_or_default();
+    let hash = admin
+        .state()
+        .get::<OperatorObject>(&[id])
+        .map(|stored| stored.value.hash.clone())
+        .unwrap_or_default();
     let (hash_digest, password) = (digest_of(&hash), zeroize::Zeroizing::new(password.into_bytes()));
     let check = move || match StoredHash::parse(&hash) {
         Ok(hash) => hash.verify(&password),
@@ -150,7 +153,7 @@ pub(super) async fn verify(
 
 /// Stores a login and returns its cookie.
 pub(super) async fn log_in(admin: &Arc<Admin>, source: LoginSource) -> Result<String, Problem> {
-    let (cookie, digest) = super::tokens::make().map_err(|_| Problem::no_random())?;
+    let (cookie, digest) = super::tokens::generate().map_err(|_| Problem::no_random())?;
     let store = |admin: Arc<Admin>| async move {
         let Principal { who, tenant, .. } =
             Principal::of(&admin, &admin.state(), &source, "").ok_or_else(wrong_credentials)?;
@@ -162,20 +165,20 @@ pub(super) async fn log_in(admin: &Arc<Admin>, source: LoginSource) -> Result<St
             .state()
             .logins
             .values()
-            .map(|kept| &kept.value)
+            .map(|stored| &stored.value)
             .filter(|login| login.expires <= now || login.source == source)
             .cloned()
             .collect();
         old.sort_by_key(|login| std::cmp::Reverse(login.expires));
-        let kept = old.partition_point(|login| now < login.expires).min(MAX_LOGINS - 1);
-        old[kept..]
+        let keep = old.partition_point(|login| now < login.expires).min(MAX_LOGINS - 1);
+        old[keep..]
             .iter()
             .take(MAX_LOGINS)
-            .for_each(|login| batch.delete_unseen::<LoginObject>(login.name()));
+            .for_each(|login| batch.delete_unaudited::<LoginObject>(login.name()));
         // Logins are not audited, so that a viewer cannot push changes out of the audit log.
         tracing::info!(who, "console login");
         let expires = now + admin.control.config().admin.login_lifetime.as_millis() as u64;
-        batch.put_unseen(LoginObject { digest, source, tenant, expires })?;
+        batch.put_unaudited(LoginObject { digest, source, tenant, expires })?;
         admin.commit(batch).await
     };
     admin.change(store).await.map(|_| cookie)
@@ -183,10 +186,10 @@ pub(super) async fn log_in(admin: &Arc<Admin>, source: LoginSource) -> Result<St
 
 /// Ends a login. A token is not affected.
 pub(super) async fn log_out(admin: &Arc<Admin>, credential: &str) -> Result<(), Problem> {
-    let Some(digest) = credential.strip_prefix(LOGIN).map(str::to_owned) else { return Ok(()) };
+    let Some(digest) = credential.strip_prefix(LOGIN_PREFIX).map(str::to_owned) else { return Ok(()) };
     let delete = |admin: Arc<Admin>| async move {
         let mut batch = admin.batch(super::SELF);
-        batch.delete_unseen::<LoginObject>(vec![digest]);
+        batch.delete_unaudited::<LoginObject>(vec![digest]);
         admin.commit(batch).await
     };
     admin.change(delete).await.map(drop)

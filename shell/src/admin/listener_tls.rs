@@ -20,7 +20,7 @@ enum NameSource {
     San,
 }
 
-/// The settings that [`DoorTls`] has no field for. `None` is the default, and is not stored, so that earlier releases can
+/// The settings that [`ListenerTls`] has no field for. `None` is the default, and is not stored, so that earlier releases can
 /// read the record of a listener that uses none of them.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Options {
@@ -30,12 +30,12 @@ struct Options {
     allow_v1_client_certs: Option<bool>,
 }
 
-/// The opaque part of [`DoorTls`]. It serializes as the private key.
+/// The opaque part of [`ListenerTls`]. It serializes as the private key.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret {
     key: Option<String>,
-    /// A new field in `DoorTls`, `DoorObject` or `State` would break the programs that construct them.
+    /// A new field in `ListenerTls`, `ListenerObject` or `State` would break the programs that construct them.
     #[serde(skip)]
     options: Options,
 }
@@ -50,7 +50,7 @@ impl fmt::Debug for Secret {
 /// files are on the broker's machine. The JSON form also has the remaining keys of `[tls]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "TlsRecord", into = "TlsRecord")]
-pub struct DoorTls {
+pub struct ListenerTls {
     /// File with the certificate chain.
     pub cert: Option<String>,
     /// File with the private key.
@@ -102,23 +102,28 @@ struct TlsRecord {
     allow_v1_client_certs: Option<bool>,
 }
 
-impl PartialSchema for DoorTls {
+impl PartialSchema for ListenerTls {
     fn schema() -> RefOr<Schema> {
         TlsRecord::schema()
     }
 }
 
-impl ToSchema for DoorTls {}
+impl ToSchema for ListenerTls {
+    /// The released name of the schema.
+    fn name() -> std::borrow::Cow<'static, str> {
+        "DoorTls".into()
+    }
+}
 
-impl From<TlsRecord> for DoorTls {
-    fn from(record: TlsRecord) -> DoorTls {
+impl From<TlsRecord> for ListenerTls {
+    fn from(record: TlsRecord) -> ListenerTls {
         let options = Options {
             username_from: record.username_from.filter(|source| *source != NameSource::None),
             alpn: record.alpn.filter(|on| *on),
             max_record_size: record.max_record_size.filter(|size| *size != MAX_RECORD_SIZE),
             allow_v1_client_certs: record.allow_v1_client_certs.filter(|on| *on),
         };
-        DoorTls {
+        ListenerTls {
             cert: record.cert,
             key: record.key,
             cert_pem: record.cert_pem,
@@ -131,8 +136,8 @@ impl From<TlsRecord> for DoorTls {
     }
 }
 
-impl From<DoorTls> for TlsRecord {
-    fn from(tls: DoorTls) -> TlsRecord {
+impl From<ListenerTls> for TlsRecord {
+    fn from(tls: ListenerTls) -> TlsRecord {
         let Secret { key: key_pem, options } = tls.key_pem.unwrap_or_default();
         TlsRecord {
             cert: tls.cert,
@@ -150,7 +155,7 @@ impl From<DoorTls> for TlsRecord {
     }
 }
 
-impl DoorTls {
+impl ListenerTls {
     /// Validates the settings without reading a file.
     pub(super) fn files(&self) -> Result<TlsFiles, Problem> {
         let record = TlsRecord::from(self.clone());
@@ -196,7 +201,7 @@ impl DoorTls {
     }
 
     /// These settings with the fields of `changes` replaced.
-    pub(super) fn updated(&self, changes: Map<String, Value>) -> Result<DoorTls, Problem> {
+    pub(super) fn updated(&self, changes: Map<String, Value>) -> Result<ListenerTls, Problem> {
         // Released versions of `mast listener certificate` send a null `client_ca` whenever the flag is absent.
         let removes_ca = self.client_ca.is_some() && changes.get("client_ca").is_some_and(Value::is_null);
         if removes_ca && changes.get("require_client_cert").is_none_or(|required| *required == true) {

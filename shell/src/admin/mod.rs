@@ -14,46 +14,55 @@ pub mod bans;
 mod closed_listeners;
 pub(crate) mod connectors;
 pub mod control;
-pub mod desk;
-pub mod doors;
 pub mod drops;
 pub mod edge;
-pub mod ending;
 pub mod eviction;
-pub mod follow;
 pub(crate) mod handover;
 mod history;
 mod identity;
 mod listener_tls;
+pub mod listeners;
 mod oidc;
 pub(crate) mod process;
 mod propagation;
 pub(crate) mod reconcile;
 pub(crate) mod recovery;
+pub mod remote_changes;
 pub mod rules;
+pub mod shard_rpc;
 pub mod state;
+pub mod tenant_deletion;
 pub mod tokens;
 mod traces;
 pub mod write;
 
 pub use crate::model::{problem, records};
 
-use self::audit::Shown;
+// Released path.
+pub use listeners as doors;
+// Released path.
+pub use remote_changes as follow;
+// Released path.
+pub use shard_rpc as desk;
+// Released path.
+pub use tenant_deletion as ending;
+
 use self::control::Control;
-use self::desk::Desk;
-use self::doors::Doors;
 use self::drops::Drops;
 use self::edge::Edge;
-use self::ending::cluster::Endings;
-use self::follow::Told;
+use self::listeners::StoredListeners;
 use self::problem::Problem;
 use self::reconcile::Cause;
 use self::records::{
     AuditObject, LimitObject, MarkObject, Object, TokenObject, UserObject, encode, key, key_of,
 };
-use self::state::{Kept, Kind, State};
+use self::remote_changes::PendingChanges;
+use self::shard_rpc::ShardRpc;
+use self::state::{Kind, State, Stored};
+use self::tenant_deletion::cluster::Deletions;
 use self::write::Writer;
 use crate::driver::clock::Clock;
+use crate::model::excerpt::Excerpt;
 use crate::recording::shelf::Shelf;
 use mast_core::ask::Ask;
 use mast_core::ids::TenantId;
@@ -65,9 +74,9 @@ use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
 /// How long a request waits for its change.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to check whether another node's bootstrap token has arrived.
-const GLANCE: Duration = Duration::from_millis(10);
+const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The author, in the audit log, of changes that the broker makes itself.
 pub const SELF: &str = "mast";
 
@@ -75,14 +84,17 @@ pub const SELF: &str = "mast";
 pub struct Admin {
     state: RwLock<State>,
     writer: Writer,
-    pub desk: Desk,
+    /// Sends requests to this node's shards.
+    pub desk: ShardRpc,
     pub control: Control,
-    pub doors: Doors,
+    /// The listeners that were created through the API.
+    pub doors: StoredListeners,
     pub drops: Drops,
+    /// The recording directory.
     pub recordings: Shelf,
     /// Set in a cluster.
     pub edge: OnceLock<Arc<Edge>>,
-    endings: Endings,
+    deletions: Deletions,
     backlogs: backlogs::Backlogs,
     pub(crate) connectors: connectors::Connectors,
     history: history::History,
@@ -91,12 +103,12 @@ pub struct Admin {
     websockets: api::mqtt::WebSockets,
     process: OnceLock<process::Process>,
     clock: Clock,
-    told: Arc<Told>,
+    pending: Arc<PendingChanges>,
     /// The number of the next audit record, as known when the current change began.
     next: AtomicU64,
     progress: propagation::Progress,
     /// The change lock: held by the task that is making a change.
-    changing: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
     /// Set by [`Admin::change`], so that a commit can hand the reconcilers an `Arc`.
     this: OnceLock<Weak<Admin>>,
 }
@@ -109,13 +121,13 @@ pub struct Batch {
     next: u64,
     /// Other nodes share the store, so the commit must fail if one of them has already used an audit number.
     shared: bool,
-    pieces: Vec<Piece>,
+    entries: Vec<BatchEntry>,
 }
 
 /// Applies a committed write to the in-memory state, with the revision that it was given.
 type Install = Box<dyn FnOnce(&mut State, u64) + Send>;
 
-struct Piece {
+struct BatchEntry {
     key: Key,
     write: Write,
     install: Install,
@@ -125,45 +137,48 @@ struct Piece {
 impl Batch {
     /// Creates or replaces an object, and adds an audit record.
     pub fn put<T: Kind + Send + 'static>(&mut self, state: &State, value: T) -> Result<(), Problem> {
-        let before = T::table(state).get(&value.name()).map(|kept| kept.value.shown());
+        let before = T::table(state).get(&value.name()).map(|stored| stored.value.shown());
         let action = if before.is_some() { "update" } else { "create" };
-        let audit = self.draft::<T>(action, &value.name(), value.tenant(), before, Some(value.shown()));
-        self.put_unseen(value)?;
-        if let Some(piece) = self.pieces.last_mut() {
-            piece.audit = Some(audit);
+        let audit =
+            self.audit_record::<T>(action, &value.name(), value.tenant(), before, Some(value.shown()));
+        self.put_unaudited(value)?;
+        if let Some(entry) = self.entries.last_mut() {
+            entry.audit = Some(audit);
         }
         Ok(())
     }
 
     /// Creates or replaces an object without an audit record.
-    fn put_unseen<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
+    fn put_unaudited<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
         let encoded = encode(&value)
             .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;
         let key = key(&value);
         let write = Write::Put { key: key.clone(), value: encoded, expect: Expect::Any };
         let install = Box::new(move |state: &mut State, revision| {
-            T::table_mut(state).insert(value.name(), Kept { value, revision });
+            T::table_mut(state).insert(value.name(), Stored { value, revision });
         });
-        self.pieces.push(Piece { key, write, install, audit: None });
+        self.entries.push(BatchEntry { key, write, install, audit: None });
         Ok(())
     }
 
     /// Deletes an object, and adds an audit record.
     pub fn delete<T: Kind + Send + 'static>(&mut self, value: &T) {
-        let audit = self.draft::<T>("delete", &value.name(), value.tenant(), Some(value.shown()), None);
-        self.delete_unseen::<T>(value.name());
-        if let Some(piece) = self.pieces.last_mut() {
-            piece.audit = Some(audit);
+        let audit =
+            self.audit_record::<T>("delete", &value.name(), value.tenant(), Some(value.shown()), None);
+        self.delete_unaudited::<T>(value.name());
+        if let Some(entry) = self.entries.last_mut() {
+            entry.audit = Some(audit);
         }
     }
 
-    fn delete_unseen<T: Kind + Send + 'static>(&mut self, name: Vec<String>) {
+    /// Deletes an object without an audit record.
+    fn delete_unaudited<T: Kind + Send + 'static>(&mut self, name: Vec<String>) {
         let key = key_of(T::KIND, &name);
         let write = Write::Delete { key: key.clone(), expect: Expect::Any };
         let install = Box::new(move |state: &mut State, _| {
             T::table_mut(state).remove(&name);
         });
-        self.pieces.push(Piece { key, write, install, audit: None });
+        self.entries.push(BatchEntry { key, write, install, audit: None });
     }
 
     /// Adds an audit record for an action that changes no object, such as disconnecting a client.
@@ -183,17 +198,18 @@ impl Batch {
     /// Gives an audit record the next number and adds it to the batch.
     fn put_audit(&mut self, audit: AuditObject) -> Result<(), Problem> {
         let object = audit::short_name(audit.object);
-        self.put_unseen(AuditObject { number: self.next, object, ..audit })?;
+        self.put_unaudited(AuditObject { number: self.next, object, ..audit })?;
         self.next += 1;
-        if let (true, Some(Piece { write: Write::Put { expect, .. }, .. })) =
-            (self.shared, self.pieces.last_mut())
+        if let (true, Some(BatchEntry { write: Write::Put { expect, .. }, .. })) =
+            (self.shared, self.entries.last_mut())
         {
             *expect = Expect::Absent;
         }
         Ok(())
     }
 
-    fn draft<T: Object>(
+    /// Builds the audit record of a write. It is numbered when the batch is committed.
+    fn audit_record<T: Object>(
         &self,
         action: &str,
         name: &[String],
@@ -209,20 +225,20 @@ impl Batch {
             action: action.to_owned(),
             object: object.collect::<Vec<_>>().join("/"),
             tenant: tenant.map(str::to_owned),
-            before: before.as_ref().map(Shown::new),
-            after: after.as_ref().map(Shown::new),
+            before: before.as_ref().map(Excerpt::new),
+            after: after.as_ref().map(Excerpt::new),
         }
     }
 
     /// Adds the audit records of the batch's writes, and deletes old records that exceed the limit.
-    fn close(&mut self, state: &State) -> Result<(), Problem> {
-        let drafts: Vec<AuditObject> = self.pieces.iter_mut().filter_map(|p| p.audit.take()).collect();
+    fn add_audit_records(&mut self, state: &State) -> Result<(), Problem> {
+        let drafts: Vec<AuditObject> = self.entries.iter_mut().filter_map(|p| p.audit.take()).collect();
         let old = audit::surplus(&state.audit, drafts.len());
         for audit in drafts {
             self.put_audit(audit)?;
         }
         for name in old {
-            self.delete_unseen::<AuditObject>(name);
+            self.delete_unaudited::<AuditObject>(name);
         }
         Ok(())
     }
@@ -230,9 +246,9 @@ impl Batch {
 
 impl Admin {
     pub fn new(
-        (state, told): (State, Arc<Told>),
+        (state, pending): (State, Arc<PendingChanges>),
         writer: Writer,
-        desk: Desk,
+        desk: ShardRpc,
         control: Control,
         recordings: Shelf,
         clock: Clock,
@@ -240,16 +256,16 @@ impl Admin {
         Admin {
             next: AtomicU64::new(0),
             progress: propagation::Progress::default(),
-            told,
+            pending,
             drops: Drops::new(&state, control.node()),
             state: RwLock::new(state),
             writer,
             desk,
             control,
-            doors: Doors::default(),
+            doors: StoredListeners::default(),
             recordings,
             edge: OnceLock::new(),
-            endings: Endings::default(),
+            deletions: Deletions::default(),
             backlogs: backlogs::Backlogs::default(),
             connectors: connectors::Connectors::default(),
             history: history::History::default(),
@@ -258,7 +274,7 @@ impl Admin {
             websockets: api::mqtt::WebSockets::default(),
             process: OnceLock::new(),
             clock,
-            changing: tokio::sync::Mutex::new(()),
+            change_lock: tokio::sync::Mutex::new(()),
             this: OnceLock::new(),
         }
     }
@@ -293,11 +309,11 @@ impl Admin {
         let admin = Arc::clone(self);
         let work = what(Arc::clone(self));
         let task = tokio::spawn(async move {
-            let _alone = admin.changing.lock().await;
+            let _change_lock = admin.change_lock.lock().await;
             admin.next.store(admin.state().next_change(), Ordering::Relaxed);
             (work.await, admin.progress.take_stored())
         });
-        match tokio::time::timeout(PATIENCE, task).await {
+        match tokio::time::timeout(CHANGE_TIMEOUT, task).await {
             Ok(Ok((done, stored))) => {
                 stored.into_iter().for_each(propagation::record);
                 done
@@ -309,13 +325,13 @@ impl Admin {
     /// Starts an empty batch. Call it only within [`Admin::change`].
     pub fn batch(&self, who: &str) -> Batch {
         let (next, shared) = (self.next.load(Ordering::Relaxed), self.writer.is_shared());
-        Batch { who: who.to_owned(), at: self.now(), next, shared, pieces: Vec::new() }
+        Batch { who: who.to_owned(), at: self.now(), next, shared, entries: Vec::new() }
     }
 
     /// Stores a change, applies it to this node and returns the revision of its first write. Call it only within
     /// [`Admin::change`].
     pub async fn commit(&self, batch: Batch) -> Result<u64, Problem> {
-        let keys: Vec<Key> = batch.pieces.iter().map(|piece| piece.key.clone()).collect();
+        let keys: Vec<Key> = batch.entries.iter().map(|entry| entry.key.clone()).collect();
         let revision = self.store(batch).await?;
         if let Some(admin) = self.this.get().and_then(Weak::upgrade) {
             admin.reconcile(Cause::Local(&keys)).await?;
@@ -325,13 +341,13 @@ impl Admin {
 
     /// Stores a change and updates the state. The caller must reconcile.
     async fn store(&self, mut batch: Batch) -> Result<u64, Problem> {
-        batch.close(&self.state())?;
+        batch.add_audit_records(&self.state())?;
         let next = batch.next;
-        let count = batch.pieces.len() as u64;
+        let count = batch.entries.len() as u64;
         let log_kinds = [AuditObject::KIND, drops::DropsObject::KIND].map(Some);
-        let is_log = batch.pieces.iter().all(|piece| log_kinds.contains(&records::kind_of(&piece.key)));
+        let is_log = batch.entries.iter().all(|entry| log_kinds.contains(&records::kind_of(&entry.key)));
         let (writes, installs): (Vec<Write>, Vec<_>) =
-            batch.pieces.into_iter().map(|piece| (piece.write, piece.install)).unzip();
+            batch.entries.into_iter().map(|entry| (entry.write, entry.install)).unzip();
         if writes.is_empty() {
             return Ok(0);
         }
@@ -342,7 +358,7 @@ impl Admin {
                 self.next.store(next, Ordering::Relaxed);
                 if self.writer.is_shared() {
                     // The store has already announced these records, after any earlier ones from other nodes.
-                    self.take_in(Some(first..=last.0));
+                    self.process_announced(Some(first..=last.0));
                     if !is_log {
                         self.progress.set_stored(first..=last.0);
                     }
@@ -372,7 +388,7 @@ impl Admin {
         tenant: TenantId,
         client: &str,
         ask: Ask,
-    ) -> Result<desk::Answered, desk::Silent> {
+    ) -> Result<shard_rpc::ShardResponse, shard_rpc::TimedOut> {
         self.desk.ask_of((tenant, self.control.is_spread(tenant)), client, ask).await
     }
 
@@ -383,7 +399,7 @@ impl Admin {
 
     /// Applies the stored users.
     pub async fn apply_users(self: &Arc<Admin>) -> Result<(), Problem> {
-        let users: Vec<UserObject> = self.state().users.values().map(|kept| kept.value.clone()).collect();
+        let users: Vec<UserObject> = self.state().users.values().map(|stored| stored.value.clone()).collect();
         let admin = Arc::clone(self);
         let set = tokio::task::spawn_blocking(move || admin.control.set_users(&users)).await;
         match set {
@@ -395,15 +411,16 @@ impl Admin {
     /// Applies the stored rules. Once this returns, all shards use them.
     pub async fn apply_rules(self: &Arc<Admin>) -> Result<(), Problem> {
         self.control.set_rules(&self.state().rules)?;
-        self.control.tell_shards();
+        self.control.reconfigure_shards();
         self.settle().await
     }
 
     /// Applies the stored tenant limits.
     pub async fn apply_limits(self: &Arc<Admin>) -> Result<(), Problem> {
-        let limits: Vec<LimitObject> = self.state().limits.values().map(|kept| kept.value.clone()).collect();
+        let limits: Vec<LimitObject> =
+            self.state().limits.values().map(|stored| stored.value.clone()).collect();
         self.control.set_limits(&limits);
-        self.control.tell_shards();
+        self.control.reconfigure_shards();
         self.settle().await
     }
 
@@ -411,19 +428,19 @@ impl Admin {
     /// bootstrap token and resumes interrupted tenant deletions.
     pub async fn begin(self: &Arc<Admin>) -> Result<(), Problem> {
         self.reconcile(Cause::Startup).await?;
-        tokio::spawn(bans::let_ended_go(Arc::clone(self)));
+        tokio::spawn(bans::remove_expired(Arc::clone(self)));
         if self.is_shared() {
-            tokio::spawn(follow::take_all(Arc::clone(self)));
-            tokio::spawn(follow::apply_all(Arc::clone(self)));
+            tokio::spawn(remote_changes::receive_changes(Arc::clone(self)));
+            tokio::spawn(remote_changes::apply_changes(Arc::clone(self)));
         }
         self.bootstrap().await?;
         let ending: Vec<String> = {
             let state = self.state();
-            let ending = state.tenants.values().filter(|kept| kept.value.ending);
-            ending.map(|kept| kept.value.name.clone()).collect()
+            let ending = state.tenants.values().filter(|stored| stored.value.ending);
+            ending.map(|stored| stored.value.name.clone()).collect()
         };
         for name in ending {
-            ending::start(self, name);
+            tenant_deletion::start(self, name);
         }
         Ok(())
     }
@@ -435,14 +452,14 @@ impl Admin {
             return Ok(());
         }
         let random = |_| Problem::no_random();
-        let (token, digest) = tokens::make().map_err(random)?;
-        let id = tokens::make_id().map_err(random)?;
+        let (token, digest) = tokens::generate().map_err(random)?;
+        let id = tokens::generate_id().map_err(random)?;
         // The file is written before the commit, so that a crash cannot leave a stored token that nobody knows.
-        if let Err(error) = tokens::leave(&config.data_dir, &token) {
+        if let Err(error) = tokens::write_bootstrap_file(&config.data_dir, &token) {
             tracing::error!(%error, "the bootstrap token could not be written to the data directory");
         }
         let created = self.now();
-        let made = self.change(|admin| async move {
+        let committed = self.change(|admin| async move {
             if !admin.state().marks.is_empty() {
                 return Err(Problem::overtaken());
             }
@@ -461,20 +478,20 @@ impl Admin {
                     bootstrap: true,
                 },
             )?;
-            batch.put_unseen(MarkObject { bootstrapped: true })?;
+            batch.put_unaudited(MarkObject { bootstrapped: true })?;
             admin.commit(batch).await
         });
-        if let Err(problem) = made.await {
+        if let Err(problem) = committed.await {
             if problem.is_overtaken() {
-                tokens::take_away(&config.data_dir);
+                tokens::remove_bootstrap_file(&config.data_dir);
                 tracing::info!("another node created the bootstrap token: see that node's log");
                 // Wait for that token, because an operator who reads it there may use it on this node at once.
                 let known = async {
                     while self.state().marks.is_empty() {
-                        tokio::time::sleep(GLANCE).await;
+                        tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
                     }
                 };
-                if tokio::time::timeout(PATIENCE, known).await.is_err() {
+                if tokio::time::timeout(CHANGE_TIMEOUT, known).await.is_err() {
                     tracing::warn!(
                         "the bootstrap token has not reached this node yet: requests that use it are \
                          refused until it does"

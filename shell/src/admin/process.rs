@@ -77,7 +77,11 @@ impl Process {
 impl Admin {
     /// The open TLS listeners by name, including the admin endpoint.
     pub(super) fn tls_listeners(&self) -> impl Iterator<Item = (String, Arc<TlsListener>)> {
-        self.process.get().into_iter().flat_map(|process| process.tls.clone()).chain(self.doors.secured())
+        self.process
+            .get()
+            .into_iter()
+            .flat_map(|process| process.tls.clone())
+            .chain(self.doors.tls_listeners())
     }
 
     /// Each TLS listener with the expiry of its certificate, in seconds since 1970.

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// The path of the confirmation request, which exists only between edges. An older edge responds with 404.
 pub(super) const URI: &str = "/internal/applied";
 /// An edge that has not applied the change within this time responds with 202 and is asked again.
-const HOLD: Duration = Duration::from_millis(500);
+const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 /// An edge that has missed two announcements is not waited for.
@@ -139,7 +139,7 @@ async fn ask(members: &Members, edge: &str, question: &Question) -> Option<Reply
 pub(super) async fn reply(admin: &Admin, query: Value) -> Reply {
     let empty = |status| Reply { status, body: Value::Null };
     let Ok(Query { change, connector }) = serde_json::from_value(query) else { return empty(400) };
-    match tokio::time::timeout(HOLD, admin.applied(*change.end())).await {
+    match tokio::time::timeout(HOLD_TIMEOUT, admin.applied(*change.end())).await {
         Ok(Ok(())) => match admin.progress.failure_in(&change) {
             Some(cause) => Reply { status: 409, body: json!(cause) },
             None => {

@@ -96,9 +96,9 @@ impl Resource for LimitObject {
 impl Resource for TenantObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
         if let Cause::TenantDeleted(name) = cause {
-            admin.forget_traces(name);
+            admin.forget_tenant(name);
         }
-        cause.deleted::<Self>(admin).concat().iter().for_each(|name| admin.forget_traces(name));
+        cause.deleted::<Self>(admin).concat().iter().for_each(|name| admin.forget_tenant(name));
         Ok(())
     }
 }

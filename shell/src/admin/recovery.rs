@@ -1,7 +1,7 @@
 //! Recovery keys for `mast token reset`. A key proves write access to the data directory, or knowledge of the
 //! cluster secret.
 
-use super::tokens::{digest_of, make};
+use super::tokens::{digest_of, generate};
 use crate::cluster::credentials::{Credentials, User};
 use crate::config::{Cluster, Config};
 use std::io::{self, Write};
@@ -20,7 +20,7 @@ pub(crate) struct DirectoryKey {
 
 impl DirectoryKey {
     pub fn create(data_dir: &Path) -> io::Result<DirectoryKey> {
-        let ((key, digest), path) = (make()?, data_dir.join(FILE));
+        let ((key, digest), path) = (generate()?, data_dir.join(FILE));
         // Root may run this in the broker's directory, so it must not follow a link left there.
         std::fs::remove_file(&path).unwrap_or_default();
         let mut file = std::fs::File::create_new(&path)?;

@@ -107,18 +107,18 @@ impl Object for RulesObject {
     }
 }
 
-fn refused(rule: &str, what: impl std::fmt::Display) -> Problem {
+fn invalid_rule(rule: &str, what: impl std::fmt::Display) -> Problem {
     Problem::invalid(format!("rule \"{rule}\": {what}"), "correct it and send the whole list again")
 }
 
 fn templates(rule: &str, texts: &[String]) -> Result<Vec<Template>, Problem> {
     if texts.len() > ENTRIES_MAX {
-        return Err(refused(rule, format_args!("a condition can have at most {ENTRIES_MAX} entries")));
+        return Err(invalid_rule(rule, format_args!("a condition can have at most {ENTRIES_MAX} entries")));
     }
     let parse = |text: &String| match Template::parse(text) {
         Ok(template) if text.len() <= 65_535 => Ok(template),
-        Ok(_) => Err(refused(rule, "a string is longer than 65535 bytes")),
-        Err(error) => Err(refused(rule, error)),
+        Ok(_) => Err(invalid_rule(rule, "a string is longer than 65535 bytes")),
+        Err(error) => Err(invalid_rule(rule, error)),
     };
     texts.iter().map(parse).collect()
 }
@@ -130,18 +130,20 @@ fn build_one(spec: &RuleSpec, number: usize, of: &str) -> Result<OrderedRule, Pr
         return Err(Problem::invalid(what, "add a name: denials are reported by rule name"));
     }
     if of != NODE && !spec.tenants.is_empty() {
-        return Err(refused(name, "only node rules can have tenant patterns"));
+        return Err(invalid_rule(name, "only node rules can have tenant patterns"));
     }
     let topics = templates(name, &spec.topics)?;
     for topic in &topics {
         let limits = Limits { max_bytes: 65_535, max_levels: 65_535, max_plus: u16::MAX };
-        check_filter(&topic.sample(), &limits)
-            .map_err(|_| refused(name, format_args!("\"{}\" is not a valid topic filter", topic.sample())))?;
+        check_filter(&topic.sample(), &limits).map_err(|_| {
+            invalid_rule(name, format_args!("\"{}\" is not a valid topic filter", topic.sample()))
+        })?;
     }
     let network =
-        |text: &String| Network::parse(text).map_err(|e| refused(name, format_args!("{text}: {e}")));
-    let level =
-        |n: &u8| QoS::from_bits(*n).filter(|_| *n < 3).ok_or_else(|| refused(name, "qos must be 0, 1 or 2"));
+        |text: &String| Network::parse(text).map_err(|e| invalid_rule(name, format_args!("{text}: {e}")));
+    let level = |n: &u8| {
+        QoS::from_bits(*n).filter(|_| *n < 3).ok_or_else(|| invalid_rule(name, "qos must be 0, 1 or 2"))
+    };
     let levels = spec.qos.iter().map(level).collect::<Result<Vec<QoS>, Problem>>()?;
     let mut attributes = Vec::new();
     for (attribute, text) in &spec.attributes {
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_built_and_what_makes_no_sense_is_refused_by_name() {
+    fn valid_rules_compile_and_invalid_or_unreachable_rules_are_rejected() {
         let good = list(json!([
             { "name": "own", "effect": "allow", "action": "all", "topics": ["d/%c/#"], "qos": [0, 1] },
             { "name": "rest", "effect": "deny", "action": "publish", "users": ["guest-*"] },

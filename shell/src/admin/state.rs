@@ -3,8 +3,8 @@
 use super::authenticators::{AuthenticatorObject, ChainObject};
 use super::bans::BanObject;
 use super::connectors::ConnectorObject;
-use super::doors::DoorObject;
 use super::drops::DropsObject;
+use super::listeners::ListenerObject;
 use super::problem::Problem;
 use super::reconcile::{Cause, Resource};
 use super::records::{
@@ -20,9 +20,12 @@ use mast_core::store::port::CommittedRecord;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+// Released path.
+pub use Stored as Kept;
+
 /// An object and the revision of its record.
 #[derive(Clone, Debug)]
-pub struct Kept<T> {
+pub struct Stored<T> {
     pub value: T,
     /// Sequence of its last write.
     pub revision: u64,
@@ -41,7 +44,7 @@ pub(crate) struct StoredObject {
 pub(crate) const UNFINISHED_RESTORE: &str = "restore";
 
 /// Objects of one kind by name.
-pub type Table<T> = BTreeMap<Vec<String>, Kept<T>>;
+pub type Table<T> = BTreeMap<Vec<String>, Stored<T>>;
 
 /// A kind of object that has a table in [`State`].
 pub trait Kind: Object {
@@ -75,8 +78,8 @@ macro_rules! kinds {
             /// Deletes every object that a tenant owns. The audit record of the tenant's deletion covers them.
             pub(super) fn delete_owned(&mut self, state: &State, tenant: &str) {
                 $(if <$kind>::KIND != TenantObject::KIND {
-                    for kept in state.of_tenant::<$kind>(tenant) {
-                        self.delete_unseen::<$kind>(kept.value.name());
+                    for stored in state.of_tenant::<$kind>(tenant) {
+                        self.delete_unaudited::<$kind>(stored.value.name());
                     }
                 })*
             }
@@ -93,11 +96,11 @@ macro_rules! kinds {
         })*
 
         /// Decodes a record and inserts it into the table of its kind.
-        fn take(state: &mut State, record: &AdminRecord) -> Result<(), String> {
+        fn insert_record(state: &mut State, record: &AdminRecord) -> Result<(), String> {
             let kind = kind_of(&record.key).unwrap_or_default();
             $(if kind == <$kind>::KIND {
                 let value: $kind = decode(&record.value)?;
-                state.$table.insert(value.name(), Kept { value, revision: record.revision.0 });
+                state.$table.insert(value.name(), Stored { value, revision: record.revision.0 });
                 return Ok(());
             })*
             if kind == UNFINISHED_RESTORE {
@@ -110,7 +113,7 @@ macro_rules! kinds {
             /// Every object as it is stored.
             pub(crate) fn stored(&self) -> Result<Vec<StoredObject>, serde_json::Error> {
                 let mut all = Vec::new();
-                $(for Kept { value, .. } in self.$table.values() {
+                $(for Stored { value, .. } in self.$table.values() {
                     let tenant = value.tenant().map(str::to_owned);
                     all.push(StoredObject { kind: <$kind>::KIND, key: key(value), value: encode(value)?, tenant });
                 })*
@@ -136,7 +139,7 @@ kinds! {
     RulesObject => rules,
     LimitObject => limits,
     AuthenticatorObject => authenticators,
-    DoorObject => listeners,
+    ListenerObject => listeners,
     ChainObject => chains,
     ConnectorObject => connectors,
     TokenObject => tokens,
@@ -153,7 +156,7 @@ impl State {
     pub fn read(records: &[AdminRecord]) -> Result<State, String> {
         let mut state = State::default();
         for record in records {
-            take(&mut state, record)?;
+            insert_record(&mut state, record)?;
         }
         Ok(state)
     }
@@ -163,7 +166,7 @@ impl State {
         let CommittedRecord { seq, key, value } = record;
         match value {
             Some(value) => {
-                take(self, &AdminRecord { key: key.clone(), value: value.clone(), revision: *seq })
+                insert_record(self, &AdminRecord { key: key.clone(), value: value.clone(), revision: *seq })
             }
             None => {
                 self.remove(key);
@@ -173,14 +176,14 @@ impl State {
     }
 
     /// An object by name.
-    pub fn get<T: Kind>(&self, name: &[&str]) -> Option<&Kept<T>> {
+    pub fn get<T: Kind>(&self, name: &[&str]) -> Option<&Stored<T>> {
         let name: Vec<String> = name.iter().map(|part| (*part).to_owned()).collect();
         T::table(self).get(&name)
     }
 
     /// The objects of a kind that belong to a tenant.
-    pub fn of_tenant<'a, T: Kind + 'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = &'a Kept<T>> {
-        T::table(self).values().filter(move |kept| kept.value.tenant() == Some(tenant))
+    pub fn of_tenant<'a, T: Kind + 'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = &'a Stored<T>> {
+        T::table(self).values().filter(move |stored| stored.value.tenant() == Some(tenant))
     }
 
     /// The number of the next change.

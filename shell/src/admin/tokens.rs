@@ -11,13 +11,22 @@ use std::io;
 use std::path::Path;
 use subtle::ConstantTimeEq;
 
+// Released path.
+pub use generate as make;
+// Released path.
+pub use generate_id as make_id;
+// Released path.
+pub use remove_bootstrap_file as take_away;
+// Released path.
+pub use write_bootstrap_file as leave;
+
 /// Every token starts with this, so that secret scanners can recognise it.
 const PREFIX: &str = "mast_";
 /// The file with the bootstrap token, in the data directory.
 pub const BOOTSTRAP_FILE: &str = "bootstrap-token";
 
 /// A new token and its digest.
-pub fn make() -> io::Result<(String, String)> {
+pub fn generate() -> io::Result<(String, String)> {
     let mut bytes = [0; 32];
     rand::fill(&mut bytes).map_err(|_| io::Error::other("no random bytes from the system"))?;
     let token = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes));
@@ -26,7 +35,7 @@ pub fn make() -> io::Result<(String, String)> {
 }
 
 /// Generates a short, random ID.
-pub fn make_id() -> io::Result<String> {
+pub fn generate_id() -> io::Result<String> {
     let mut bytes = [0; 9];
     rand::fill(&mut bytes).map_err(|_| io::Error::other("no random bytes from the system"))?;
     // An id that starts with `-` would look like a flag.
@@ -59,7 +68,7 @@ pub fn find<'a>(state: &'a State, given: &str, now_ms: u64) -> Option<&'a TokenO
 }
 
 /// Writes the bootstrap token to a file in the data directory that only its owner can read.
-pub fn leave(data_dir: &Path, token: &str) -> io::Result<()> {
+pub fn write_bootstrap_file(data_dir: &Path, token: &str) -> io::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt;
     let path = data_dir.join(BOOTSTRAP_FILE);
@@ -70,7 +79,7 @@ pub fn leave(data_dir: &Path, token: &str) -> io::Result<()> {
 }
 
 /// Removes the bootstrap token file, if it exists.
-pub fn take_away(data_dir: &Path) {
+pub fn remove_bootstrap_file(data_dir: &Path) {
     if let Err(error) = std::fs::remove_file(data_dir.join(BOOTSTRAP_FILE))
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -80,12 +89,12 @@ pub fn take_away(data_dir: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::state::Kept;
+    use super::super::state::Stored;
     use super::*;
 
     #[test]
     fn a_token_is_found_by_its_digest_until_it_expires() {
-        let (token, digest) = make().expect("random bytes");
+        let (token, digest) = generate().expect("random bytes");
         assert!(token.starts_with("mast_") && token.len() == 48 && digest.len() == 64, "{token}");
         let mut state = State::default();
         let value = TokenObject {
@@ -99,7 +108,7 @@ mod tests {
             created: 0,
             bootstrap: false,
         };
-        state.tokens.insert(vec!["a".into()], Kept { value, revision: 1 });
+        state.tokens.insert(vec!["a".into()], Stored { value, revision: 1 });
         assert!(find(&state, &token, 999).is_some());
         assert!(find(&state, &token, 1000).is_none());
         assert!(find(&state, "mast_", 0).is_none() && find(&state, "", 0).is_none());

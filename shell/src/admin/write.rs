@@ -1,6 +1,6 @@
 //! Commits admin changes to the store and waits until they are durable.
 
-use super::follow::Told;
+use super::remote_changes::PendingChanges;
 use crate::store::{Event, Sink, StoreHandle};
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{CommitResult, Durability, Write};
@@ -8,13 +8,18 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
+// Released path.
+pub use CommitSink as AnswerSink;
+// Released path.
+pub use PendingCommits as Waiting;
+
 /// Commits that await their result.
 #[derive(Debug, Default)]
-pub struct Waiting {
+pub struct PendingCommits {
     open: Mutex<(u32, HashMap<u32, oneshot::Sender<CommitResult>>)>,
 }
 
-impl Waiting {
+impl PendingCommits {
     fn begin(&self) -> (OpId, oneshot::Receiver<CommitResult>) {
         let (reply, answer) = oneshot::channel();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -34,9 +39,9 @@ impl Waiting {
 }
 
 /// Receives the store's events for the admin layer: commit results, and announcements of committed records.
-pub struct AnswerSink(pub Arc<Waiting>, pub Arc<Told>);
+pub struct CommitSink(pub Arc<PendingCommits>, pub Arc<PendingChanges>);
 
-impl Sink for AnswerSink {
+impl Sink for CommitSink {
     fn deliver(&mut self, events: Vec<Event>) {
         for event in events {
             match event {
@@ -54,11 +59,11 @@ pub struct Writer {
     client: StoreHandle,
     /// The index of the admin sink, which follows those of the shards.
     sink: ShardIx,
-    waiting: Arc<Waiting>,
+    waiting: Arc<PendingCommits>,
 }
 
 impl Writer {
-    pub fn new(client: StoreHandle, sink: ShardIx, waiting: Arc<Waiting>) -> Writer {
+    pub fn new(client: StoreHandle, sink: ShardIx, waiting: Arc<PendingCommits>) -> Writer {
         Writer { client, sink, waiting }
     }
 

@@ -23,16 +23,20 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     let state = caller.admin.state();
     // A tenant must not see the records of an earlier tenant with the same name.
     let own = caller.tenant.as_deref().and_then(|tenant| state.get::<TenantObject>(&[tenant]));
-    let since = own.map_or(0, |kept| kept.value.created);
+    let since = own.map_or(0, |stored| stored.value.created);
     let seen = |audit: &&AuditObject| {
         caller.tenant.is_none() || (audit.tenant == caller.tenant && audit.at >= since)
     };
-    let all = state.audit.values().rev().map(|kept| &kept.value).filter(|audit| audit.number < before);
+    let all = state.audit.values().rev().map(|stored| &stored.value).filter(|audit| audit.number < before);
     let mut rest = all.filter(seen).peekable();
     let items: Vec<AuditObject> = rest.by_ref().take(size).cloned().collect();
     let next = rest.peek().and(items.last()).map(|last| last.number.to_string());
     Ok(answer(
         200,
-        &Page { items, next, total: Some(state.audit.values().map(|kept| &kept.value).filter(seen).count()) },
+        &Page {
+            items,
+            next,
+            total: Some(state.audit.values().map(|stored| &stored.value).filter(seen).count()),
+        },
     ))
 }

@@ -6,7 +6,7 @@ use super::listeners::{ListenerDetails, ListenerView, all, details};
 use super::wire::{Body, Caller, Names, Page, answer, answer_of};
 use crate::admin::Admin;
 use crate::admin::authenticators::{AuthenticatorObject, ChainObject};
-use crate::admin::doors::{DoorObject, chain_of};
+use crate::admin::listeners::{ListenerObject, chain_of};
 use crate::admin::problem::Problem;
 use crate::config::given::Settings;
 use crate::config::{Authenticator, Listener};
@@ -80,12 +80,15 @@ fn view(
     listeners: &BTreeMap<String, ListenerView>,
 ) -> AuthenticatorView {
     let (name, config) = (authenticator.as_str(), admin.control.config());
-    let kept = admin.state().get::<AuthenticatorObject>(&[name]).cloned();
-    let asks = |l: &&ListenerView| l.authenticators.contains(&name);
+    let stored = admin.state().get::<AuthenticatorObject>(&[name]).cloned();
+    let uses_authenticator = |l: &&ListenerView| l.authenticators.contains(&name);
     let (on, of_file) = match authenticator {
         Authenticator::Certificate => {
-            let asked = |l: &Listener| l.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
-            (listeners.values().any(|l| asks(&l)), config.listeners.iter().any(asked))
+            let verifies_clients = |l: &Listener| l.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
+            (
+                listeners.values().any(|l| uses_authenticator(&l)),
+                config.listeners.iter().any(verifies_clients),
+            )
         }
         Authenticator::Jwt => (admin.control.auth.tokens().is_some(), config.jwt.is_configured()),
         Authenticator::Http => (admin.control.auth.http().is_some(), config.http_auth.url.is_some()),
@@ -99,14 +102,14 @@ fn view(
     AuthenticatorView {
         name: name.to_owned(),
         on,
-        listeners: listeners.values().filter(asks).map(|l| l.name.clone()).collect(),
-        owner: match (of_file, on || kept.is_some()) {
+        listeners: listeners.values().filter(uses_authenticator).map(|l| l.name.clone()).collect(),
+        owner: match (of_file, on || stored.is_some()) {
             (true, _) => "file",
             (false, true) => "store",
             (false, false) => "none",
         },
-        settings: kept.as_ref().map(|kept| kept.value.open_settings()).unwrap_or_default(),
-        revision: kept.map_or(0, |kept| kept.revision),
+        settings: stored.as_ref().map(|stored| stored.value.open_settings()).unwrap_or_default(),
+        revision: stored.map_or(0, |stored| stored.revision),
     }
 }
 
@@ -205,16 +208,17 @@ async fn update(
     let (about, object, mut warnings) = admin
         .change(|admin| async move {
             let authenticator = settable(&admin, &name)?;
-            let kept = admin.state().get::<AuthenticatorObject>(&[&name]).cloned().map(|kept| kept.value);
-            let enabled = new.enabled.or(kept.as_ref().map(|k| k.enabled)).unwrap_or(true);
-            let stored = kept.map(|k| k.settings).unwrap_or_default();
-            let (settings, warnings) = changed(&stored, new.settings, merge);
+            let stored =
+                admin.state().get::<AuthenticatorObject>(&[&name]).cloned().map(|stored| stored.value);
+            let enabled = new.enabled.or(stored.as_ref().map(|k| k.enabled)).unwrap_or(true);
+            let previous = stored.map(|k| k.settings).unwrap_or_default();
+            let (settings, warnings) = changed(&previous, new.settings, merge);
             let mut object = AuthenticatorObject { name, enabled, settings };
-            object.restore_headers(&stored)?;
+            object.restore_headers(&previous)?;
             let wanted = object.clone();
             let prepared = tokio::task::spawn_blocking(move || wanted.prepare()).await;
             let prepared = prepared.map_err(|_| Problem::slow())??;
-            caller.keep(&admin, object.clone()).await?;
+            caller.store(&admin, object.clone()).await?;
             admin.use_authenticator(prepared);
             Ok((view(&admin, authenticator, &all(&admin)), object, warnings))
         })
@@ -233,8 +237,8 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     caller.is_global()?;
     settable(&caller.admin, &name)?;
     let of = name.clone();
-    let may = move |admin: &Admin, _: Option<&AuthenticatorObject>| settable(admin, &of).map(|_| ());
-    caller.remove("setting of this authenticator", &[&name], may).await
+    let check = move |admin: &Admin, _: Option<&AuthenticatorObject>| settable(admin, &of).map(|_| ());
+    caller.remove("setting of this authenticator", &[&name], check).await
 }
 
 /// Returns a listener's authenticator chain in the form that PUT takes. The listener itself shows only the active ones.
@@ -253,7 +257,7 @@ async fn read_chain(caller: Caller, Names(name): Names<String>) -> Result<Respon
             stored.map(|stored| (stored.value.authenticators.clone(), stored.revision)).unwrap_or_default()
         }
         None => {
-            let stored = state.get::<DoorObject>(&[&name]).ok_or_else(|| Problem::missing("listener"))?;
+            let stored = state.get::<ListenerObject>(&[&name]).ok_or_else(|| Problem::missing("listener"))?;
             (stored.value.authenticators.clone(), stored.revision)
         }
     };
@@ -276,8 +280,8 @@ pub async fn chain(
     let view = admin
         .change(|admin| async move {
             let config = admin.control.config();
-            let made = admin.state().get::<DoorObject>(&[&name]).cloned();
-            match (config.listeners.iter().find(|l| l.name == name), made) {
+            let api_listener = admin.state().get::<ListenerObject>(&[&name]).cloned();
+            match (config.listeners.iter().find(|l| l.name == name), api_listener) {
                 (Some(listener), _) if !listener.automatic => {
                     let (what, key) = (
                         format!("the authenticator chain of {name}"),
@@ -287,11 +291,11 @@ pub async fn chain(
                 }
                 (Some(_), _) => {
                     let object = ChainObject { listener: name.clone(), authenticators: new.authenticators };
-                    caller.keep(&admin, object).await?;
+                    caller.store(&admin, object).await?;
                 }
-                (None, Some(kept)) => {
-                    let door = DoorObject { authenticators: new.authenticators, ..kept.value };
-                    caller.keep(&admin, door).await?;
+                (None, Some(stored)) => {
+                    let updated = ListenerObject { authenticators: new.authenticators, ..stored.value };
+                    caller.store(&admin, updated).await?;
                 }
                 (None, None) => return Err(Problem::missing("listener")),
             }

@@ -104,7 +104,7 @@ fn all(caller: &Caller) -> BTreeMap<String, BanView> {
     let state = admin.state();
     let seen = bans.into_iter().filter(|(_, ban)| sees(caller, ban));
     seen.map(|(source, ban)| {
-        let revision = state.get::<BanObject>(&[&ban.id]).map_or(0, |kept| kept.revision);
+        let revision = state.get::<BanObject>(&[&ban.id]).map_or(0, |stored| stored.revision);
         (ban.id.clone(), view(source, ban, revision))
     })
     .collect()
@@ -131,7 +131,7 @@ pub async fn read(caller: Caller, Names(id): Names<String>) -> Result<Response, 
 }
 
 /// The expiry time of a new ban, in milliseconds since the epoch. `None` for a permanent ban.
-fn end_of(new: &NewBan, now: u64) -> Result<Option<u64>, Problem> {
+fn expiry_of(new: &NewBan, now: u64) -> Result<Option<u64>, Problem> {
     match (new.expires_in, new.until) {
         (None, None) => Ok(None),
         (Some(0), None) => {
@@ -163,8 +163,8 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
     let random =
         |_| Problem::new(503, "no_random", "failed to get random bytes from the system", "try again");
     let object = BanObject {
-        id: tokens::make_id().map_err(random)?,
-        until: end_of(&new, caller.admin.now())?,
+        id: tokens::generate_id().map_err(random)?,
+        until: expiry_of(&new, caller.admin.now())?,
         tenant: new.tenant.or_else(|| caller.tenant.clone()),
         client_id: new.client_id,
         user: new.user,
@@ -173,7 +173,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
     };
     let ban = object.ban()?;
     let (wanted, admin) = (ban.clone(), Arc::clone(&caller.admin));
-    let made = admin
+    let created = admin
         .change(|admin| async move {
             if let Some(tenant) = &object.tenant {
                 caller.tenant(tenant)?;
@@ -187,10 +187,10 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
         .await?;
     // A separate task, so that the eviction completes even if the request is cancelled.
     let evicted = tokio::spawn(async move {
-        let alone = Bans::default();
+        let new_ban_only = Bans::default();
         let tenant = ban.tenant.clone();
-        alone.replace(BanSource::Administration, vec![ban]);
-        evict(&admin, &alone, tenant.as_deref()).await
+        new_ban_only.replace(BanSource::Administration, vec![ban]);
+        evict(&admin, &new_ban_only, tenant.as_deref()).await
     });
     let Ok(Ok(disconnected)) = evicted.await else {
         return Err(Problem::new(
@@ -198,21 +198,21 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
             "slow",
             format!(
                 "ban {} is active, but some shards timed out: banned clients may still be connected",
-                made.id
+                created.id
             ),
             "list the sessions and disconnect the remaining clients",
         ));
     };
-    Ok(answer_of(201, made.revision, &MadeBan { disconnected, about: made }))
+    Ok(answer_of(201, created.revision, &MadeBan { disconnected, about: created }))
 }
 
 fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
     let bans = admin.control.auth.bans.list(Wall(admin.now()));
-    let made = bans
+    let created = bans
         .iter()
         .filter(|(source, ban)| *source == BanSource::Administration && ban.tenant == wanted.tenant);
     let mut count = 0;
-    for (_, ban) in made {
+    for (_, ban) in created {
         count += 1;
         if ban.same(wanted) {
             return Err(Problem::exists("ban", format!("its ID is {}; remove that ban first", ban.id)));

@@ -51,8 +51,10 @@ async fn console_settings(State(handle): State<AdminHandle>, request: Parts) -> 
     super::wire::check_query(&request)?;
     let admin = admin_of(&handle)?;
     let state = admin.state();
-    let (branding, revision) =
-        state.get::<BrandingObject>(&[]).map(|kept| (kept.value.clone(), kept.revision)).unwrap_or_default();
+    let (branding, revision) = state
+        .get::<BrandingObject>(&[])
+        .map(|stored| (stored.value.clone(), stored.revision))
+        .unwrap_or_default();
     Ok(answer(
         200,
         &ConsoleSettings {
@@ -89,14 +91,15 @@ async fn patch_branding(caller: Caller, Body(change): Body<BrandingChange>) -> R
     caller.is_global()?;
     let admin = caller.admin.clone();
     let store = admin.change(|admin| async move {
-        let old = admin.state().get::<BrandingObject>(&[]).map(|kept| kept.value.clone()).unwrap_or_default();
+        let old =
+            admin.state().get::<BrandingObject>(&[]).map(|stored| stored.value.clone()).unwrap_or_default();
         let branding = BrandingObject {
             name: change.name.unwrap_or(old.name),
             logo: change.logo.unwrap_or(old.logo),
             color: change.color.unwrap_or(old.color),
         };
         check(&branding)?;
-        Ok(answer_of(200, caller.keep(&admin, branding.clone()).await?, &branding))
+        Ok(answer_of(200, caller.store(&admin, branding.clone()).await?, &branding))
     });
     store.await
 }

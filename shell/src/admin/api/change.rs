@@ -19,12 +19,12 @@ impl Caller {
     /// The commit failed.
     pub async fn note(&self, action: &'static str, object: String) -> Result<(), Problem> {
         let who = self.who.clone();
-        let noted = self.admin.change(|admin| async move {
+        let recorded = self.admin.change(|admin| async move {
             let mut batch = admin.batch(&who);
             batch.note(action, object, None)?;
             admin.commit(batch).await
         });
-        noted.await.map(|_| ())
+        recorded.await.map(|_| ())
     }
 
     /// Creates or replaces an object, subject to `If-Match`, and returns its new revision. Call it only within
@@ -32,12 +32,17 @@ impl Caller {
     ///
     /// # Errors
     /// `If-Match` does not match the object's revision, or the commit failed.
-    pub async fn keep<T: Kind + Send + 'static>(&self, admin: &Admin, object: T) -> Result<u64, Problem> {
-        let revision = T::table(&admin.state()).get(&object.name()).map_or(0, |kept| kept.revision);
+    pub async fn store<T: Kind + Send + 'static>(&self, admin: &Admin, object: T) -> Result<u64, Problem> {
+        let revision = T::table(&admin.state()).get(&object.name()).map_or(0, |stored| stored.revision);
         self.check_match(revision)?;
         let mut batch = admin.batch(&self.who);
         batch.put(&admin.state(), object)?;
         admin.commit(batch).await
+    }
+
+    /// The released name of [`Caller::store`].
+    pub async fn keep<T: Kind + Send + 'static>(&self, admin: &Admin, object: T) -> Result<u64, Problem> {
+        self.store(admin, object).await
     }
 
     /// [`Caller::delete`] with no further step.
@@ -45,9 +50,9 @@ impl Caller {
         self,
         what: &'static str,
         name: &[&str],
-        may: impl FnOnce(&Admin, Option<&T>) -> Result<(), Problem> + Send + 'static,
+        check: impl FnOnce(&Admin, Option<&T>) -> Result<(), Problem> + Send + 'static,
     ) -> Result<Response, Problem> {
-        self.delete(what, name, may, |_| async { Ok(()) }).await
+        self.delete(what, name, check, |_| async { Ok(()) }).await
     }
 
     /// Deletes the object with this name, subject to `If-Match`, and then runs `apply`. `check` can refuse the
@@ -59,7 +64,7 @@ impl Caller {
         self,
         what: &'static str,
         name: &[&str],
-        may: impl FnOnce(&Admin, Option<&T>) -> Result<(), Problem> + Send + 'static,
+        check: impl FnOnce(&Admin, Option<&T>) -> Result<(), Problem> + Send + 'static,
         apply: impl FnOnce(Arc<Admin>) -> F + Send + 'static,
     ) -> Result<Response, Problem>
     where
@@ -71,12 +76,12 @@ impl Caller {
         let admin = Arc::clone(&self.admin);
         admin
             .change(|admin| async move {
-                let kept = T::table(&admin.state()).get(&name).cloned();
-                may(&admin, kept.as_ref().map(|kept| &kept.value))?;
-                let kept = kept.ok_or_else(|| Problem::missing(what))?;
-                self.check_match(kept.revision)?;
+                let stored = T::table(&admin.state()).get(&name).cloned();
+                check(&admin, stored.as_ref().map(|stored| &stored.value))?;
+                let stored = stored.ok_or_else(|| Problem::missing(what))?;
+                self.check_match(stored.revision)?;
                 let mut batch = admin.batch(&self.who);
-                batch.delete(&kept.value);
+                batch.delete(&stored.value);
                 admin.commit(batch).await?;
                 apply(admin).await
             })

@@ -1,7 +1,7 @@
 //! Routes that report the cluster's status, scale and upgrade it, drain edges and remove cores.
 
 use super::Routes;
-use super::nodes::{pass_on, respond};
+use super::nodes::{forward_to_edge, respond};
 use super::wire::{Body, Caller, Names, answer, done};
 use crate::admin::edge::Edge;
 use crate::admin::problem::Problem;
@@ -19,14 +19,14 @@ use utoipa_axum::routes;
 pub use crate::cluster::status::{NodeState, NodeView};
 
 /// How long members may take to respond.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The stream usage from which a problem is reported. Publishes are refused at 90%.
-const NEARLY_FULL: u64 = 75;
+const NEARLY_FULL_PERCENT: u64 = 75;
 /// A replica that lags by more entries than this is reported as a problem.
-const LAG: u64 = 10_000;
+const MAX_UNREPORTED_LAG: u64 = 10_000;
 /// Under load, a replica counts as current if it lags by at most this many entries and was active within this time.
-const ON_THEIR_WAY: u64 = 1_000;
-const SILENCE: u64 = 2_000_000_000;
+const MAX_ENTRIES_IN_TRANSIT: u64 = 1_000;
+const MAX_INACTIVE_NANOS: u64 = 2_000_000_000;
 
 /// The cluster's status.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -81,7 +81,8 @@ impl StreamView {
         let replica = |peer: &Value| {
             let (offline, lag) = (peer["offline"] == true, number(&peer["lag"]));
             // `active` is the time since the leader last heard from the replica, or 0 if it never has.
-            let follows = (1..SILENCE).contains(&number(&peer["active"])) && lag <= ON_THEIR_WAY;
+            let follows =
+                (1..MAX_INACTIVE_NANOS).contains(&number(&peer["active"])) && lag <= MAX_ENTRIES_IN_TRANSIT;
             ReplicaView {
                 name: text(&peer["name"]),
                 current: !offline && (peer["current"] == true || follows),
@@ -103,7 +104,7 @@ impl StreamView {
 
     fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        if self.max_bytes > 0 && self.bytes.saturating_mul(100) / self.max_bytes >= NEARLY_FULL {
+        if self.max_bytes > 0 && self.bytes.saturating_mul(100) / self.max_bytes >= NEARLY_FULL_PERCENT {
             let percent = self.bytes.saturating_mul(100) / self.max_bytes;
             problems.push(format!(
                 "the stream uses {percent} % of cluster.max_bytes; publishes are refused at 90 %: \
@@ -122,7 +123,7 @@ impl StreamView {
             let name = &replica.name;
             if replica.offline {
                 problems.push(format!("the stream replica on {name} cannot be reached"));
-            } else if !replica.current && replica.lag > LAG {
+            } else if !replica.current && replica.lag > MAX_UNREPORTED_LAG {
                 problems.push(format!("the stream replica on {name} is {} entries behind", replica.lag));
             }
         }
@@ -133,8 +134,8 @@ impl StreamView {
 /// This node's `Edge`. Fails on a single node.
 pub fn edge_of(caller: &Caller) -> Result<&Arc<Edge>, Problem> {
     caller.admin.edge.get().ok_or_else(|| {
-        let way_out = "send the request to an edge of a cluster; docs/cluster.md shows how to start one";
-        Problem::new(409, "no_cluster", "this broker is not a member of a cluster", way_out)
+        let hint = "send the request to an edge of a cluster; docs/cluster.md shows how to start one";
+        Problem::new(409, "no_cluster", "this broker is not a member of a cluster", hint)
     })
 }
 
@@ -143,7 +144,7 @@ async fn nodes(edge: &Edge) -> Vec<NodeView> {
     let members: &Members = &edge.members;
     // Taken before the request: a member that appears while it runs was not asked, and must not be shown as cut off.
     let remembered = members.remembered();
-    let heard = members.ask(Whom::All, &Question::Status, PATIENCE).await;
+    let responses = members.ask(Whom::All, &Question::Status, MEMBER_TIMEOUT).await;
     let silent = remembered.into_iter().map(|(member, silent_for, stopped)| {
         let state = if stopped { NodeState::Stopped } else { NodeState::CutOff };
         let silent = format!("last seen {} s ago", silent_for.as_secs());
@@ -152,10 +153,10 @@ async fn nodes(edge: &Edge) -> Vec<NodeView> {
         ((member.part, member.name), view)
     });
     let mut nodes: BTreeMap<(Part, String), NodeView> = silent.collect();
-    let said = heard.replies.into_iter().filter_map(|(member, reply)| {
+    let reported = responses.replies.into_iter().filter_map(|(member, reply)| {
         serde_json::from_value(reply.body).ok().map(|view| ((member.part, member.name), view))
     });
-    nodes.extend(said);
+    nodes.extend(reported);
     let own = edge.view().await;
     nodes.insert((own.role, own.name.clone()), own);
     nodes.into_values().collect()
@@ -349,11 +350,11 @@ pub async fn drain(
         return Err(Problem::invalid("rate must not be 0", "send 1 or more, or omit it"));
     }
     if node != edge.members.me.name {
-        return pass_on(&caller, &node, "POST", "drain", json!(order)).await;
+        return forward_to_edge(&caller, &node, "POST", "drain", json!(order)).await;
     }
     if !order.force && edge.others().await.next().is_none() {
-        let way_out = "start another edge first, or send `force` (`mast drain --force`)";
-        return Err(Problem::new(409, "last_edge", "no other edge is ready to take its clients", way_out));
+        let hint = "start another edge first, or send `force` (`mast drain --force`)";
+        return Err(Problem::new(409, "last_edge", "no other edge is ready to take its clients", hint));
     }
     let rate = order.rate.unwrap_or(caller.admin.control.config().cluster.drain_rate);
     caller.note("drain", format!("node/{node}")).await?;
@@ -370,7 +371,7 @@ pub async fn undo_drain(caller: Caller, Names(node): Names<String>) -> Result<Re
     caller.may_write()?;
     let edge = edge_of(&caller)?;
     if node != edge.members.me.name {
-        return pass_on(&caller, &node, "DELETE", "drain", Value::Null).await;
+        return forward_to_edge(&caller, &node, "DELETE", "drain", Value::Null).await;
     }
     caller.note("undo drain", format!("node/{node}")).await?;
     edge.undo_drain();
@@ -387,10 +388,10 @@ pub async fn remove(caller: Caller, Names(node): Names<String>) -> Result<Respon
     caller.may_write()?;
     let edge = edge_of(&caller)?;
     let question = Question::RemoveCore { name: node.clone() };
-    let heard = edge.members.ask(Whom::All, &question, PATIENCE).await;
-    let Some(reply) = heard.replies.into_values().find(|reply| reply.status != 404) else {
-        let way_out = "check `mast cluster status`, and try again when the cores have a leader";
-        return Err(Problem::new(503, "no_leader", "no response from the leader of the cores", way_out));
+    let responses = edge.members.ask(Whom::All, &question, MEMBER_TIMEOUT).await;
+    let Some(reply) = responses.replies.into_values().find(|reply| reply.status != 404) else {
+        let hint = "check `mast cluster status`, and try again when the cores have a leader";
+        return Err(Problem::new(503, "no_leader", "no response from the leader of the cores", hint));
     };
     if reply.status == 204 {
         caller.note("remove", format!("node/{node}")).await?;
@@ -403,7 +404,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_says_what_is_wrong_with_it() {
+    fn a_stream_reports_low_space_and_missing_or_offline_replicas() {
         let info = json!({
             "config": { "name": "MAST_0", "max_bytes": 100, "num_replicas": 5 }, "state": { "bytes": 80, "messages": 3 },
             "cluster": { "leader": "a", "replicas": [

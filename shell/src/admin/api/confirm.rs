@@ -1,6 +1,6 @@
 //! Holds the response to a change until the other edges have applied it.
 
-use super::nodes::PassedOn;
+use super::nodes::Forwarded;
 use super::wire::{AdminHandle, answer};
 use crate::admin::propagation::{self, Confirmation};
 use crate::model::problem::Problem;
@@ -23,7 +23,7 @@ pub(super) async fn on_all_edges(
     next: Next,
 ) -> Response {
     let admin = handle.load_full().filter(|admin| admin.is_shared());
-    let Some(admin) = admin.filter(|_| request.extensions().get::<PassedOn>().is_none()) else {
+    let Some(admin) = admin.filter(|_| request.extensions().get::<Forwarded>().is_none()) else {
         return next.run(request).await;
     };
     let has_secret = WITH_SECRET.contains(&request.uri().path());

@@ -116,8 +116,10 @@ async fn view(caller: &Caller, tenant: TenantId, target: &Target, status: Snapsh
         _ => None,
     };
     let of_file = is_of_file(admin, &connector.tenant, &connector.name);
-    let stored =
-        admin.state().get::<ConnectorObject>(&[&connector.tenant, &connector.name]).map(|kept| kept.revision);
+    let stored = admin
+        .state()
+        .get::<ConnectorObject>(&[&connector.tenant, &connector.name])
+        .map(|stored| stored.revision);
     // File paths on the node are hidden from tenants.
     let shown = connector.shown.iter().filter(|(key, _)| caller.tenant.is_none() || !key.ends_with("_file"));
     let (last_error, last_error_at) = status.last_error.unzip();
@@ -211,7 +213,7 @@ async fn list_connectors(
     caller: Caller,
     Names(tenant): Names<String>,
     Params(part): Params<Part>,
-    forwarded: Option<Extension<nodes::PassedOn>>,
+    forwarded: Option<Extension<nodes::Forwarded>>,
 ) -> Result<Response, Problem> {
     let all = views(&caller, &tenant, None, forwarded.is_some()).await?;
     Ok(answer(200, &page_of(all.into_iter(), &part)?))
@@ -224,7 +226,7 @@ async fn list_connectors(
 async fn read_connector(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
-    forwarded: Option<Extension<nodes::PassedOn>>,
+    forwarded: Option<Extension<nodes::Forwarded>>,
 ) -> Result<Response, Problem> {
     let view = one(&caller, &tenant, &name, forwarded.is_some()).await?;
     Ok(answer_of(200, view.revision, &view))
@@ -289,13 +291,13 @@ fn prepare(
     merge: bool,
 ) -> Result<ConnectorObject, Problem> {
     let (admin, config) = (&caller.admin, caller.admin.control.config());
-    let kept = admin
+    let stored = admin
         .state()
         .get::<ConnectorObject>(&[&tenant, &name])
-        .map(|kept| (kept.revision, kept.value.clone()));
+        .map(|stored| (stored.revision, stored.value.clone()));
     // Before validation, which would judge a stale change against settings that its sender has not seen.
-    caller.check_match(kept.as_ref().map_or(0, |(revision, _)| *revision))?;
-    let former = kept.map(|(_, former)| former);
+    caller.check_match(stored.as_ref().map_or(0, |(revision, _)| *revision))?;
+    let former = stored.map(|(_, former)| former);
     if former.is_none() {
         if merge {
             return Err(Problem::missing("connector"));
@@ -387,9 +389,9 @@ async fn write(
     let stored = admin.change(|admin| async move {
         caller.tenant(&names.0)?;
         let former =
-            admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|kept| kept.value.clone());
+            admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|stored| stored.value.clone());
         let object = prepare(&caller, names, change, merge)?;
-        let revision = caller.keep(&admin, object.clone()).await?;
+        let revision = caller.store(&admin, object.clone()).await?;
         Ok((caller, Replaced { former, object, revision }))
     });
     let (caller, replaced) = stored.await?;
@@ -445,7 +447,7 @@ impl Replaced {
         let tenant = caller.tenant(&object.tenant)?;
         let undo = |admin: Arc<Admin>| async move {
             let names = [&*object.tenant, &*object.name];
-            let current = admin.state().get::<ConnectorObject>(&names).map(|kept| kept.revision);
+            let current = admin.state().get::<ConnectorObject>(&names).map(|stored| stored.revision);
             if current != Some(revision) {
                 return Err(Problem::overtaken());
             }

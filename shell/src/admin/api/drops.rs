@@ -1,7 +1,7 @@
 //! The route that lists a tenant's dropped messages.
 
 use super::Routes;
-use super::retained::ANY;
+use super::retained::PROTOCOL_LIMITS;
 use super::wire::{Caller, Names, Page, Params, Part, answer, page_of};
 use crate::admin::drops::{self, DropEntry};
 use crate::admin::problem::Problem;
@@ -58,7 +58,7 @@ pub struct DropsView {
 }
 
 fn check(query: &DropsQuery) -> Result<(), Problem> {
-    if query.topic.as_deref().is_some_and(|filter| check_filter(filter, &ANY).is_err()) {
+    if query.topic.as_deref().is_some_and(|filter| check_filter(filter, &PROTOCOL_LIMITS).is_err()) {
         return Err(Problem::invalid(
             "topic is not a valid topic filter",
             "use an MQTT topic filter, as in SUBSCRIBE",
@@ -95,7 +95,7 @@ pub async fn list(
             && query.topic.as_ref().is_none_or(|f| !entry.topic.is_empty() && matches(f, &entry.topic))
     };
     // An entry's paging cursor. The number is inverted, so that the largest sorts first.
-    let place = |entry: &DropEntry| {
+    let cursor = |entry: &DropEntry| {
         let number = match query.order.unwrap_or_default() {
             Order::Newest => entry.last,
             Order::Biggest => entry.count,
@@ -104,7 +104,7 @@ pub async fn list(
         format!("{:020}\n{reason}\n{role}\n{client}\n{topic}\n{}", u64::MAX - number, qos.unwrap_or(3))
     };
     let mut named: Vec<(String, DropEntry)> =
-        all.entries.into_iter().filter(wanted).map(|entry| (place(&entry), entry)).collect();
+        all.entries.into_iter().filter(wanted).map(|entry| (cursor(&entry), entry)).collect();
     named.sort_by(|a, b| a.0.cmp(&b.0));
     let Page { items, next, total } =
         page_of(named.into_iter(), &Part { limit: query.limit, after: query.after })?;

@@ -14,10 +14,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use utoipa_axum::routes;
 
+// Released path.
+pub use ExplainAction as Deed;
+
 /// The action to check.
 #[derive(Debug, Clone, Copy, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Deed {
+#[schema(as = Deed)]
+pub enum ExplainAction {
     /// Publish to the topic, including as a will.
     Publish,
     Subscribe,
@@ -29,7 +33,7 @@ pub enum Deed {
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Question {
-    pub action: Deed,
+    pub action: ExplainAction,
     /// The topic; for `subscribe` the filter.
     pub topic: String,
     /// If absent, the client is anonymous.
@@ -73,38 +77,38 @@ pub(super) fn routes() -> Routes {
 pub async fn explain(
     caller: Caller,
     Names(tenant): Names<String>,
-    Body(asked): Body<Question>,
+    Body(query): Body<Question>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    let access = match asked.action {
-        Deed::Publish => Access::Publish,
-        Deed::Subscribe => Access::Subscribe,
-        Deed::Receive => Access::Receive,
+    let access = match query.action {
+        ExplainAction::Publish => Access::Publish,
+        ExplainAction::Subscribe => Access::Subscribe,
+        ExplainAction::Receive => Access::Receive,
     };
-    let qos = QoS::from_bits(asked.qos).filter(|_| asked.qos < 3);
+    let qos = QoS::from_bits(query.qos).filter(|_| query.qos < 3);
     let qos = qos.ok_or_else(|| Problem::invalid("qos must be 0, 1 or 2", "send one of them").at("qos"))?;
-    let request = question(access, &asked.topic, qos, asked.retain)
+    let request = question(access, &query.topic, qos, query.retain)
         .map_err(|what| Problem::invalid(what, "send a valid MQTT topic").at("topic"))?;
     let address = |text: &String| {
         let bad = |_| Problem::invalid("source is not an IP address", "send it without a port").at("source");
         text.parse::<IpAddr>().map_err(bad)
     };
-    let own = asked.user.as_deref().and_then(|user| caller.admin.control.auth.profile(&tenant, user));
+    let own = query.user.as_deref().and_then(|user| caller.admin.control.auth.profile(&tenant, user));
     let own = own.unwrap_or_default().claims;
     let pairs = |all: BTreeMap<String, String>| {
         Arc::new(all.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
     };
     let claims = Claims {
-        superuser: asked.superuser.unwrap_or(own.superuser),
-        attributes: asked.attributes.map(pairs).or(own.attributes),
+        superuser: query.superuser.unwrap_or(own.superuser),
+        attributes: query.attributes.map(pairs).or(own.attributes),
         groups: own
             .groups
-            .filter(|_| asked.groups.is_empty())
-            .or_else(|| Some(asked.groups.into_iter().map(Into::into).collect())),
-        source: asked.source.as_ref().map(address).transpose()?,
+            .filter(|_| query.groups.is_empty())
+            .or_else(|| Some(query.groups.into_iter().map(Into::into).collect())),
+        source: query.source.as_ref().map(address).transpose()?,
     };
     let who =
-        Who { tenant: &tenant, user: asked.user.as_deref(), client_id: &asked.client_id, claims: &claims };
+        Who { tenant: &tenant, user: query.user.as_deref(), client_id: &query.client_id, claims: &claims };
     let reader = caller.reader();
     let judged = caller.admin.control.judge(&who, &request, reader);
     let (verdict, why) = judged.ok_or_else(|| Problem::missing("tenant"))?;

@@ -146,9 +146,9 @@ fn view(
     tenant: &str,
     row: Row,
 ) -> LimitView {
-    let kept = admin.state().get::<LimitObject>(&[tenant, row.name()]).cloned();
+    let stored = admin.state().get::<LimitObject>(&[tenant, row.name()]).cloned();
     let limit = limits.get(row);
-    let source = match (limit, &kept) {
+    let source = match (limit, &stored) {
         _ if admin.control.limit_owned_by_file(tenant, row).is_err() => Source::File,
         (_, Some(_)) => Source::Api,
         (None, None) => Source::None,
@@ -168,7 +168,7 @@ fn view(
         used,
         hits: Hits { enforced, observed },
         source,
-        revision: kept.map_or(0, |kept| kept.revision),
+        revision: stored.map_or(0, |stored| stored.revision),
     }
 }
 
@@ -205,7 +205,7 @@ async fn summed(
     if request.method() != "GET" {
         return next.run(request).await;
     }
-    nodes::gathered(&handle, request, next, |sum, part| {
+    nodes::gather_from_edges(&handle, request, next, |sum, part| {
         match sum.get_mut("items").and_then(Value::as_array_mut) {
             Some(items) => items.iter_mut().enumerate().for_each(|(at, item)| add(item, &part["items"][at])),
             None => add(sum, part),
@@ -337,6 +337,6 @@ pub async fn delete(
     caller.may_write()?;
     let row = row_of(&name)?;
     let of = tenant.clone();
-    let may = move |admin: &Admin, _: Option<&LimitObject>| admin.control.limit_owned_by_file(&of, row);
-    caller.remove("limit", &[&tenant, &name], may).await
+    let check = move |admin: &Admin, _: Option<&LimitObject>| admin.control.limit_owned_by_file(&of, row);
+    caller.remove("limit", &[&tenant, &name], check).await
 }

@@ -3,8 +3,8 @@
 use super::Routes;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
 use crate::admin::Admin;
-use crate::admin::doors::{DoorObject, DoorTls};
 use crate::admin::listener_tls::{TlsView, invalid_body, warning};
+use crate::admin::listeners::{ListenerObject, ListenerTls};
 use crate::admin::problem::Problem;
 use crate::config::{Endpoint, Listener, TlsFiles};
 use axum::response::Response;
@@ -65,7 +65,7 @@ struct ListenerUpdate(Map<String, Value>);
 
 impl PartialSchema for ListenerUpdate {
     fn schema() -> RefOr<Schema> {
-        ObjectBuilder::new().property("tls", Ref::from_schema_name(DoorTls::name())).into()
+        ObjectBuilder::new().property("tls", Ref::from_schema_name(ListenerTls::name())).into()
     }
 }
 
@@ -170,30 +170,30 @@ async fn show_listener(caller: Caller, Names(name): Names<String>) -> Result<Res
 }
 
 /// Opens a listener. Clients can connect once the request returns.
-#[utoipa::path(post, path = "/api/v1/listeners", tag = "listeners", request_body = DoorObject,
+#[utoipa::path(post, path = "/api/v1/listeners", tag = "listeners", request_body = ListenerObject,
     responses((status = 201, body = ListenerDetails), (status = "4XX", body = Problem)))]
-pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Response, Problem> {
+pub async fn create(caller: Caller, Body(listener): Body<ListenerObject>) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
     let view = caller
         .admin
         .clone()
         .change(|admin| async move {
-            if all(&admin).contains_key(&door.name) {
+            if all(&admin).contains_key(&listener.name) {
                 return Err(Problem::exists("listener", "choose another name, or remove it first").at("name"));
             }
-            if let Some(tenant) = &door.tenant {
+            if let Some(tenant) = &listener.tenant {
                 caller.tenant(tenant)?;
             }
-            let name = door.name.clone();
+            let name = listener.name.clone();
             // Files are read and sockets bound before the commit, so that a failure stores nothing.
-            let (at_work, wanted) = (admin.clone(), door.clone());
-            let prepared = tokio::task::spawn_blocking(move || at_work.prepare_door(&wanted)).await;
+            let (worker, wanted) = (admin.clone(), listener.clone());
+            let prepared = tokio::task::spawn_blocking(move || worker.prepare_listener(&wanted)).await;
             let open = prepared.map_err(|_| Problem::slow())??;
             let mut batch = admin.batch(&caller.who);
-            batch.put(&admin.state(), door)?;
+            batch.put(&admin.state(), listener)?;
             admin.commit(batch).await?;
-            admin.open_door(open)?;
+            admin.open_listener(open)?;
             details(&admin, &name)
         })
         .await?;
@@ -207,8 +207,8 @@ pub async fn create(caller: Caller, Body(door): Body<DoorObject>) -> Result<Resp
 pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     caller.is_global()?;
     let of = name.clone();
-    let may = move |admin: &Admin, _: Option<&DoorObject>| owned_by_file(admin, &of);
-    caller.remove("listener", &[&name], may).await
+    let check = move |admin: &Admin, _: Option<&ListenerObject>| owned_by_file(admin, &of);
+    caller.remove("listener", &[&name], check).await
 }
 
 fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
@@ -222,7 +222,7 @@ fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
 
 /// Changes the TLS settings that the request names, such as the certificate, and keeps the others. Existing connections
 /// stay open unless the CRL revokes their certificate.
-#[utoipa::path(put, path = "/api/v1/listeners/{name}/certificate", tag = "listeners", request_body = DoorTls,
+#[utoipa::path(put, path = "/api/v1/listeners/{name}/certificate", tag = "listeners", request_body = ListenerTls,
     operation_id = "certificate",
     params(("name" = String, Path, description = "Listener name")),
     responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
@@ -238,7 +238,7 @@ async fn update_tls(
 pub async fn certificate(
     caller: Caller,
     name: Names<String>,
-    Body(tls): Body<DoorTls>,
+    Body(tls): Body<ListenerTls>,
 ) -> Result<Response, Problem> {
     let mut changes = json!(tls).as_object().cloned().unwrap_or_default();
     changes.retain(|_, value| !value.is_null() && *value != false);
@@ -292,21 +292,21 @@ async fn change(caller: Caller, name: String, fields: Map<String, Value>) -> Res
     let listener = admin
         .change(|admin| async move {
             owned_by_file(&admin, &name)?;
-            let stored = admin.state().get::<DoorObject>(&[&name]).cloned();
+            let stored = admin.state().get::<ListenerObject>(&[&name]).cloned();
             let stored = stored.ok_or_else(|| Problem::missing("listener"))?;
             caller.check_match(stored.revision)?;
             let changes = tls_changes(&details(&admin, &name)?, fields)?;
             if let Some(tls) = &stored.value.tls {
-                let door = DoorObject { tls: Some(tls.updated(changes)?), ..stored.value.clone() };
-                let (at_work, wanted) = (admin.clone(), door.clone());
-                let prepared = tokio::task::spawn_blocking(move || at_work.prepare_update(&wanted)).await;
+                let listener = ListenerObject { tls: Some(tls.updated(changes)?), ..stored.value.clone() };
+                let (worker, wanted) = (admin.clone(), listener.clone());
+                let prepared = tokio::task::spawn_blocking(move || worker.prepare_update(&wanted)).await;
                 let prepared = prepared.map_err(|_| Problem::slow())??;
-                if door != stored.value {
-                    caller.keep(&admin, door.clone()).await?;
+                if listener != stored.value {
+                    caller.store(&admin, listener.clone()).await?;
                 }
                 match prepared {
                     Some(certificates) => certificates.apply(),
-                    None => admin.open_one(&door),
+                    None => admin.open_stored_listener(&listener),
                 }
             }
             details(&admin, &name)

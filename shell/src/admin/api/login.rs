@@ -138,7 +138,7 @@ fn refuse(code: &str, error: impl std::fmt::Display) -> Response {
 #[utoipa::path(get, path = "/api/v1/oidc-login", tag = "console", security(()),
     responses((status = 303), (status = "4XX", body = Problem)))]
 async fn oidc_login(State(handle): State<AdminHandle>, headers: HeaderMap) -> Result<Response, Problem> {
-    let (admin, (secret, _)) = (with_oidc(&handle)?, tokens::make().map_err(|_| Problem::no_random())?);
+    let (admin, (secret, _)) = (with_oidc(&handle)?, tokens::generate().map_err(|_| Problem::no_random())?);
     Ok(
         match Provider::discover(&admin.control.config())
             .await

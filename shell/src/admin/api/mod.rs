@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_document_has_every_path_and_a_token_for_each() {
+    fn the_openapi_document_lists_the_paths_and_requires_a_bearer_token() {
         let text = &*DOCUMENT;
         let paths = text["paths"].as_object().map_or(0, serde_json::Map::len);
         assert!(paths >= 14, "{paths} paths");

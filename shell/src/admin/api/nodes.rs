@@ -1,10 +1,10 @@
 //! Extends API requests to all edges of a cluster: forwards a request to the other edges and combines their responses.
 //! A forwarded request carries the caller's credential, whose permissions the receiving edge looks up itself.
 
-use super::wire::{Caller, Door, answer, caller, escape, page_size};
+use super::wire::{AdminHandle, Caller, answer, caller, escape, page_size};
 use crate::admin::edge::Edge;
 use crate::admin::problem::Problem;
-use crate::admin::{Admin, ending, propagation};
+use crate::admin::{Admin, propagation, tenant_deletion};
 use crate::cluster::members::{ApiRequest, Member, Part, Question, Reply, Whom, token_of};
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -20,31 +20,38 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+// Released path.
+pub use Forwarded as PassedOn;
+// Released path.
+pub use forward_to_edge as pass_on;
+// Released path.
+pub use on_owning_edge as wherever;
+
 /// How long another edge may take to respond to a read.
-const READS: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long another edge may take to respond to a change, which waits for the store.
-const WRITES: Duration = Duration::from_secs(25);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(25);
 /// The most list entries requested from another edge at once. The response must fit into one NATS message.
-const AT_ONCE: usize = 250;
+const MAX_PAGE_SIZE: usize = 250;
 /// The most pages that one request combines. With a very selective filter, the client needs several requests.
-const PAGES: usize = 64;
+const MAX_PAGES: usize = 64;
 /// Usage counters that each edge keeps separately. The others describe the shared store, and must not be summed.
-const OWN: [&str; 6] =
+const PER_EDGE_COUNTERS: [&str; 6] =
     ["connections", "sessions", "subscriptions", "published", "published_bytes", "delivered"];
 
 /// Marks a request that another edge forwarded, and that therefore covers only this edge. External requests cannot
 /// carry it.
 #[derive(Clone, Debug)]
-pub struct PassedOn {
+pub struct Forwarded {
     /// The credential of the original caller.
     pub token: String,
 }
 
 /// Runs a forwarded request through this edge's router.
-pub async fn serve(router: Router, asked: ApiRequest) -> Reply {
-    let body = if asked.body.is_null() { Body::empty() } else { Body::from(asked.body.to_string()) };
-    let request = Request::builder().method(asked.method.as_str()).uri(&asked.uri);
-    let request = request.extension(PassedOn { token: asked.token }).body(body);
+pub async fn serve(router: Router, forwarded: ApiRequest) -> Reply {
+    let body = if forwarded.body.is_null() { Body::empty() } else { Body::from(forwarded.body.to_string()) };
+    let request = Request::builder().method(forwarded.method.as_str()).uri(&forwarded.uri);
+    let request = request.extension(Forwarded { token: forwarded.token }).body(body);
     let response = match request {
         Ok(request) => TowerToHyperService::new(router).call(request).await,
         Err(error) => {
@@ -86,7 +93,7 @@ fn names(members: &[Member]) -> Vec<String> {
 ///
 /// # Errors
 /// There is no such edge, or it does not respond.
-pub async fn pass_on(
+pub async fn forward_to_edge(
     caller: &Caller,
     node: &str,
     method: &str,
@@ -97,11 +104,11 @@ pub async fn pass_on(
     let uri = format!("/api/v1/cluster/nodes/{}/{what}", escape(node));
     let token = caller.credential.clone();
     let question = Question::Api(ApiRequest { method: method.to_owned(), uri, token, body });
-    let heard = edge.members.ask(Whom::Edge(node), &question, WRITES).await;
-    if let Some(reply) = heard.replies.into_values().next() {
+    let responses = edge.members.ask(Whom::Edge(node), &question, WRITE_TIMEOUT).await;
+    if let Some(reply) = responses.replies.into_values().next() {
         return Ok(respond(&reply));
     }
-    if heard.silent.is_empty() {
+    if responses.silent.is_empty() {
         if edge.members.remembered().iter().any(|(m, ..)| m.part == Part::Core && m.name == node) {
             let what = format!("{node} is a core, and has no clients");
             return Err(Problem::new(
@@ -123,46 +130,46 @@ pub async fn pass_on(
 }
 
 /// The edge and the caller, if a request must be extended to all edges. `None` if this node handles it alone.
-fn about_all(door: &Door, request: &Request) -> Option<(Arc<Edge>, Caller)> {
-    if request.extensions().get::<PassedOn>().is_some() {
+fn cluster_scope(handle: &AdminHandle, request: &Request) -> Option<(Arc<Edge>, Caller)> {
+    if request.extensions().get::<Forwarded>().is_some() {
         return None;
     }
-    let edge = door.load_full()?.edge.get().cloned()?;
+    let edge = handle.load_full()?.edge.get().cloned()?;
     // An unauthenticated request is not forwarded: the local handler refuses it.
-    Some((edge, caller(door, request.headers()).ok()?))
+    Some((edge, caller(handle, request.headers()).ok()?))
 }
 
-fn question(request: &Request, caller: &Caller) -> Question {
+fn forwarded_request(request: &Request, caller: &Caller) -> Question {
     let uri = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
     let (method, token) = (request.method().to_string(), caller.credential.clone());
     Question::Api(ApiRequest { method, uri, token, body: Value::Null })
 }
 
 /// Middleware for bodiless requests about one session: the edge that holds the session responds.
-pub async fn wherever(State(door): State<Door>, request: Request, next: Next) -> Response {
-    let Some((edge, caller)) = about_all(&door, &request) else { return next.run(request).await };
-    let question = question(&request, &caller);
-    let patience = if request.method().is_safe() { READS } else { WRITES };
+pub async fn on_owning_edge(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    let Some((edge, caller)) = cluster_scope(&handle, &request) else { return next.run(request).await };
+    let question = forwarded_request(&request, &caller);
+    let timeout = if request.method().is_safe() { READ_TIMEOUT } else { WRITE_TIMEOUT };
     let own = read(next.run(request).await).await;
     if own.status != 404 {
         return respond(&own);
     }
-    let heard = edge.members.ask(Whom::Edges, &question, patience).await;
-    if let Some(reply) = heard.replies.values().find(|reply| reply.status != 404) {
+    let responses = edge.members.ask(Whom::Edges, &question, timeout).await;
+    if let Some(reply) = responses.replies.values().find(|reply| reply.status != 404) {
         return respond(reply);
     }
-    if heard.silent.is_empty() {
+    if responses.silent.is_empty() {
         return respond(&own);
     }
-    let silent = names(&heard.silent).join(", ");
+    let silent = names(&responses.silent).join(", ");
     let what = format!("not found on the edges that responded; no response from {silent}");
     respond(&reply_of(&Problem::new(503, "node_silent", what, "check `mast cluster status`, and try again")))
 }
 
 /// Middleware that sums the usage counters of all edges.
-pub async fn summed(State(door): State<Door>, request: Request, next: Next) -> Response {
-    gathered(&door, request, next, |sum, part| {
-        for name in OWN {
+pub async fn summed(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    gather_from_edges(&handle, request, next, |sum, part| {
+        for name in PER_EDGE_COUNTERS {
             let both = [&sum[name], &part[name]].map(|n| n.as_u64().unwrap_or(0));
             sum[name] = json!(both[0] + both[1]);
         }
@@ -171,8 +178,8 @@ pub async fn summed(State(door): State<Door>, request: Request, next: Next) -> R
 }
 
 /// Middleware that merges the `items` of all edges, newest first.
-pub async fn merged(State(door): State<Door>, request: Request, next: Next) -> Response {
-    gathered(&door, request, next, |all, part| {
+pub async fn merged(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    gather_from_edges(&handle, request, next, |all, part| {
         let Value::Array(mut items) = all["items"].take() else { return };
         items.extend(part["items"].as_array().into_iter().flatten().cloned());
         items.sort_by_key(|item| std::cmp::Reverse(item["last"].as_u64()));
@@ -182,30 +189,32 @@ pub async fn merged(State(door): State<Door>, request: Request, next: Next) -> R
     .await
 }
 
-pub(super) async fn gathered(
-    door: &Door,
+/// Runs a request here and on the other edges, and folds their bodies into this edge's with `add`. Edges that fail or do
+/// not respond are listed in `missing`.
+pub(super) async fn gather_from_edges(
+    handle: &AdminHandle,
     request: Request,
     next: Next,
     add: impl Fn(&mut Value, &Value),
 ) -> Response {
-    let Some((edge, caller)) = about_all(door, &request) else { return next.run(request).await };
-    let question = question(&request, &caller);
+    let Some((edge, caller)) = cluster_scope(handle, &request) else { return next.run(request).await };
+    let question = forwarded_request(&request, &caller);
     let response = next.run(request).await;
     let revision = response.headers().get(ETAG).cloned();
     let mut own = read(response).await;
     if own.status != 200 {
         return respond(&own);
     }
-    let heard = edge.members.ask(Whom::Edges, &question, READS).await;
-    let mut missing = names(&heard.silent);
-    for (member, reply) in heard.replies {
+    let responses = edge.members.ask(Whom::Edges, &question, READ_TIMEOUT).await;
+    let mut missing = names(&responses.silent);
+    for (member, reply) in responses.replies {
         if reply.status == 200 {
             add(&mut own.body, &reply.body);
         } else {
             missing.push(member.name);
         }
     }
-    tell_missing(&mut own.body, missing);
+    report_missing(&mut own.body, missing);
     let mut response = respond(&own);
     response.headers_mut().extend(revision.map(|revision| (ETAG, revision)));
     response
@@ -217,7 +226,7 @@ pub(super) async fn get_from_others(caller: &Caller, uri: String) -> Vec<Value> 
     let request =
         ApiRequest { method: "GET".to_owned(), uri, token: caller.credential.clone(), body: Value::Null };
     edge.members
-        .ask(Whom::Edges, &Question::Api(request), READS)
+        .ask(Whom::Edges, &Question::Api(request), READ_TIMEOUT)
         .await
         .replies
         .into_values()
@@ -226,26 +235,26 @@ pub(super) async fn get_from_others(caller: &Caller, uri: String) -> Vec<Value> 
         .collect()
 }
 
-fn tell_missing(body: &mut Value, missing: Vec<String>) {
+fn report_missing(body: &mut Value, missing: Vec<String>) {
     if !missing.is_empty() {
         body["missing"] = json!(missing);
     }
 }
 
 /// Splits a cursor of the form `EDGE@CURSOR` into the edge's name token and the cursor within that edge's list.
-fn place(after: &str) -> (String, Option<String>) {
-    let (node, place) = after.split_once('@').unwrap_or((after, ""));
-    (node.to_owned(), Some(place.to_owned()).filter(|place| !place.is_empty()))
+fn split_cursor(after: &str) -> (String, Option<String>) {
+    let (node, cursor) = after.split_once('@').unwrap_or((after, ""));
+    (node.to_owned(), Some(cursor.to_owned()).filter(|cursor| !cursor.is_empty()))
 }
 
 /// Middleware for paged lists: concatenates the lists of all edges, in the order of their names.
-pub async fn listed(State(door): State<Door>, request: Request, next: Next) -> Response {
-    let Some((edge, caller)) = about_all(&door, &request) else { return next.run(request).await };
+pub async fn listed(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
+    let Some((edge, caller)) = cluster_scope(&handle, &request) else { return next.run(request).await };
     let pairs = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map(|query| query.0);
     let mut pairs = pairs.unwrap_or_default();
     let limit = pairs.iter().find(|(name, _)| name == "limit").map(|(_, n)| n.parse().unwrap_or(0));
     let Ok(size) = page_size(limit) else { return next.run(request).await };
-    let after = pairs.iter().find(|(name, _)| name == "after").map(|(_, after)| place(after));
+    let after = pairs.iter().find(|(name, _)| name == "after").map(|(_, after)| split_cursor(after));
     pairs.retain(|(name, _)| name != "limit" && name != "after");
     let (first, mut inner) = after.unwrap_or_default();
     // If the cursor's edge has left the cluster, the list continues with the next one.
@@ -260,19 +269,22 @@ pub async fn listed(State(door): State<Door>, request: Request, next: Next) -> R
     let mut nodes = nodes.into_iter().peekable();
     let mut page = Map::new();
     while let Some((token, node)) = nodes.peek().cloned() {
-        if items.len() >= size || pages >= PAGES {
+        if items.len() >= size || pages >= MAX_PAGES {
             page.insert("next".into(), json!(format!("{token}@{}", inner.unwrap_or_default())));
             break;
         }
         pages += 1;
-        let uri = uri_of(parts.uri.path(), &pairs, (size - items.len()).min(AT_ONCE), inner.as_deref());
+        let uri = uri_of(parts.uri.path(), &pairs, (size - items.len()).min(MAX_PAGE_SIZE), inner.as_deref());
         let mut request = Request::from_parts(parts.clone(), Body::empty());
         *request.uri_mut() = uri;
         let reply = if node == edge.members.me.name {
             Some(read(next.clone().run(request).await).await)
         } else {
-            let heard = edge.members.ask(Whom::Edge(&node), &question(&request, &caller), READS).await;
-            heard.replies.into_values().next()
+            let responses = edge
+                .members
+                .ask(Whom::Edge(&node), &forwarded_request(&request, &caller), READ_TIMEOUT)
+                .await;
+            responses.replies.into_values().next()
         };
         match reply {
             Some(mut reply) if reply.status == 200 => {
@@ -294,7 +306,7 @@ pub async fn listed(State(door): State<Door>, request: Request, next: Next) -> R
     }
     page.insert("items".into(), Value::Array(items));
     let mut page = Value::Object(page);
-    tell_missing(&mut page, missing);
+    report_missing(&mut page, missing);
     answer(200, &page)
 }
 
@@ -312,18 +324,20 @@ fn uri_of(path: &str, pairs: &[(String, String)], limit: usize, after: Option<&s
 pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Question) -> Reply {
     match question {
         Question::Status => Reply { status: 200, body: json!(edge.view().await) },
-        Question::Api(asked) if asked.uri == propagation::URI => match admin.upgrade() {
-            Some(admin) => propagation::reply(&admin, asked.body).await,
+        Question::Api(forwarded) if forwarded.uri == propagation::URI => match admin.upgrade() {
+            Some(admin) => propagation::reply(&admin, forwarded.body).await,
             None => reply_of(&Problem::slow()),
         },
-        Question::Api(asked) => serve(router, asked).await,
+        Question::Api(forwarded) => serve(router, forwarded).await,
         Question::EndTenant { name, step } => match admin.upgrade() {
-            Some(admin) => ending::cluster::reply(&admin, &name, step).await,
+            Some(admin) => tenant_deletion::cluster::reply(&admin, &name, step).await,
             // This edge is shutting down.
             None => reply_of(&Problem::slow()),
         },
         Question::Connectors(names) => {
-            let owned = admin.upgrade().map(|admin| admin.connectors.heard_of(&edge.members.me.name, &names));
+            let owned = admin
+                .upgrade()
+                .map(|admin| admin.connectors.note_announcement(&edge.members.me.name, &names));
             Reply { status: 200, body: json!(owned) }
         }
         // Only cores handle this request.
@@ -336,9 +350,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_names_the_edge_and_the_rest_is_its_own() {
-        assert_eq!(place("edge1@0.7:a@b"), ("edge1".to_owned(), Some("0.7:a@b".to_owned())));
-        assert_eq!(place("edge2@"), ("edge2".to_owned(), None));
+    fn a_cluster_cursor_splits_into_an_edge_and_that_edges_cursor() {
+        assert_eq!(split_cursor("edge1@0.7:a@b"), ("edge1".to_owned(), Some("0.7:a@b".to_owned())));
+        assert_eq!(split_cursor("edge2@"), ("edge2".to_owned(), None));
         let pairs = [("user".to_owned(), "a&b".to_owned())];
         assert_eq!(uri_of("/x", &pairs, 3, Some("0.1")).to_string(), "/x?limit=3&user=a%26b&after=0.1");
     }

@@ -78,8 +78,8 @@ fn find(caller: &Caller, id: &str) -> Result<OperatorObject, Problem> {
         .admin
         .state()
         .get(&[id])
-        .filter(|kept| sees(caller, &kept.value))
-        .map(|kept| kept.value.clone())
+        .filter(|stored| sees(caller, &stored.value))
+        .map(|stored| stored.value.clone())
         .ok_or_else(|| Problem::missing("account"))
 }
 
@@ -106,7 +106,7 @@ async fn store(
         .change(|admin| async move {
             let account = build(&caller)?;
             account.tenant().map(|tenant| caller.tenant(tenant)).transpose()?;
-            let revision = caller.keep(&admin, account.clone()).await?;
+            let revision = caller.store(&admin, account.clone()).await?;
             Ok(answer_of(status, revision, &view(&account, revision)))
         })
         .await
@@ -118,10 +118,10 @@ async fn store(
     responses((status = 200, body = Page<OperatorView>), (status = "4XX", body = Problem)))]
 async fn list_operators(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let state = caller.admin.state();
-    let seen = state.operators.values().filter(|kept| sees(&caller, &kept.value));
+    let seen = state.operators.values().filter(|stored| sees(&caller, &stored.value));
     Ok(answer(
         200,
-        &page_of(seen.map(|kept| (kept.value.id.clone(), view(&kept.value, kept.revision))), &part)?,
+        &page_of(seen.map(|stored| (stored.value.id.clone(), view(&stored.value, stored.revision))), &part)?,
     ))
 }
 

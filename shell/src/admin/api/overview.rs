@@ -25,12 +25,12 @@ const CHECKED_TENANTS: usize = 50;
 #[derive(Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct Of {
+struct TenantQuery {
     /// Absent: the caller's tenant, or all tenants for a global caller.
     tenant: Option<String>,
 }
 
-impl Of {
+impl TenantQuery {
     fn resolve(self, caller: &Caller) -> Result<Option<String>, Problem> {
         self.tenant
             .or_else(|| caller.tenant.clone())
@@ -80,15 +80,15 @@ async fn summed(State(handle): State<AdminHandle>, request: Request, next: Next)
         }
         *all = json!(sum);
     };
-    nodes::gathered(&handle, request, next, add).await
+    nodes::gather_from_edges(&handle, request, next, add).await
 }
 
 /// Returns current and recent counters, summed over all edges.
 #[utoipa::path(get, path = "/api/v1/overview", tag = "node",
-    params(Of),
+    params(TenantQuery),
     responses((status = 200, body = Overview), (status = "4XX", body = Problem)))]
-async fn overview(caller: Caller, Params(of): Params<Of>) -> Result<Response, Problem> {
-    let tenant = of.resolve(&caller)?;
+async fn overview(caller: Caller, Params(query): Params<TenantQuery>) -> Result<Response, Problem> {
+    let tenant = query.resolve(&caller)?;
     let now = history::current(&caller.admin, tenant.as_deref()).await?;
     Ok(answer(
         200,
@@ -159,15 +159,15 @@ fn node_alarms(admin: &Admin) -> Vec<Alarm> {
 
 /// Lists what needs attention. A tenant's caller sees only the alarms of its limits.
 #[utoipa::path(get, path = "/api/v1/alarms", tag = "node",
-    params(Of),
+    params(TenantQuery),
     responses((status = 200, body = Page<Alarm>), (status = "4XX", body = Problem)))]
 async fn alarms(
     caller: Caller,
-    Params(of): Params<Of>,
-    forwarded: Option<axum::Extension<nodes::PassedOn>>,
+    Params(query): Params<TenantQuery>,
+    forwarded: Option<axum::Extension<nodes::Forwarded>>,
 ) -> Result<Response, Problem> {
     let admin = &caller.admin;
-    let only = of.resolve(&caller)?;
+    let only = query.resolve(&caller)?;
     let tenants = match only.clone() {
         _ if forwarded.is_some() => Vec::new(),
         Some(name) => vec![name],

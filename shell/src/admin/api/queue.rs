@@ -40,8 +40,9 @@ struct Purged {
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
-    Routes::new()
-        .routes(routes!(peek_queue, purge_queue).layer(from_fn_with_state(handle.clone(), nodes::wherever)))
+    Routes::new().routes(
+        routes!(peek_queue, purge_queue).layer(from_fn_with_state(handle.clone(), nodes::on_owning_edge)),
+    )
 }
 
 async fn respond(

@@ -107,5 +107,5 @@ pub(super) async fn of_all_edges(
     request: Request,
     next: Next,
 ) -> Response {
-    nodes::gathered(&handle, request, next, merge).await
+    nodes::gather_from_edges(&handle, request, next, merge).await
 }

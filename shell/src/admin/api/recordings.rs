@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use utoipa_axum::routes;
 
 /// How long a shard may take to write its snapshot, or to finish its file.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SHARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A recording to start. All fields are optional.
 #[derive(Debug, Default, Deserialize, utoipa::ToSchema)]
@@ -66,8 +66,8 @@ fn failed(caller: &Caller, error: &std::io::Error) -> Problem {
 
 /// All recordings, including those from earlier runs.
 fn view(caller: &Caller) -> Result<RecordingsView, Problem> {
-    let kept = caller.admin.recordings.list().map_err(|error| failed(caller, &error))?;
-    let items = kept.into_iter().map(|Kept { name, bytes, runs }| RecordingView { name, bytes, runs });
+    let recordings = caller.admin.recordings.list().map_err(|error| failed(caller, &error))?;
+    let items = recordings.into_iter().map(|Kept { name, bytes, runs }| RecordingView { name, bytes, runs });
     Ok(RecordingsView {
         directory: caller.admin.recordings.dir().display().to_string(),
         items: items.collect(),
@@ -87,15 +87,18 @@ pub async fn list(caller: Caller) -> Result<Response, Problem> {
 }
 
 /// Selects the shards to record, and the payloads to include.
-fn chosen(caller: &Caller, new: &NewRecording) -> Result<(Vec<ShardIx>, Payloads), Problem> {
+fn select_shards(caller: &Caller, new: &NewRecording) -> Result<(Vec<ShardIx>, Payloads), Problem> {
     let admin = &caller.admin;
     let shards = admin.desk.shards();
-    let wants = new.payloads.unwrap_or(admin.control.config().record.payloads);
+    let with_payloads = new.payloads.unwrap_or(admin.control.config().record.payloads);
     let Some(name) = &new.tenant else {
         if new.client.is_some() {
             return Err(Problem::invalid("client requires tenant", "send the tenant too"));
         }
-        return Ok(((0..shards).map(ShardIx).collect(), if wants { Payloads::All } else { Payloads::None }));
+        return Ok((
+            (0..shards).map(ShardIx).collect(),
+            if with_payloads { Payloads::All } else { Payloads::None },
+        ));
     };
     let tenant = caller.tenant(name)?;
     let spread = admin.control.is_spread(tenant);
@@ -103,7 +106,7 @@ fn chosen(caller: &Caller, new: &NewRecording) -> Result<(Vec<ShardIx>, Payloads
         None if spread => (0..shards).map(ShardIx).collect(),
         client => vec![shard_of(tenant, client.as_deref().unwrap_or_default(), shards, spread)],
     };
-    Ok((chosen, if wants { Payloads::Of(tenant) } else { Payloads::None }))
+    Ok((chosen, if with_payloads { Payloads::Of(tenant) } else { Payloads::None }))
 }
 
 /// Starts a recording on this node. Each shard pauses while it writes a snapshot of its state. The request
@@ -113,7 +116,7 @@ fn chosen(caller: &Caller, new: &NewRecording) -> Result<(Vec<ShardIx>, Payloads
 pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
-    let (shards, payloads) = chosen(&caller, &new)?;
+    let (shards, payloads) = select_shards(&caller, &new)?;
     let record = caller.admin.control.config().record.clone();
     let wanted = Wanted {
         payloads,
@@ -138,8 +141,8 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
             let what = "a recording is already running";
             return Err(Problem::new(409, "runs", what, "stop it first: `mast record stop`"));
         }
-        Ok(Err(Refused::NoRoom(there))) => {
-            let what = format!("existing recordings use {there} bytes, leaving no space");
+        Ok(Err(Refused::NoRoom(used_bytes))) => {
+            let what = format!("existing recordings use {used_bytes} bytes, leaving no space");
             return Err(Problem::new(409, "no_room", what, "move them elsewhere, or raise max_bytes"));
         }
         Ok(Err(Refused::Io(error))) => return Err(failed(&caller, &error)),
@@ -152,15 +155,15 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
     }
     tracing::info!(token = caller.who, object, ?payloads, "recording shard inputs");
     let files: Vec<Arc<Progress>> = tapes.iter().map(Tape::progress).collect();
-    let mut began = Vec::new();
+    let mut receivers = Vec::new();
     for tape in tapes {
-        let (told, hears) = oneshot::channel();
+        let (started, receiver) = oneshot::channel();
         let shard = tape.progress().shard;
-        caller.admin.desk.tell(shard, Mail::Record(Some(Box::new(tape.amid(told)))));
-        began.push(hears);
+        caller.admin.desk.tell(shard, Mail::Record(Some(Box::new(tape.amid(started)))));
+        receivers.push(receiver);
     }
-    for hears in began {
-        match tokio::time::timeout(PATIENCE, hears).await {
+    for receiver in receivers {
+        match tokio::time::timeout(SHARD_TIMEOUT, receiver).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(TooLarge { shard, room }))) => {
                 stop(&caller, &files);
@@ -206,6 +209,6 @@ pub async fn end(caller: Caller) -> Result<Response, Problem> {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, ended).await.map_err(|_| Problem::slow())?;
+    tokio::time::timeout(SHARD_TIMEOUT, ended).await.map_err(|_| Problem::slow())?;
     Ok(done())
 }

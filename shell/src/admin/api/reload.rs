@@ -26,7 +26,7 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
 /// Makes this node, or every edge of a cluster, read its configuration and the files that it names again.
 #[utoipa::path(post, path = "/api/v1/reload", tag = "node",
     responses((status = 200, body = Page<Reloaded>), (status = "4XX", body = Problem)))]
-async fn reload(caller: Caller, forwarded: Option<Extension<nodes::PassedOn>>) -> Result<Response, Problem> {
+async fn reload(caller: Caller, forwarded: Option<Extension<nodes::Forwarded>>) -> Result<Response, Problem> {
     caller.is_global()?;
     if forwarded.is_none() {
         caller.note("reload", "configuration".to_owned()).await?;

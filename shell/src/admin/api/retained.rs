@@ -16,9 +16,10 @@ use std::sync::Arc;
 use utoipa_axum::routes;
 
 /// After this many shard requests, a list request returns the matches that it has, if any.
-const QUESTIONS: usize = 64;
+const MAX_SHARD_REQUESTS: usize = 64;
 /// Topic limits that allow everything that MQTT does.
-pub(super) const ANY: Limits = Limits { max_bytes: 65_535, max_levels: 65_535, max_plus: u16::MAX };
+pub(super) const PROTOCOL_LIMITS: Limits =
+    Limits { max_bytes: 65_535, max_levels: 65_535, max_plus: u16::MAX };
 
 /// A retained message, without its payload.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -100,7 +101,7 @@ pub async fn list(
     let id = caller.tenant(&tenant)?;
     let size = page_size(query.limit)?;
     let filter = query.filter.as_deref().unwrap_or("#");
-    if check_filter(filter, &ANY).is_err() {
+    if check_filter(filter, &PROTOCOL_LIMITS).is_err() {
         return Err(Problem::invalid(
             "filter is not a valid topic filter",
             "use an MQTT topic filter, as in SUBSCRIBE",
@@ -108,12 +109,12 @@ pub async fn list(
     }
     let mut cursor = RetainedCursor::new(filter);
     if let Some(after) = &query.after {
-        check_name(after, &ANY).map_err(|_| bad_cursor())?;
+        check_name(after, &PROTOCOL_LIMITS).map_err(|_| bad_cursor())?;
         cursor = cursor.behind(after);
     }
     let mut cursor = Box::new(cursor);
     let mut items: Vec<RetainedView> = Vec::new();
-    for asked in 1.. {
+    for requests in 1.. {
         let max = (size - items.len()) as u32;
         let (messages, next) = scan(&caller.admin, id, cursor, max).await?;
         items.extend(messages.iter().map(|message| view(message)));
@@ -121,7 +122,7 @@ pub async fn list(
             None => return Ok(answer(200, &Page { total: None, items, next: None })),
             Some(next) => cursor = next,
         }
-        if items.len() >= size || (asked >= QUESTIONS && !items.is_empty()) {
+        if items.len() >= size || (requests >= MAX_SHARD_REQUESTS && !items.is_empty()) {
             break;
         }
     }
@@ -131,7 +132,7 @@ pub async fn list(
 }
 
 async fn find(admin: &Admin, tenant: TenantId, topic: &str) -> Result<Arc<Message>, Problem> {
-    if check_name(topic, &ANY).is_err() {
+    if check_name(topic, &PROTOCOL_LIMITS).is_err() {
         return Err(Problem::invalid(
             "topic is not a valid topic name",
             "use an MQTT topic name, as in PUBLISH",
@@ -175,12 +176,12 @@ pub async fn delete(
         ));
     }
     let (who, topic) = (caller.who.clone(), query.topic);
-    let noted = topic.clone();
+    let audited_topic = topic.clone();
     caller
         .admin
         .change(|admin| async move {
             let mut batch = admin.batch(&who);
-            batch.note("delete", format!("retained/{tenant}/{noted}"), Some(&tenant))?;
+            batch.note("delete", format!("retained/{tenant}/{audited_topic}"), Some(&tenant))?;
             admin.commit(batch).await
         })
         .await?;

@@ -69,9 +69,9 @@ pub struct DeniedView {
     pub why: String,
 }
 
-fn look(caller: &Caller, of: &str) -> Response {
-    let kept = caller.admin.state().get::<RulesObject>(&[of]).cloned();
-    let (rules, revision) = kept.map(|kept| (kept.value.rules, kept.revision)).unwrap_or_default();
+fn read_list(caller: &Caller, of: &str) -> Response {
+    let stored = caller.admin.state().get::<RulesObject>(&[of]).cloned();
+    let (rules, revision) = stored.map(|stored| (stored.value.rules, stored.revision)).unwrap_or_default();
     respond(RulesView { rules, revision })
 }
 
@@ -108,7 +108,7 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
                 caller.tenant(&of)?;
             }
             admin.control.rules_owned_by_file(&of, caller.reader())?;
-            let revision = caller.keep(&admin, RulesObject { of, rules: rules.clone() }).await?;
+            let revision = caller.store(&admin, RulesObject { of, rules: rules.clone() }).await?;
             Ok(RulesView { rules, revision })
         })
         .await?;
@@ -117,8 +117,9 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
 
 async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {
     let (list, reader) = (of.clone(), caller.reader());
-    let may = move |admin: &Admin, _: Option<&RulesObject>| admin.control.rules_owned_by_file(&list, reader);
-    caller.remove("list of rules", &[&of], may).await
+    let check =
+        move |admin: &Admin, _: Option<&RulesObject>| admin.control.rules_owned_by_file(&list, reader);
+    caller.remove("list of rules", &[&of], check).await
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
@@ -133,7 +134,7 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
     responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
 pub async fn read_node(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
-    Ok(look(&caller, NODE))
+    Ok(read_list(&caller, NODE))
 }
 
 /// Replaces the node rules. They are active once the request returns.
@@ -164,7 +165,7 @@ pub async fn delete_node(caller: Caller) -> Result<Response, Problem> {
     responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    Ok(look(&caller, &tenant))
+    Ok(read_list(&caller, &tenant))
 }
 
 /// Replaces a tenant's rules. They are active once the request returns; an empty list denies everything.

@@ -19,7 +19,7 @@ use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
 /// The most shard requests per API request. With a very selective filter, the client needs several API requests.
-const QUESTIONS: usize = 64;
+const MAX_SHARD_REQUESTS: usize = 64;
 
 /// A session.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -175,16 +175,16 @@ pub(super) fn subscription_view(client: &str, info: &SubscriptionInfo) -> Subscr
 /// A paging cursor in a node's sessions. It stays valid as sessions come and go: a session that exists throughout is
 /// listed exactly once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct SessionCursor {
     shard: u16,
     slot: u32,
 }
 
-impl Place {
-    fn read(text: Option<&str>) -> Result<Place, Problem> {
-        let Some(text) = text else { return Ok(Place { shard: 0, slot: 0 }) };
+impl SessionCursor {
+    fn read(text: Option<&str>) -> Result<SessionCursor, Problem> {
+        let Some(text) = text else { return Ok(SessionCursor { shard: 0, slot: 0 }) };
         let (shard, slot) = text.split_once('.').ok_or_else(bad_cursor)?;
-        Ok(Place {
+        Ok(SessionCursor {
             shard: shard.parse().map_err(|_| bad_cursor())?,
             slot: slot.parse().map_err(|_| bad_cursor())?,
         })
@@ -199,37 +199,37 @@ impl Place {
 async fn page(
     admin: &Admin,
     tenant: TenantId,
-    mut place: Place,
+    mut cursor: SessionCursor,
     size: usize,
     filter: &SessionFilter,
-) -> Result<(Vec<SessionView>, Option<Place>), Problem> {
+) -> Result<(Vec<SessionView>, Option<SessionCursor>), Problem> {
     let mut items = Vec::new();
-    for _ in 0..QUESTIONS {
-        if place.shard >= admin.desk.shards() {
+    for _ in 0..MAX_SHARD_REQUESTS {
+        if cursor.shard >= admin.desk.shards() {
             return Ok((items, None));
         }
         let max = size.saturating_sub(items.len()) as u32;
-        let ask = Ask::Sessions { tenant, from: place.slot, max, filter: filter.clone() };
-        let answer = admin.desk.ask(ShardIx(place.shard), ask).await.map_err(|_| Problem::slow())?;
+        let ask = Ask::Sessions { tenant, from: cursor.slot, max, filter: filter.clone() };
+        let answer = admin.desk.ask(ShardIx(cursor.shard), ask).await.map_err(|_| Problem::slow())?;
         let (Answer::Sessions { sessions, next }, peers) = answer else { return Err(Problem::slow()) };
         items.extend(sessions.iter().zip(&peers).map(|(info, peer)| view(admin, info, peer)));
-        place = match next {
-            Some(slot) => Place { shard: place.shard, slot },
-            None => Place { shard: place.shard + 1, slot: 0 },
+        cursor = match next {
+            Some(slot) => SessionCursor { shard: cursor.shard, slot },
+            None => SessionCursor { shard: cursor.shard + 1, slot: 0 },
         };
         if items.len() >= size {
             break;
         }
     }
-    Ok((items, (place.shard < admin.desk.shards()).then_some(place)))
+    Ok((items, (cursor.shard < admin.desk.shards()).then_some(cursor)))
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
         .routes(routes!(list).layer(from_fn_with_state(handle.clone(), nodes::listed)))
-        .routes(routes!(read, delete).layer(from_fn_with_state(handle.clone(), nodes::wherever)))
-        .routes(routes!(disconnect).layer(from_fn_with_state(handle.clone(), nodes::wherever)))
-        .routes(routes!(subscriptions).layer(from_fn_with_state(handle.clone(), nodes::wherever)))
+        .routes(routes!(read, delete).layer(from_fn_with_state(handle.clone(), nodes::on_owning_edge)))
+        .routes(routes!(disconnect).layer(from_fn_with_state(handle.clone(), nodes::on_owning_edge)))
+        .routes(routes!(subscriptions).layer(from_fn_with_state(handle.clone(), nodes::on_owning_edge)))
         .routes(routes!(all_subscriptions).layer(from_fn_with_state(handle.clone(), nodes::listed)))
 }
 
@@ -245,15 +245,15 @@ pub async fn list(
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     let size = page_size(query.limit)?;
-    let place = Place::read(query.after.as_deref())?;
+    let cursor = SessionCursor::read(query.after.as_deref())?;
     let filter = SessionFilter {
         client_prefix: query.client_prefix.unwrap_or_default().into(),
         user: query.user.map(Into::into),
         connected: query.connected,
     };
-    let (items, next) = page(&caller.admin, id, place, size, &filter).await?;
+    let (items, next) = page(&caller.admin, id, cursor, size, &filter).await?;
     let items = with_backlogs(&caller.admin, id, items, Duration::from_secs(2)).await;
-    Ok(answer(200, &Page { total: None, items, next: next.map(Place::write) }))
+    Ok(answer(200, &Page { total: None, items, next: next.map(SessionCursor::write) }))
 }
 
 /// Counts the messages that listed sessions have in the log. A session that cannot be counted in time keeps its
@@ -306,12 +306,12 @@ pub(super) async fn note(
     client: &str,
 ) -> Result<(), Problem> {
     let (who, tenant, client) = (caller.who.clone(), tenant.to_owned(), client.to_owned());
-    let noted = caller.admin.change(|admin| async move {
+    let recorded = caller.admin.change(|admin| async move {
         let mut batch = admin.batch(&who);
         batch.note(action, format!("session/{tenant}/{client}"), Some(&tenant))?;
         admin.commit(batch).await
     });
-    noted.await.map(|_| ())
+    recorded.await.map(|_| ())
 }
 
 /// Disconnects a client (MQTT 5: 0x98). Its session is treated as after any lost connection, and its will is
@@ -418,10 +418,10 @@ pub async fn all_subscriptions(
         Some((at, filter)) => (Some(at), Some(filter).filter(|f| !f.is_empty()).map(str::to_owned)),
         None => (None, None),
     };
-    let mut place = Place::read(at)?;
+    let mut cursor = SessionCursor::read(at)?;
     let mut items: Vec<SubscriptionView> = Vec::new();
-    for _ in 0..QUESTIONS {
-        let (sessions, next) = page(&caller.admin, id, place, 1, &SessionFilter::default()).await?;
+    for _ in 0..MAX_SHARD_REQUESTS {
+        let (sessions, next) = page(&caller.admin, id, cursor, 1, &SessionFilter::default()).await?;
         if let Some(session) = sessions.first() {
             let left = size - items.len();
             let found = subscriptions_of(&caller.admin, id, &session.client, after.as_deref(), left).await;
@@ -429,18 +429,18 @@ pub async fn all_subscriptions(
             let (more_items, more) = found.unwrap_or_default();
             items.extend(more_items);
             if let (true, Some(last)) = (more, items.last()) {
-                let next = format!("{}:{}", place.write(), last.filter);
+                let next = format!("{}:{}", cursor.write(), last.filter);
                 return Ok(answer(200, &Page { total: None, items, next: Some(next) }));
             }
         }
         after = None;
         match next {
             None => return Ok(answer(200, &Page { total: None, items, next: None })),
-            Some(next) => place = next,
+            Some(next) => cursor = next,
         }
         if items.len() >= size {
             break;
         }
     }
-    Ok(answer(200, &Page { total: None, items, next: Some(place.write()) }))
+    Ok(answer(200, &Page { total: None, items, next: Some(cursor.write()) }))
 }

@@ -6,7 +6,7 @@ use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, page_of};
 use crate::admin::problem::Problem;
 use crate::admin::records::{TenantObject, UserObject};
-use crate::admin::{Admin, ending};
+use crate::admin::{Admin, tenant_deletion};
 use crate::obs::Metrics;
 use crate::obs::broker::{add_tenant, drop_samples, tenant_samples};
 use axum::middleware::from_fn_with_state;
@@ -72,8 +72,8 @@ pub struct Usage {
     pub delivered: u64,
 }
 
-fn view(name: &str, made: Option<(&TenantObject, u64)>, of_file: bool) -> TenantView {
-    let (object, revision) = made.unzip();
+fn view(name: &str, record: Option<(&TenantObject, u64)>, of_file: bool) -> TenantView {
+    let (object, revision) = record.unzip();
     TenantView {
         name: name.to_owned(),
         description: object.map(|o| o.description.clone()).unwrap_or_default(),
@@ -86,7 +86,7 @@ fn view(name: &str, made: Option<(&TenantObject, u64)>, of_file: bool) -> Tenant
 }
 
 /// The configured or stored tenant with this name.
-fn look(admin: &Admin, name: &str) -> Option<TenantView> {
+fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
     let of_file = admin.control.is_of_file(name);
     let users_locked = admin
         .control
@@ -95,8 +95,8 @@ fn look(admin: &Admin, name: &str) -> Option<TenantView> {
         .get(name)
         .is_some_and(|section| section.password_file.is_some());
     let state = admin.state();
-    let made = state.get::<TenantObject>(&[name]).map(|kept| (&kept.value, kept.revision));
-    (of_file || made.is_some()).then(|| TenantView { users_locked, ..view(name, made, of_file) })
+    let record = state.get::<TenantObject>(&[name]).map(|stored| (&stored.value, stored.revision));
+    (of_file || record.is_some()).then(|| TenantView { users_locked, ..view(name, record, of_file) })
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
@@ -113,11 +113,11 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     let admin = &caller.admin;
     let mut all: BTreeMap<String, TenantView> = BTreeMap::new();
     for name in admin.control.tenant_names() {
-        all.extend(look(admin, &name).map(|view| (name, view)));
+        all.extend(find_tenant(admin, &name).map(|view| (name, view)));
     }
-    for kept in admin.state().tenants.values() {
-        let name = &kept.value.name;
-        all.entry(name.clone()).or_insert_with(|| view(name, Some((&kept.value, kept.revision)), false));
+    for stored in admin.state().tenants.values() {
+        let name = &stored.value.name;
+        all.entry(name.clone()).or_insert_with(|| view(name, Some((&stored.value, stored.revision)), false));
     }
     let page = page_of(all.into_iter().filter(|(name, _)| caller.sees(name)), &part)?;
     Ok(answer(200, &page))
@@ -147,15 +147,10 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
     let view = caller
         .admin
         .change(|admin| async move {
-            match look(&admin, &new.name).map(|view| view.state) {
+            match find_tenant(&admin, &new.name).map(|view| view.state) {
                 Some("ending") => {
-                    let way_out = "wait for the deletion to finish; the name can then be reused";
-                    return Err(Problem::new(
-                        409,
-                        "ending",
-                        "a tenant of this name is being deleted",
-                        way_out,
-                    ));
+                    let hint = "wait for the deletion to finish; the name can then be reused";
+                    return Err(Problem::new(409, "ending", "a tenant of this name is being deleted", hint));
                 }
                 Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
                 None => {}
@@ -171,7 +166,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
             admin.commit(batch).await?;
             admin.control.open_tenants(&[&new.name]);
             admin.settle().await?;
-            look(&admin, &new.name).ok_or_else(|| Problem::missing("tenant"))
+            find_tenant(&admin, &new.name).ok_or_else(|| Problem::missing("tenant"))
         })
         .await?;
     Ok(answer_of(201, view.revision, &view))
@@ -182,7 +177,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
     params(("tenant" = String, Path, description = "Tenant name")),
     responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
-    let found = look(&caller.admin, &name).filter(|_| caller.sees(&name));
+    let found = find_tenant(&caller.admin, &name).filter(|_| caller.sees(&name));
     let view = found.ok_or_else(|| Problem::missing("tenant"))?;
     Ok(answer_of(200, view.revision, &view))
 }
@@ -221,17 +216,17 @@ pub async fn change(
         .clone()
         .change(|admin| async move {
             owned_by_file(&admin, &name)?;
-            let kept = admin.state().get::<TenantObject>(&[&name]).cloned();
-            let kept = kept.filter(|k| !k.value.ending).ok_or_else(|| Problem::missing("tenant"))?;
-            caller.check_match(kept.revision)?;
-            let mut object = kept.value;
+            let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
+            let stored = stored.filter(|k| !k.value.ending).ok_or_else(|| Problem::missing("tenant"))?;
+            caller.check_match(stored.revision)?;
+            let mut object = stored.value;
             if let Some(description) = change.description {
                 object.description = description;
             }
             let mut batch = admin.batch(&who);
             batch.put(&admin.state(), object)?;
             admin.commit(batch).await?;
-            look(&admin, &name).ok_or_else(|| Problem::missing("tenant"))
+            find_tenant(&admin, &name).ok_or_else(|| Problem::missing("tenant"))
         })
         .await?;
     Ok(answer_of(200, view.revision, &view))
@@ -244,7 +239,7 @@ pub async fn change(
     params(("tenant" = String, Path, description = "Tenant name")),
     responses((status = 202, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
-    if !caller.sees(&name) || look(&caller.admin, &name).is_none() {
+    if !caller.sees(&name) || find_tenant(&caller.admin, &name).is_none() {
         return Err(Problem::missing("tenant"));
     }
     caller.is_global()?;
@@ -255,17 +250,17 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
         .clone()
         .change(|admin| async move {
             owned_by_file(&admin, &name)?;
-            let kept = admin.state().get::<TenantObject>(&[&name]).cloned();
-            let kept = kept.ok_or_else(|| Problem::missing("tenant"))?;
-            if !kept.value.ending {
-                caller.check_match(kept.revision)?;
+            let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
+            let stored = stored.ok_or_else(|| Problem::missing("tenant"))?;
+            if !stored.value.ending {
+                caller.check_match(stored.revision)?;
                 let mut batch = admin.batch(&who);
-                batch.put(&admin.state(), TenantObject { ending: true, ..kept.value })?;
+                batch.put(&admin.state(), TenantObject { ending: true, ..stored.value })?;
                 admin.commit(batch).await?;
                 admin.control.close_tenant(&name);
-                ending::start(&admin, name.clone());
+                tenant_deletion::start(&admin, name.clone());
             }
-            look(&admin, &name).ok_or_else(|| Problem::missing("tenant"))
+            find_tenant(&admin, &name).ok_or_else(|| Problem::missing("tenant"))
         })
         .await?;
     Ok(answer_of(202, view.revision, &view))

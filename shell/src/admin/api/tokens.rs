@@ -1,7 +1,7 @@
 //! Routes that list, create and revoke API tokens.
 
 use super::Routes;
-use super::wire::Door;
+use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, check_description, done, page_of};
 use crate::admin::problem::Problem;
 use crate::admin::records::TokenObject;
@@ -86,7 +86,7 @@ pub(super) fn routes() -> Routes {
     responses((status = 200, body = Page<TokenView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let state = caller.admin.state();
-    let seen = state.tokens.values().map(|kept| &kept.value).filter(|token| sees(&caller, token));
+    let seen = state.tokens.values().map(|stored| &stored.value).filter(|token| sees(&caller, token));
     Ok(answer(200, &page_of(seen.map(|token| (token.id.clone(), view(token))), &part)?))
 }
 
@@ -112,8 +112,8 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
         ));
     }
     let random = |_| Problem::no_random();
-    let (token, digest) = secret::make().map_err(random)?;
-    let id = secret::make_id().map_err(random)?;
+    let (token, digest) = secret::generate().map_err(random)?;
+    let id = secret::generate_id().map_err(random)?;
     let created = caller.admin.now();
     let expires = new.expires_in.map(|secs| created.saturating_add(secs.saturating_mul(1000)));
     let object = TokenObject {
@@ -138,18 +138,18 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
             let replaces = object.tenant.is_none()
                 && !object.read_only
                 && object.expires.is_none()
-                && admin.state().tokens.values().any(|kept| kept.value.bootstrap);
+                && admin.state().tokens.values().any(|stored| stored.value.bootstrap);
             let mut batch = admin.batch(&caller.who);
             {
                 let state = admin.state();
                 batch.put(&state, object)?;
-                for kept in state.tokens.values().filter(|kept| replaces && kept.value.bootstrap) {
-                    batch.delete(&kept.value);
+                for stored in state.tokens.values().filter(|stored| replaces && stored.value.bootstrap) {
+                    batch.delete(&stored.value);
                 }
             }
             admin.commit(batch).await?;
             if replaces {
-                secret::take_away(&admin.control.config().data_dir);
+                secret::remove_bootstrap_file(&admin.control.config().data_dir);
                 tracing::warn!("bootstrap token revoked: a permanent global token replaces it");
             }
             Ok(replaces)
@@ -171,13 +171,13 @@ pub async fn revoke(caller: Caller, Names(id): Names<String>) -> Result<Response
             let mut batch = admin.batch(&caller.who);
             let bootstrap = {
                 let state = admin.state();
-                let kept = state.get::<TokenObject>(&[&id]).filter(|kept| sees(&caller, &kept.value));
-                let kept = kept.ok_or_else(|| Problem::missing("token"))?;
+                let stored = state.get::<TokenObject>(&[&id]).filter(|stored| sees(&caller, &stored.value));
+                let stored = stored.ok_or_else(|| Problem::missing("token"))?;
                 let stays = |token: &TokenObject| {
                     token.id != id && token.tenant.is_none() && !token.read_only && token.expires.is_none()
                 };
-                let last = kept.value.tenant.is_none()
-                    && !kept.value.read_only
+                let last = stored.value.tenant.is_none()
+                    && !stored.value.read_only
                     && !state.tokens.values().any(|other| stays(&other.value));
                 if last {
                     return Err(Problem::new(
@@ -187,12 +187,12 @@ pub async fn revoke(caller: Caller, Names(id): Names<String>) -> Result<Response
                         "create another one first: the broker cannot be administered without one",
                     ));
                 }
-                batch.delete(&kept.value);
-                kept.value.bootstrap
+                batch.delete(&stored.value);
+                stored.value.bootstrap
             };
             admin.commit(batch).await?;
             if bootstrap {
-                secret::take_away(&admin.control.config().data_dir);
+                secret::remove_bootstrap_file(&admin.control.config().data_dir);
             }
             Ok(())
         })
@@ -216,8 +216,11 @@ pub(crate) struct Scope {
 
 impl Scope {
     pub(super) fn of(caller: &Caller, cookie: Option<&str>) -> Scope {
-        let bootstrap =
-            caller.admin.state().get::<TokenObject>(&[&caller.who]).is_some_and(|kept| kept.value.bootstrap);
+        let bootstrap = caller
+            .admin
+            .state()
+            .get::<TokenObject>(&[&caller.who])
+            .is_some_and(|stored| stored.value.bootstrap);
         Scope {
             tenant: caller.tenant.clone(),
             who: caller.who.clone(),
@@ -238,9 +241,9 @@ pub(crate) async fn scope(caller: Caller) -> Response {
 /// Creates a global token for `mast token reset`. The bearer value is a recovery key instead of a token.
 #[utoipa::path(post, path = "/api/v1/token-reset", tag = "tokens", operation_id = "token_reset",
     responses((status = 201, body = MadeToken), (status = "4XX", body = Problem)))]
-pub(crate) async fn reset(State(door): State<Door>, request: Parts) -> Result<Response, Problem> {
+pub(crate) async fn reset(State(handle): State<AdminHandle>, request: Parts) -> Result<Response, Problem> {
     super::wire::check_query(&request)?;
-    let admin = door.load_full().ok_or_else(Problem::slow)?;
+    let admin = handle.load_full().ok_or_else(Problem::slow)?;
     let key =
         request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     if !key.is_some_and(|key| recovery::accepts(&admin.control.config(), key)) {

@@ -1,7 +1,7 @@
 //! The tree of a tenant's retained topics, one level at a time.
 
 use super::Routes;
-use super::retained::{ANY, scan};
+use super::retained::{PROTOCOL_LIMITS, scan};
 use super::wire::{Caller, Names, Page, Params, Part, answer, page_of};
 use crate::model::problem::Problem;
 use axum::response::Response;
@@ -37,7 +37,7 @@ pub(super) fn routes() -> Routes {
 }
 
 pub(super) fn check_topic(topic: &str, field: &'static str) -> Result<(), Problem> {
-    if check_name(topic, &ANY).is_err() || topic.contains('\0') {
+    if check_name(topic, &PROTOCOL_LIMITS).is_err() || topic.contains('\0') {
         return Err(Problem::invalid(
             format!("{field} is not a valid topic name"),
             "use an MQTT topic without wildcards",

@@ -54,7 +54,7 @@ async fn on_all_edges(State(handle): State<AdminHandle>, request: Request, next:
             items.sort_by_key(|item| item["at"].as_u64());
         }
     };
-    nodes::gathered(&handle, request, next, add).await
+    nodes::gather_from_edges(&handle, request, next, add).await
 }
 
 fn view(admin: &Admin, trace: Option<Arc<Trace>>) -> Response {
@@ -89,7 +89,7 @@ async fn start_trace(
     caller: Caller,
     Names((tenant, client)): Names<(String, String)>,
     Params(query): Params<TraceQuery>,
-    forwarded: Option<Extension<nodes::PassedOn>>,
+    forwarded: Option<Extension<nodes::Forwarded>>,
 ) -> Result<Response, Problem> {
     let (admin, id, seconds) = (&caller.admin, caller.tenant(&tenant)?, query.seconds.unwrap_or(60));
     if !(1..=MAX_SECONDS).contains(&seconds) {

@@ -217,7 +217,7 @@ impl Import {
             if admin.state().get::<UserObject>(&[tenant, &user.name]).is_some() {
                 return Err(rejected(format!("the user {:?} was created meanwhile", user.name)));
             }
-            batch.put_unseen(UserObject { created, ..user.clone() })?;
+            batch.put_unaudited(UserObject { created, ..user.clone() })?;
             count += 1;
             bytes += user.groups.iter().chain(user.attributes.values()).map(String::len).sum::<usize>();
             if bytes > BATCH_BYTES {

@@ -5,7 +5,7 @@ use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, ch
 use crate::admin::Admin;
 use crate::admin::problem::Problem;
 use crate::admin::records::UserObject;
-use crate::admin::state::Kept;
+use crate::admin::state::Stored;
 use crate::auth::hash::StoredHash;
 use crate::auth::rights::Reader;
 use crate::model::client_type::ClientType;
@@ -79,8 +79,8 @@ pub struct UserChange {
     pub enabled: Option<bool>,
 }
 
-fn view(kept: &Kept<UserObject>) -> UserView {
-    let user = &kept.value;
+fn view(stored: &Stored<UserObject>) -> UserView {
+    let user = &stored.value;
     UserView {
         tenant: user.tenant.clone(),
         name: user.name.clone(),
@@ -91,7 +91,7 @@ fn view(kept: &Kept<UserObject>) -> UserView {
         superuser: user.superuser,
         enabled: user.enabled,
         created: user.created,
-        revision: kept.revision,
+        revision: stored.revision,
     }
 }
 
@@ -111,7 +111,7 @@ pub async fn list(
     caller.tenant(&tenant)?;
     let state = caller.admin.state();
     let users = state.of_tenant::<UserObject>(&tenant);
-    let page = page_of(users.map(|kept| (kept.value.name.clone(), kept)), &part)?;
+    let page = page_of(users.map(|stored| (stored.value.name.clone(), stored)), &part)?;
     let page = Page { items: page.items.into_iter().map(view).collect(), next: page.next, total: page.total };
     Ok(answer(200, &page))
 }
@@ -193,8 +193,8 @@ pub(super) async fn hash_of(
                 )
                 .at("password"));
             }
-            let made = tokio::task::spawn_blocking(move || StoredHash::create(password.as_bytes())).await;
-            match made {
+            let created = tokio::task::spawn_blocking(move || StoredHash::create(password.as_bytes())).await;
+            match created {
                 Ok(Ok(hash)) => Ok(Some(hash.to_string())),
                 Ok(Err(_)) | Err(_) => Err(Problem::slow()),
             }
@@ -245,8 +245,8 @@ pub(super) fn creation_time(admin: &Admin, names: &std::collections::BTreeSet<&s
         .state()
         .users
         .values()
-        .filter(|kept| names.contains(&*kept.value.name))
-        .map(|kept| kept.value.created)
+        .filter(|stored| names.contains(&*stored.value.name))
+        .map(|stored| stored.value.created)
         .max();
     admin.now().max(namesake.map_or(0, |created| created + 1))
 }
@@ -292,16 +292,16 @@ pub async fn create(
             let hash = hash_of(new.password.take(), new.hash.take()).await?.unwrap_or_default();
             let created = creation_time(&admin, &[&*new.name].into());
             let user = new_user(tenant, new, hash, created);
-            keep(&caller, &admin, user).await
+            store_user(&caller, &admin, user).await
         })
         .await?;
     Ok(answer_of(201, view.revision, &view))
 }
 
 /// Stores and applies a user.
-async fn keep(caller: &Caller, admin: &Arc<Admin>, user: UserObject) -> Result<UserView, Problem> {
-    let revision = caller.keep(admin, user.clone()).await?;
-    Ok(view(&Kept { value: user, revision }))
+async fn store_user(caller: &Caller, admin: &Arc<Admin>, user: UserObject) -> Result<UserView, Problem> {
+    let revision = caller.store(admin, user.clone()).await?;
+    Ok(view(&Stored { value: user, revision }))
 }
 
 /// Returns a user.
@@ -313,9 +313,9 @@ pub async fn read(
     Names((tenant, user)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    let kept = caller.admin.state().get::<UserObject>(&[&tenant, &user]).cloned();
-    let kept = kept.ok_or_else(|| Problem::missing("user"))?;
-    Ok(answer_of(200, kept.revision, &view(&kept)))
+    let stored = caller.admin.state().get::<UserObject>(&[&tenant, &user]).cloned();
+    let stored = stored.ok_or_else(|| Problem::missing("user"))?;
+    Ok(answer_of(200, stored.revision, &view(&stored)))
 }
 
 /// Updates a user. Existing connections keep their permissions until they close.
@@ -342,10 +342,10 @@ pub async fn change(
         .change(|admin| async move {
             caller.tenant(&tenant)?;
             owned_by_file(&admin, &tenant, caller.reader())?;
-            let kept = admin.state().get::<UserObject>(&[&tenant, &name]).cloned();
-            let kept = kept.ok_or_else(|| Problem::missing("user"))?;
-            caller.check_match(kept.revision)?;
-            let mut user = kept.value;
+            let stored = admin.state().get::<UserObject>(&[&tenant, &name]).cloned();
+            let stored = stored.ok_or_else(|| Problem::missing("user"))?;
+            caller.check_match(stored.revision)?;
+            let mut user = stored.value;
             let scram_password = change.password.clone().filter(|_| is_scram(&user.hash));
             if let Some(hash) = hash_of(change.password, change.hash).await? {
                 user.hash = hash;
@@ -362,7 +362,7 @@ pub async fn change(
             user.groups = change.groups.unwrap_or(user.groups);
             user.superuser = change.superuser.unwrap_or(user.superuser);
             user.enabled = change.enabled.unwrap_or(user.enabled);
-            keep(&caller, &admin, user).await
+            store_user(&caller, &admin, user).await
         })
         .await?;
     Ok(answer_of(200, view.revision, &view))
@@ -378,6 +378,6 @@ pub async fn delete(
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     let (of, reader) = (tenant.clone(), caller.reader());
-    let may = move |admin: &Admin, _: Option<&UserObject>| owned_by_file(admin, &of, reader);
-    caller.remove("user", &[&tenant, &name], may).await
+    let check = move |admin: &Admin, _: Option<&UserObject>| owned_by_file(admin, &of, reader);
+    caller.remove("user", &[&tenant, &name], check).await
 }

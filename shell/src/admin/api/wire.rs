@@ -1,7 +1,7 @@
 //! Building blocks of all routes: the caller, extractors for bodies, queries and paths, paging, and JSON responses.
 
 use super::access;
-use super::nodes::PassedOn;
+use super::nodes::Forwarded;
 use super::write_back::WriteBack;
 use crate::admin::identity::{Principal, credential_of};
 use crate::admin::problem::Problem;
@@ -18,7 +18,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
-const PAGE: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 /// The largest page size.
 pub const PAGE_MAX: usize = 1000;
 
@@ -55,8 +55,8 @@ fn unauthorized(code: &'static str, what: &str) -> Problem {
 
 pub(super) fn admin_of(handle: &AdminHandle) -> Result<Arc<Admin>, Problem> {
     handle.load_full().ok_or_else(|| {
-        let way_out = "try again when /readyz reports ready; in a cluster, send the request to an edge";
-        Problem::new(503, "starting", "the broker is starting, or this is a core", way_out)
+        let hint = "try again when /readyz reports ready; in a cluster, send the request to an edge";
+        Problem::new(503, "starting", "the broker is starting, or this is a core", hint)
     })
 }
 
@@ -99,13 +99,13 @@ pub(super) fn with_credential(
     })
 }
 
-impl FromRequestParts<Door> for Caller {
+impl FromRequestParts<AdminHandle> for Caller {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, door: &Door) -> Result<Caller, Problem> {
-        let caller = match parts.extensions.get::<PassedOn>() {
-            Some(passed) => with_credential(door, &passed.token, &parts.headers),
-            None => caller(door, &parts.headers),
+    async fn from_request_parts(parts: &mut Parts, handle: &AdminHandle) -> Result<Caller, Problem> {
+        let caller = match parts.extensions.get::<Forwarded>() {
+            Some(forwarded) => with_credential(handle, &forwarded.token, &parts.headers),
+            None => caller(handle, &parts.headers),
         }?;
         // The query is checked here because every route extracts a caller, but not every route parses its query.
         check_query(parts)?;
@@ -125,11 +125,11 @@ pub(super) fn check_query(parts: &Parts) -> Result<(), Problem> {
     let Some((unknown, _)) = given.iter().find(|(name, _)| !known.contains(&name.as_str())) else {
         return Ok(());
     };
-    let way_out = match known.as_slice() {
+    let hint = match known.as_slice() {
         [] => "this request takes no query parameters".to_owned(),
         known => format!("valid parameters: {}", known.join(", ")),
     };
-    Err(Problem::new(400, "query", format!("unknown parameter {unknown}"), way_out))
+    Err(Problem::new(400, "query", format!("unknown parameter {unknown}"), hint))
 }
 
 impl Caller {
@@ -149,8 +149,8 @@ impl Caller {
     /// Fails if the caller is read-only.
     pub fn may_write(&self) -> Result<(), Problem> {
         if self.read_only {
-            let way_out = "use a token that is not read-only";
-            return Err(Problem::new(403, "read_only", "this token is read-only", way_out));
+            let hint = "use a token that is not read-only";
+            return Err(Problem::new(403, "read_only", "this token is read-only", hint));
         }
         Ok(())
     }
@@ -158,8 +158,8 @@ impl Caller {
     /// Fails if the caller is limited to one tenant.
     pub fn is_global(&self) -> Result<(), Problem> {
         if self.tenant.is_some() {
-            let way_out = "use a global token";
-            return Err(Problem::new(403, "scope", "this token is limited to one tenant", way_out));
+            let hint = "use a global token";
+            return Err(Problem::new(403, "scope", "this token is limited to one tenant", hint));
         }
         Ok(())
     }
@@ -183,8 +183,8 @@ impl Caller {
             return Ok(id);
         }
         if self.admin.state().get::<crate::admin::records::TenantObject>(&[name]).is_some() {
-            let way_out = "wait for the deletion to finish; the name can then be reused";
-            return Err(Problem::new(409, "ending", "this tenant is being deleted", way_out));
+            let hint = "wait for the deletion to finish; the name can then be reused";
+            return Err(Problem::new(409, "ending", "this tenant is being deleted", hint));
         }
         Err(Problem::missing("tenant"))
     }
@@ -208,13 +208,13 @@ impl Caller {
 /// Extracts a JSON body. `T` rejects unknown fields. An empty body is accepted only if `T` is an `Option`.
 pub struct Body<T>(pub T);
 
-impl<T: DeserializeOwned> FromRequest<Door> for Body<T> {
+impl<T: DeserializeOwned> FromRequest<AdminHandle> for Body<T> {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, door: &Door) -> Result<Body<T>, Problem> {
+    async fn from_request(request: Request, handle: &AdminHandle) -> Result<Body<T>, Problem> {
         let write_back = WriteBack::of(&request);
         let bytes =
-            Bytes::from_request(request, door).await.map_err(|rejection| match rejection.status() {
+            Bytes::from_request(request, handle).await.map_err(|rejection| match rejection.status() {
                 StatusCode::PAYLOAD_TOO_LARGE => Problem::new(
                     413,
                     "body_too_large",
@@ -249,11 +249,11 @@ pub(super) fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
 /// Extracts the query parameters. `T` rejects unknown ones.
 pub struct Params<T>(pub T);
 
-impl<T: DeserializeOwned> FromRequestParts<Door> for Params<T> {
+impl<T: DeserializeOwned> FromRequestParts<AdminHandle> for Params<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, door: &Door) -> Result<Params<T>, Problem> {
-        let query = Query::<T>::from_request_parts(parts, door).await.map_err(|error| {
+    async fn from_request_parts(parts: &mut Parts, handle: &AdminHandle) -> Result<Params<T>, Problem> {
+        let query = Query::<T>::from_request_parts(parts, handle).await.map_err(|error| {
             Problem::new(
                 400,
                 "query",
@@ -268,11 +268,11 @@ impl<T: DeserializeOwned> FromRequestParts<Door> for Params<T> {
 /// Extracts the path parameters.
 pub struct Names<T>(pub T);
 
-impl<T: DeserializeOwned + Send> FromRequestParts<Door> for Names<T> {
+impl<T: DeserializeOwned + Send> FromRequestParts<AdminHandle> for Names<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, door: &Door) -> Result<Names<T>, Problem> {
-        let path = Path::<T>::from_request_parts(parts, door).await.map_err(|error| {
+    async fn from_request_parts(parts: &mut Parts, handle: &AdminHandle) -> Result<Names<T>, Problem> {
+        let path = Path::<T>::from_request_parts(parts, handle).await.map_err(|error| {
             Problem::new(400, "path", error.body_text(), "write names in the path as percent-encoded UTF-8")
         })?;
         Ok(Names(path.0))
@@ -294,7 +294,7 @@ pub struct Part {
 /// Validates the `limit` parameter, and applies its default.
 pub fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     match limit {
-        None => Ok(PAGE),
+        None => Ok(DEFAULT_PAGE_SIZE),
         Some(n) if (1..=PAGE_MAX).contains(&n) => Ok(n),
         Some(_) => Err(Problem::invalid(
             "limit must be 1 to 1000",
@@ -393,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_read_page_by_page_to_its_end() {
+    fn paging_returns_every_item_once() {
         let all = ["a", "b", "c", "d", "e"];
         let (mut after, mut seen) = (None, Vec::new());
         loop {

@@ -82,7 +82,7 @@ fn target(config: &Config, connector: Connector, reach: Reach) -> Target {
 /// Every connector that should run. The file's take precedence over stored ones of the same name.
 fn wanted(admin: &Admin) -> BTreeMap<Name, Target> {
     let (config, mut all) = (admin.control.config(), BTreeMap::new());
-    for object in admin.state().connectors.values().map(|kept| &kept.value) {
+    for object in admin.state().connectors.values().map(|stored| &stored.value) {
         match object.target(&config) {
             Ok(target) => drop(all.insert((object.tenant.clone(), object.name.clone()), target)),
             Err(error) => {

@@ -16,10 +16,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an owner may go unheard before another edge claims its connector. Each edge adds its own delay, which
 /// spreads the connectors over the edges.
-const SILENCE: Duration = Duration::from_secs(4);
+const OWNER_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_DELAY_MS: u32 = 2000;
 /// How long startup and API requests wait for a connector's subscriptions.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,9 +48,10 @@ impl Entry {
         self.status.snapshot().state != crate::connector::State::Standby
     }
 
+    /// Postpones this node's claim, because another edge may own the connector.
     fn defer(&mut self, node: &str) {
         let delay_ms = crc32fast::hash(format!("{node} {}", self.target.identity).as_bytes()) % MAX_DELAY_MS;
-        self.claim_at = Instant::now() + SILENCE + Duration::from_millis(delay_ms.into());
+        self.claim_at = Instant::now() + OWNER_TIMEOUT + Duration::from_millis(delay_ms.into());
     }
 
     /// A cancelled task may still be reporting, so its successor gets a copy of the status.
@@ -139,6 +140,7 @@ impl Connectors {
         self.claim(admin);
     }
 
+    /// Clears finished tasks, and starts each connector that is not running and whose claim is due.
     fn claim(&self, admin: &Arc<Admin>) {
         // An edge that is cut off would compete with the new owner for the remote session.
         let is_cut_off = admin.is_shared() && !admin.control.store().health().writable;
@@ -172,7 +174,7 @@ impl Connectors {
     }
 
     /// Notes the connectors that another edge runs, and returns those that run here.
-    pub fn heard_of(&self, node: &str, names: &[Name]) -> Vec<Name> {
+    pub fn note_announcement(&self, node: &str, names: &[Name]) -> Vec<Name> {
         for name in names {
             if let Some(entry) = lock(&self.entries).get_mut(name).filter(|entry| entry.running.is_none()) {
                 entry.defer(node);
@@ -183,9 +185,10 @@ impl Connectors {
 
     async fn announce(&self, admin: &Admin) {
         let Some(edge) = admin.edge.get() else { return };
-        let heard = edge.members.ask(Whom::Edges, &Question::Connectors(self.owned()), INTERVAL).await;
-        for reply in heard.replies.into_values() {
-            self.heard_of(
+        let responses =
+            edge.members.ask(Whom::Edges, &Question::Connectors(self.owned()), ANNOUNCE_INTERVAL).await;
+        for reply in responses.replies.into_values() {
+            self.note_announcement(
                 &edge.members.me.name,
                 &serde_json::from_value::<Vec<Name>>(reply.body).unwrap_or_default(),
             );
@@ -205,7 +208,7 @@ impl Connectors {
 
 /// Restarts and claims connectors until it is cancelled.
 pub(crate) async fn supervise(admin: Arc<Admin>) {
-    let mut interval = tokio::time::interval(INTERVAL / 4);
+    let mut interval = tokio::time::interval(ANNOUNCE_INTERVAL / 4);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for round in (0..4).cycle() {
         interval.tick().await;

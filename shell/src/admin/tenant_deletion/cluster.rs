@@ -7,10 +7,10 @@
 //! The leader is the node with the lowest ID among those that hold a lease, so another edge continues if it dies. Every
 //! step is safe even if two edges lead for a while.
 
-use super::{LONG_PAUSE, PAUSE, end_sessions, is_ending, remove_records};
+use super::{POLL_INTERVAL, RETRY_PAUSE, end_sessions, is_being_deleted, remove_records};
 use crate::admin::problem::Problem;
 use crate::admin::records::TenantObject;
-use crate::admin::{Admin, desk::Silent};
+use crate::admin::{Admin, shard_rpc::TimedOut};
 use crate::cluster::members::{EndStep, Question, Reply, Whom};
 use crate::nats::NatsClient;
 use mast_core::ask::{Answer, Ask};
@@ -21,8 +21,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+// Released path.
+pub use Deletions as Endings;
+// Released path.
+pub use finish_late as end_late;
+
 /// How long other edges may take to report their progress.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This edge's progress in deleting a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,9 +41,9 @@ enum Stage {
 
 /// The tenants that are being deleted, each with this edge's progress.
 #[derive(Debug, Default)]
-pub struct Endings(Mutex<BTreeMap<String, Stage>>);
+pub struct Deletions(Mutex<BTreeMap<String, Stage>>);
 
-impl Endings {
+impl Deletions {
     fn stages(&self) -> MutexGuard<'_, BTreeMap<String, Stage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -51,7 +56,7 @@ impl Endings {
         begins
     }
 
-    fn is(&self, name: &str, least: Stage) -> bool {
+    fn has_reached(&self, name: &str, least: Stage) -> bool {
         self.stages().get(name).is_some_and(|stage| *stage >= least)
     }
 
@@ -63,7 +68,7 @@ impl Endings {
 
 /// Starts this edge's part of a tenant's deletion, unless it is already running.
 pub fn start(admin: &Arc<Admin>, name: String) {
-    if !admin.endings.begin(&name) {
+    if !admin.deletions.begin(&name) {
         return;
     }
     // Close the tenant first, so that disconnected clients cannot reconnect.
@@ -71,18 +76,18 @@ pub fn start(admin: &Arc<Admin>, name: String) {
     let admin = Arc::clone(admin);
     tokio::spawn(async move {
         if let Some(id) = id {
-            end_here(&admin, id).await;
+            end_local_sessions(&admin, id).await;
         }
-        if let Some(stage) = admin.endings.stages().get_mut(&name) {
+        if let Some(stage) = admin.deletions.stages().get_mut(&name) {
             *stage = Stage::Ended.max(*stage);
         }
-        let mut leads = false;
-        while is_ending(&admin, &name) {
-            match lead(&admin, &name, &mut leads).await {
-                Ok(()) => tokio::time::sleep(PAUSE).await,
+        let mut is_leader = false;
+        while is_being_deleted(&admin, &name) {
+            match lead(&admin, &name, &mut is_leader).await {
+                Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(problem) => {
                     tracing::warn!(tenant = name, problem = problem.what, "tenant deletion delayed");
-                    tokio::time::sleep(LONG_PAUSE).await;
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
             }
         }
@@ -90,31 +95,31 @@ pub fn start(admin: &Arc<Admin>, name: String) {
     });
 }
 
-async fn end_here(admin: &Arc<Admin>, id: TenantId) {
+async fn end_local_sessions(admin: &Arc<Admin>, id: TenantId) {
     while let Err(problem) = end_sessions(admin, id).await {
         tracing::warn!(problem = problem.what, "removal of a deleted tenant's sessions delayed");
-        tokio::time::sleep(LONG_PAUSE).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
 /// Removes a tenant from the shards if its name was freed before this edge finished, because the edge was cut off or
 /// has just started.
-pub async fn end_late(admin: Arc<Admin>, id: TenantId) {
-    end_here(&admin, id).await;
+pub async fn finish_late(admin: Arc<Admin>, id: TenantId) {
+    end_local_sessions(&admin, id).await;
     while forget(&admin, id).await.is_err() {
-        tokio::time::sleep(LONG_PAUSE).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
-async fn forget(admin: &Admin, id: TenantId) -> Result<(), Silent> {
+async fn forget(admin: &Admin, id: TenantId) -> Result<(), TimedOut> {
     admin.desk.ask_all(&Ask::ForgetTenant { tenant: id }).await.map(|_| ())
 }
 
 /// This node's ID, and the IDs of all nodes with a lease.
 async fn nodes(admin: &Admin) -> Result<(NodeId, Vec<NodeId>), Problem> {
     match admin.desk.ask(ShardIx(0), Ask::Nodes).await {
-        Ok((Answer::Nodes { own, there }, _)) => Ok((own, there)),
-        Ok(_) | Err(Silent) => Err(Problem::slow()),
+        Ok((Answer::Nodes { own, there: leased }, _)) => Ok((own, leased)),
+        Ok(_) | Err(TimedOut) => Err(Problem::slow()),
     }
 }
 
@@ -123,18 +128,18 @@ fn store(admin: &Admin) -> Result<&NatsClient, Problem> {
 }
 
 /// If this edge is the leader, advances the deletion as far as the progress of all edges allows.
-async fn lead(admin: &Arc<Admin>, name: &str, leads: &mut bool) -> Result<(), Problem> {
-    let (own, there) = nodes(admin).await?;
-    if there.iter().min() != Some(&own) {
+async fn lead(admin: &Arc<Admin>, name: &str, is_leader: &mut bool) -> Result<(), Problem> {
+    let (own, leased) = nodes(admin).await?;
+    if leased.iter().min() != Some(&own) {
         return Ok(());
     }
-    if !std::mem::replace(leads, true) {
+    if !std::mem::replace(is_leader, true) {
         tracing::info!(tenant = name, "this edge leads the deletion of a tenant");
     }
-    if all_did(admin, name, EndStep::End).await?.is_none() {
+    if complete_on_all_edges(admin, name, EndStep::End).await?.is_none() {
         return Ok(());
     }
-    let Some(confirmed) = all_did(admin, name, EndStep::Forget).await? else { return Ok(()) };
+    let Some(confirmed) = complete_on_all_edges(admin, name, EndStep::Forget).await? else { return Ok(()) };
     let store = store(admin)?;
     store.fence_lanes(&confirmed).await.map_err(|error| {
         tracing::debug!(%error, "cannot fence the edges that did not respond");
@@ -144,8 +149,8 @@ async fn lead(admin: &Arc<Admin>, name: &str, leads: &mut bool) -> Result<(), Pr
         // Purge only up to this position. If another edge also led, later data may belong to a new tenant with the same
         // name.
         let before = store.barrier().await.ok_or_else(Problem::slow)?;
-        admin.take_in(None);
-        if !is_ending(admin, name) {
+        admin.process_announced(None);
+        if !is_being_deleted(admin, name) {
             return Ok(());
         }
         let purged = store.purge(name, before).await;
@@ -153,63 +158,67 @@ async fn lead(admin: &Arc<Admin>, name: &str, leads: &mut bool) -> Result<(), Pr
         if admin.control.keys_of(name).await?.is_empty() {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     remove_records(admin, name).await
 }
 
 /// Asks all edges to complete a step. Returns the other edges that confirmed it, or `None` unless every node with a
 /// lease has.
-async fn all_did(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Option<BTreeSet<String>>, Problem> {
+async fn complete_on_all_edges(
+    admin: &Arc<Admin>,
+    name: &str,
+    step: EndStep,
+) -> Result<Option<BTreeSet<String>>, Problem> {
     let Some(edge) = admin.edge.get() else { return Ok(None) };
-    let Some(own) = take_part(admin, name, step).await? else { return Ok(None) };
+    let Some(own) = perform_step(admin, name, step).await? else { return Ok(None) };
     let question = Question::EndTenant { name: name.to_owned(), step };
-    let heard = edge.members.ask(Whom::Edges, &question, PATIENCE).await;
-    let confirmed = heard
+    let responses = edge.members.ask(Whom::Edges, &question, STEP_TIMEOUT).await;
+    let confirmed = responses
         .replies
         .iter()
         .filter(|(_, reply)| reply.status == 200)
         .map(|(edge, _)| crate::cluster::members::token_of(&edge.name))
         .collect();
-    let did = heard.replies.into_values().filter(|reply| reply.status == 200);
-    let mut did: BTreeSet<u64> = did.filter_map(|reply| reply.body["node"].as_u64()).collect();
-    did.insert(own.0);
+    let completed = responses.replies.into_values().filter(|reply| reply.status == 200);
+    let mut completed: BTreeSet<u64> = completed.filter_map(|reply| reply.body["node"].as_u64()).collect();
+    completed.insert(own.0);
     // The nodes are read after the request, so that an edge that joined meanwhile must confirm too.
-    let (_, there) = nodes(admin).await?;
-    Ok(there.iter().all(|node| did.contains(&node.0)).then_some(confirmed))
+    let (_, leased) = nodes(admin).await?;
+    Ok(leased.iter().all(|node| completed.contains(&node.0)).then_some(confirmed))
 }
 
 /// Performs this edge's part of a step. Returns its node ID if the step is complete here, and otherwise `None`.
-async fn take_part(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Option<NodeId>, Problem> {
+async fn perform_step(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Option<NodeId>, Problem> {
     // Catch up with the store first: the leader may have seen more records than this edge, and no message of the tenant
     // may arrive after the last step.
     store(admin)?.barrier().await.ok_or_else(Problem::slow)?;
-    admin.take_in(None);
-    let ending = admin.state().get::<TenantObject>(&[name]).map(|kept| kept.value.ending);
-    let did = match (ending, step) {
+    admin.process_announced(None);
+    let ending = admin.state().get::<TenantObject>(&[name]).map(|stored| stored.value.ending);
+    let completed = match (ending, step) {
         (None, _) => true,
         (Some(false), _) => false,
-        (Some(true), EndStep::End) => admin.endings.is(name, Stage::Ended),
+        (Some(true), EndStep::End) => admin.deletions.has_reached(name, Stage::Ended),
         (Some(true), EndStep::Forget) => {
             // Wait for a running change, which may still write data of the tenant.
-            let _alone = admin.changing.lock().await;
-            let ended = admin.endings.is(name, Stage::Ended);
+            let _change_lock = admin.change_lock.lock().await;
+            let ended = admin.deletions.has_reached(name, Stage::Ended);
             if let Some(id) = admin.control.id_of(name).filter(|_| ended) {
                 forget(admin, id).await.map_err(|_| Problem::slow())?;
             }
-            if let Some(stage) = admin.endings.stages().get_mut(name).filter(|_| ended) {
+            if let Some(stage) = admin.deletions.stages().get_mut(name).filter(|_| ended) {
                 *stage = Stage::Forgotten;
             }
             ended
         }
     };
     let (own, _) = nodes(admin).await?;
-    Ok(did.then_some(own))
+    Ok(completed.then_some(own))
 }
 
 /// Responds to the leader's request to complete a step.
 pub async fn reply(admin: &Arc<Admin>, name: &str, step: EndStep) -> Reply {
-    match take_part(admin, name, step).await {
+    match perform_step(admin, name, step).await {
         Ok(Some(node)) => Reply { status: 200, body: json!({ "node": node.0 }) },
         Ok(None) => Reply { status: 202, body: json!({}) },
         Err(problem) => Reply { status: problem.status, body: json!(problem) },

@@ -5,10 +5,10 @@
 //! written only if that number is unused. If another node used it first, none of the change is stored.
 
 use super::Admin;
-use super::ending::{self, cluster::end_late};
 use super::problem::Problem;
 use super::reconcile::Cause;
 use super::records::{TenantObject, tenant_of};
+use super::tenant_deletion::{self, cluster::finish_late};
 use mast_core::ids::TenantId;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Committed, CommittedRecord};
@@ -19,32 +19,39 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
+// Released path.
+pub use PendingChanges as Told;
+// Released path.
+pub use apply_changes as apply_all;
+// Released path.
+pub use receive_changes as take_all;
+
 /// The pause before a change that could not be applied is retried.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Admin records that the store has announced, and that this node has yet to process.
 #[derive(Debug, Default)]
-pub struct Told {
+pub struct PendingChanges {
     /// Records that are not in the in-memory state yet.
     records: Mutex<Vec<CommittedRecord>>,
-    some: Notify,
+    has_records: Notify,
     /// The highest sequence that was added to `records`.
     received: AtomicU64,
     /// Records up to this sequence are in the in-memory state, and their new tenants are served.
-    taken: watch::Sender<u64>,
+    processed: watch::Sender<u64>,
     /// Keys that other nodes changed and this node has yet to apply, each with the sequence of its last change.
     changed: Mutex<BTreeMap<Key, u64>>,
-    to_apply: Notify,
+    has_changes: Notify,
     /// Deleted tenants whose names are already free, but of which the shards may still hold data.
-    late: Mutex<Vec<TenantId>>,
+    unfinished_deletions: Mutex<Vec<TenantId>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Told {
+impl PendingChanges {
     /// Queues the admin records of a commit.
     pub fn tell(&self, committed: &Committed) {
         let mut new = committed.records.iter().filter(|r| r.key.space() == Some(Space::Admin)).peekable();
@@ -52,14 +59,14 @@ impl Told {
             let mut records = lock(&self.records);
             records.extend(new.cloned());
             self.received.fetch_max(records.last().map_or(0, |record| record.seq.0), Ordering::Relaxed);
-            self.some.notify_one();
+            self.has_records.notify_one();
         }
     }
 }
 
-impl Told {
+impl PendingChanges {
     /// Requeues keys that could not be applied, unless they have changed again.
-    fn put_back(&self, changed: BTreeMap<Key, u64>) {
+    fn requeue(&self, changed: BTreeMap<Key, u64>) {
         let mut all = lock(&self.changed);
         for (key, seq) in changed {
             all.entry(key).or_insert(seq);
@@ -70,12 +77,17 @@ impl Told {
 impl Admin {
     /// Waits until every change up to `seq` is active on this node.
     pub(super) async fn applied(&self, seq: u64) -> Result<(), Problem> {
-        self.told.taken.subscribe().wait_for(|taken| *taken >= seq).await.map_err(|_| Problem::slow())?;
+        self.pending
+            .processed
+            .subscribe()
+            .wait_for(|processed| *processed >= seq)
+            .await
+            .map_err(|_| Problem::slow())?;
         loop {
             // `apply_changes` holds the lock from taking the keys until they are applied or requeued.
-            let changing = self.changing.lock().await;
-            let is_applied = lock(&self.told.changed).is_empty();
-            drop(changing);
+            let change_lock = self.change_lock.lock().await;
+            let is_applied = lock(&self.pending.changed).is_empty();
+            drop(change_lock);
             if is_applied {
                 return self.settle().await;
             }
@@ -85,19 +97,19 @@ impl Admin {
 
     /// Updates the in-memory state with the announced records. `own` holds the sequences of a change by this node; its
     /// caller applies that change, so it is not queued for `apply_changes`.
-    pub(super) fn take_in(&self, own: Option<RangeInclusive<u64>>) {
+    pub(super) fn process_announced(&self, own: Option<RangeInclusive<u64>>) {
         // The lock is held to the end, so that records are processed in order.
-        let mut records = lock(&self.told.records);
+        let mut records = lock(&self.pending.records);
         let mut state = self.state_mut();
-        let mut changed = lock(&self.told.changed);
+        let mut changed = lock(&self.pending.changed);
         for record in records.drain(..) {
             if let Err(error) = state.follow(&record) {
                 tracing::error!(error, "failed to apply a change from another node");
             } else {
                 if let (None, Some(tenant)) = (&record.value, tenant_of(&record.key)) {
-                    let late = self.control.free_name(&tenant);
-                    if !self.endings.over(&tenant) {
-                        lock(&self.told.late).extend(late);
+                    let unfinished_deletions = self.control.free_name(&tenant);
+                    if !self.deletions.over(&tenant) {
+                        lock(&self.pending.unfinished_deletions).extend(unfinished_deletions);
                     }
                 }
                 changed.insert(record.key, record.seq.0);
@@ -106,7 +118,7 @@ impl Admin {
         // Some of this node's own records may have been processed, and queued, before its commit completed.
         changed.retain(|_, seq| own.as_ref().is_none_or(|own| !own.contains(seq)));
         if !changed.is_empty() {
-            self.told.to_apply.notify_one();
+            self.pending.has_changes.notify_one();
         }
     }
 }
@@ -115,45 +127,45 @@ impl Admin {
 ///
 /// New tenants are registered here, without the change lock: the store's feed waits for a tenant before it delivers
 /// that tenant's messages, and the holder of the lock may be waiting for the store.
-pub async fn take_all(admin: Arc<Admin>) {
+pub async fn receive_changes(admin: Arc<Admin>) {
     loop {
-        admin.told.some.notified().await;
-        let received = admin.told.received.load(Ordering::Relaxed);
-        admin.take_in(None);
-        for id in std::mem::take(&mut *lock(&admin.told.late)) {
-            tokio::spawn(end_late(Arc::clone(&admin), id));
+        admin.pending.has_records.notified().await;
+        let received = admin.pending.received.load(Ordering::Relaxed);
+        admin.process_announced(None);
+        for id in std::mem::take(&mut *lock(&admin.pending.unfinished_deletions)) {
+            tokio::spawn(finish_late(Arc::clone(&admin), id));
         }
         let known: BTreeSet<String> = admin.control.tenant_names().into_iter().collect();
         let (ending, new): (Vec<TenantObject>, Vec<TenantObject>) = {
             let state = admin.state();
-            let tenants = state.tenants.values().map(|kept| &kept.value);
+            let tenants = state.tenants.values().map(|stored| &stored.value);
             let tenants = tenants.filter(|tenant| tenant.ending || !known.contains(&tenant.name));
             tenants.cloned().partition(|tenant| tenant.ending)
         };
-        ending.into_iter().for_each(|tenant| ending::start(&admin, tenant.name));
+        ending.into_iter().for_each(|tenant| tenant_deletion::start(&admin, tenant.name));
         if !new.is_empty() {
             let names: Vec<&str> = new.iter().map(|tenant| tenant.name.as_str()).collect();
             admin.control.open_tenants(&names);
         }
-        admin.told.taken.send_replace(received);
+        admin.pending.processed.send_replace(received);
     }
 }
 
 /// Applies other nodes' changes under the change lock, and retries after a failure. Never returns.
-pub async fn apply_all(admin: Arc<Admin>) {
+pub async fn apply_changes(admin: Arc<Admin>) {
     loop {
-        admin.told.to_apply.notified().await;
-        let _alone = admin.changing.lock().await;
-        let changed = std::mem::take(&mut *lock(&admin.told.changed));
+        admin.pending.has_changes.notified().await;
+        let _change_lock = admin.change_lock.lock().await;
+        let changed = std::mem::take(&mut *lock(&admin.pending.changed));
         if changed.is_empty() {
             continue;
         }
         let keys: Vec<Key> = changed.keys().cloned().collect();
         if let Err(problem) = admin.reconcile(Cause::Remote(&keys)).await {
             tracing::warn!(problem = problem.what, "failed to apply a change from another node; will retry");
-            admin.told.put_back(changed);
-            tokio::time::sleep(PAUSE).await;
-            admin.told.to_apply.notify_one();
+            admin.pending.requeue(changed);
+            tokio::time::sleep(RETRY_PAUSE).await;
+            admin.pending.has_changes.notify_one();
         }
     }
 }

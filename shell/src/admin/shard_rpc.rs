@@ -9,20 +9,29 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+// Released path.
+pub use PendingRequests as Questions;
+// Released path.
+pub use ShardResponse as Answered;
+// Released path.
+pub use ShardRpc as Desk;
+// Released path.
+pub use TimedOut as Silent;
+
 /// How long a shard may take to respond. Its own store operations time out after 15 s.
-const PATIENCE: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A shard's response, and the peer address of each session in it.
-pub type Answered = (Answer, Vec<Box<str>>);
+pub type ShardResponse = (Answer, Vec<Box<str>>);
 
 /// Requests that await a shard's response.
 #[derive(Debug, Default)]
-pub struct Questions {
-    open: Mutex<(u64, HashMap<u64, oneshot::Sender<Answered>>)>,
+pub struct PendingRequests {
+    open: Mutex<(u64, HashMap<u64, oneshot::Sender<ShardResponse>>)>,
 }
 
-impl Questions {
-    fn begin(&self) -> (u64, oneshot::Receiver<Answered>) {
+impl PendingRequests {
+    fn begin(&self) -> (u64, oneshot::Receiver<ShardResponse>) {
         let (reply, answer) = oneshot::channel();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.0 += 1;
@@ -47,18 +56,18 @@ impl Questions {
 
 /// A shard did not respond in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Silent;
+pub struct TimedOut;
 
 /// Sends requests and notifications to this node's shards.
 #[derive(Clone)]
-pub struct Desk {
+pub struct ShardRpc {
     mailboxes: Vec<Arc<Mailbox>>,
-    questions: Arc<Questions>,
+    pending: Arc<PendingRequests>,
 }
 
-impl Desk {
-    pub fn new(mailboxes: Vec<Arc<Mailbox>>, questions: Arc<Questions>) -> Desk {
-        Desk { mailboxes, questions }
+impl ShardRpc {
+    pub fn new(mailboxes: Vec<Arc<Mailbox>>, pending: Arc<PendingRequests>) -> ShardRpc {
+        ShardRpc { mailboxes, pending }
     }
 
     /// The number of shards on this node.
@@ -67,13 +76,13 @@ impl Desk {
     }
 
     /// Sends a request to one shard and waits for the response.
-    pub async fn ask(&self, shard: ShardIx, ask: Ask) -> Result<Answered, Silent> {
-        let mailbox = self.mailboxes.get(usize::from(shard.0)).ok_or(Silent)?;
-        let (token, answer) = self.questions.begin();
+    pub async fn ask(&self, shard: ShardIx, ask: Ask) -> Result<ShardResponse, TimedOut> {
+        let mailbox = self.mailboxes.get(usize::from(shard.0)).ok_or(TimedOut)?;
+        let (token, answer) = self.pending.begin();
         mailbox.push(Mail::Ask(token, ask));
-        let answer = tokio::time::timeout(PATIENCE, answer).await;
-        self.questions.forget(token);
-        answer.map_err(|_| Silent)?.map_err(|_| Silent)
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, answer).await;
+        self.pending.forget(token);
+        answer.map_err(|_| TimedOut)?.map_err(|_| TimedOut)
     }
 
     /// Sends a request to the shard that serves a client. `spread` says whether the tenant uses all shards.
@@ -82,12 +91,12 @@ impl Desk {
         (tenant, spread): (TenantId, bool),
         client: &str,
         ask: Ask,
-    ) -> Result<Answered, Silent> {
+    ) -> Result<ShardResponse, TimedOut> {
         self.ask(shard_of(tenant, client, self.shards(), spread), ask).await
     }
 
     /// Sends a request to a tenant's home shard, which holds its retained messages.
-    pub async fn ask_home(&self, tenant: TenantId, ask: Ask) -> Result<Answered, Silent> {
+    pub async fn ask_home(&self, tenant: TenantId, ask: Ask) -> Result<ShardResponse, TimedOut> {
         self.ask(shard_of(tenant, "", self.shards(), false), ask).await
     }
 
@@ -107,13 +116,13 @@ impl Desk {
     ///
     /// # Errors
     /// A shard did not respond in time.
-    pub async fn connections(&self) -> Result<u64, Silent> {
+    pub async fn connections(&self) -> Result<u64, TimedOut> {
         let answers = self.ask_all(&Ask::Connections).await?;
         Ok(answers.iter().map(|answer| if let Answer::Connections(n) = answer { *n } else { 0 }).sum())
     }
 
     /// Sends a request to each shard in turn, and returns all responses.
-    pub async fn ask_all(&self, ask: &Ask) -> Result<Vec<Answer>, Silent> {
+    pub async fn ask_all(&self, ask: &Ask) -> Result<Vec<Answer>, TimedOut> {
         let mut answers = Vec::new();
         for shard in 0..self.shards() {
             answers.push(self.ask(ShardIx(shard), ask.clone()).await?.0);

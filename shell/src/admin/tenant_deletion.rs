@@ -3,7 +3,7 @@
 
 pub mod cluster;
 
-use super::doors::DoorObject;
+use super::listeners::ListenerObject;
 use super::reconcile::Cause;
 use super::records::TenantObject;
 use super::{Admin, SELF};
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause after a step that made no progress, because a record was being written or the store was unavailable.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause before a failed step is retried.
-const LONG_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The most keys that one commit removes.
-const KEYS: usize = 1000;
+const KEYS_PER_COMMIT: usize = 1000;
 /// The most admin records that one commit removes. A cluster's store accepts at most 1000 writes at once.
-const RECORDS: usize = 400;
+const RECORDS_PER_COMMIT: usize = 400;
 
 /// Starts deleting a tenant in the background. Failures are retried until the deletion is complete or the process ends.
 pub fn start(admin: &Arc<Admin>, name: String) {
@@ -31,22 +31,22 @@ pub fn start(admin: &Arc<Admin>, name: String) {
     }
     let admin = Arc::clone(admin);
     tokio::spawn(async move {
-        while let Err(problem) = end(&admin, &name).await {
+        while let Err(problem) = delete_tenant(&admin, &name).await {
             tracing::warn!(tenant = name, problem = problem.what, "tenant deletion delayed");
-            tokio::time::sleep(LONG_PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         tracing::info!(tenant = name, "tenant deleted");
     });
 }
 
-async fn end(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
+async fn delete_tenant(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
     // Without an ID, the tenant has no sessions here, and only its stored records remain.
     if let Some(id) = admin.control.close_tenant(name) {
         end_sessions(admin, id).await?;
         admin.desk.ask_all(&Ask::ForgetTenant { tenant: id }).await.map_err(|_| Problem::slow())?;
         admin.control.end_log(name);
         while admin.control.log_of(id).1 > 0 {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     remove_keys(admin, name).await?;
@@ -57,14 +57,14 @@ async fn end(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
 async fn end_sessions(admin: &Arc<Admin>, id: TenantId) -> Result<(), Problem> {
     // Two passes, because a client on a later shard may have left a retained message on an earlier one.
     for shard in (0..admin.desk.shards()).chain(0..admin.desk.shards()) {
-        end_on(admin, ShardIx(shard), id).await?;
+        end_sessions_on_shard(admin, ShardIx(shard), id).await?;
     }
     Ok(())
 }
 
 /// Whether the tenant's record is marked as being deleted.
-fn is_ending(admin: &Admin, name: &str) -> bool {
-    admin.state().get::<TenantObject>(&[name]).is_some_and(|kept| kept.value.ending)
+fn is_being_deleted(admin: &Admin, name: &str) -> bool {
+    admin.state().get::<TenantObject>(&[name]).is_some_and(|stored| stored.value.ending)
 }
 
 /// Removes the tenant's admin objects. Its own record goes last.
@@ -73,25 +73,26 @@ async fn remove_records(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
     admin
         .change(|admin| async move {
             // Another node may already have finished the deletion, and the name may have been reused.
-            while is_ending(&admin, &name) {
-                let doors = {
+            while is_being_deleted(&admin, &name) {
+                let listeners = {
                     let state = admin.state();
-                    let doors = state.of_tenant::<DoorObject>(&name).map(|kept| kept.value.name.clone());
-                    doors.collect::<Vec<_>>()
+                    let listeners =
+                        state.of_tenant::<ListenerObject>(&name).map(|stored| stored.value.name.clone());
+                    listeners.collect::<Vec<_>>()
                 };
-                for door in doors {
-                    admin.doors.close(&door).await;
+                for listener in listeners {
+                    admin.doors.close(&listener).await;
                 }
                 let mut batch = admin.batch(SELF);
                 {
                     let state = admin.state();
                     batch.delete_owned(&state, &name);
-                    if batch.pieces.len() <= RECORDS
+                    if batch.entries.len() <= RECORDS_PER_COMMIT
                         && let Some(tenant) = state.get::<TenantObject>(&[&name])
                     {
                         batch.delete(&tenant.value);
                     }
-                    batch.pieces.truncate(RECORDS + 1);
+                    batch.entries.truncate(RECORDS_PER_COMMIT + 1);
                 }
                 // Reconciled once below: a large tenant takes many batches.
                 admin.store(batch).await?;
@@ -107,7 +108,7 @@ async fn remove_records(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
 impl Admin {
     /// Clears this node's in-memory data about a deleted tenant, so that a new tenant with its name starts empty. Call
     /// it after removing the tenant's users, or a failed login could be recorded for the tenant again.
-    pub(super) fn forget_traces(&self, tenant: &str) {
+    pub(super) fn forget_tenant(&self, tenant: &str) {
         self.backlogs.forget(tenant);
         self.history.forget(tenant);
         self.traces.forget(tenant);
@@ -118,7 +119,7 @@ impl Admin {
 }
 
 /// Repeats `Ask::EndTenant` on one shard until that shard holds nothing of the tenant.
-async fn end_on(admin: &Arc<Admin>, shard: ShardIx, tenant: TenantId) -> Result<(), Problem> {
+async fn end_sessions_on_shard(admin: &Arc<Admin>, shard: ShardIx, tenant: TenantId) -> Result<(), Problem> {
     let mut before = u64::MAX;
     loop {
         let answer = admin.desk.ask(shard, Ask::EndTenant { tenant }).await;
@@ -126,7 +127,7 @@ async fn end_on(admin: &Arc<Admin>, shard: ShardIx, tenant: TenantId) -> Result<
             Answer::Left { count: 0 } => return Ok(()),
             Answer::Left { count } => {
                 if count >= before {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 before = count;
             }
@@ -157,7 +158,7 @@ async fn remove_keys(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
         if keys.is_empty() {
             return Ok(());
         }
-        for keys in keys.chunks(KEYS) {
+        for keys in keys.chunks(KEYS_PER_COMMIT) {
             let writes = keys.iter().map(|key| Write::Delete { key: key.clone(), expect: Expect::Any });
             admin.commit_raw(writes.collect()).await?;
         }

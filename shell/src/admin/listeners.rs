@@ -3,7 +3,7 @@
 use super::Admin;
 use super::closed_listeners::{self, ClosedListeners};
 use super::listener_tls::public_part;
-pub use super::listener_tls::{DoorTls, Secret};
+pub use super::listener_tls::{ListenerTls, Secret};
 use super::problem::Problem;
 use super::reconcile::{Cause, Resource};
 use super::records::Object;
@@ -18,10 +18,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::task::JoinHandle;
 
+// Released path.
+pub use ListenerKind as DoorKind;
+// Released path.
+pub use ListenerObject as DoorObject;
+// Released path.
+pub use ListenerTls as DoorTls;
+// Released path.
+pub use StoredListeners as Doors;
+
 /// A listener's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum DoorKind {
+#[schema(as = DoorKind)]
+pub enum ListenerKind {
     Mqtt,
     /// MQTT over WebSocket, at any path.
     Ws,
@@ -30,15 +40,16 @@ pub enum DoorKind {
 /// A listener.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct DoorObject {
+#[schema(as = DoorObject)]
+pub struct ListenerObject {
     pub name: String,
-    pub kind: DoorKind,
+    pub kind: ListenerKind,
     /// IP addresses.
     pub bind: Vec<String>,
     #[schema(minimum = 1)]
     pub port: u16,
     #[serde(default)]
-    pub tls: Option<DoorTls>,
+    pub tls: Option<ListenerTls>,
     /// The tenant of all its clients. If absent, a client's credentials select the tenant, or the default tenant
     /// applies.
     #[serde(default)]
@@ -53,7 +64,7 @@ pub struct DoorObject {
     pub max_connections: usize,
 }
 
-impl Object for DoorObject {
+impl Object for ListenerObject {
     const KIND: &'static str = "listener";
 
     fn name(&self) -> Vec<String> {
@@ -77,7 +88,7 @@ impl Object for DoorObject {
 }
 
 /// A listener that is open.
-struct Open {
+struct RunningListener {
     settings: Listener,
     loops: Vec<JoinHandle<()>>,
     tls: Option<Arc<TlsListener>>,
@@ -85,14 +96,14 @@ struct Open {
 
 /// The runtime state of the stored listeners, by name: those that are open, and those that failed to open.
 #[derive(Default)]
-pub struct Doors {
-    open: Mutex<BTreeMap<String, Open>>,
+pub struct StoredListeners {
+    open: Mutex<BTreeMap<String, RunningListener>>,
     pub(super) closed: ClosedListeners,
 }
 
-impl Doors {
+impl StoredListeners {
     /// The TLS listeners by name.
-    pub(crate) fn secured(&self) -> Vec<(String, Arc<TlsListener>)> {
+    pub(crate) fn tls_listeners(&self) -> Vec<(String, Arc<TlsListener>)> {
         crate::nats::shared::lock(&self.open)
             .iter()
             .filter_map(|(name, open)| Some((name.clone(), open.tls.clone()?)))
@@ -101,8 +112,8 @@ impl Doors {
 
     /// A message for each listener that is closed, or could not load its latest TLS files.
     pub(crate) fn failures(&self) -> Vec<String> {
-        let secured = self.secured();
-        secured
+        let tls_listeners = self.tls_listeners();
+        tls_listeners
             .iter()
             .filter_map(|(name, tls)| tls.failure_message(name))
             .chain(self.closed_messages())
@@ -113,7 +124,7 @@ impl Doors {
         self.closed.causes().into_iter().map(|(name, cause)| format!("listener {name} is not open: {cause}"))
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<String, Open>> {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<String, RunningListener>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -137,7 +148,7 @@ impl Doors {
 
     /// Whether the open listener of this name differs from `wanted` only in settings that can change in place: its TLS
     /// settings and authenticators.
-    fn has(&self, wanted: &Listener) -> bool {
+    fn can_update_in_place(&self, wanted: &Listener) -> bool {
         let fixed = |listener: &Listener| Listener {
             tls: None,
             authenticators: Vec::new(),
@@ -170,10 +181,10 @@ fn unusable(error: &TlsError, files: &TlsFiles) -> Problem {
 }
 
 /// Parses an authenticator chain. An empty list means all authenticators, in the default order.
-pub fn chain_of(words: &[String]) -> Result<Vec<Authenticator>, Problem> {
+pub fn chain_of(names: &[String]) -> Result<Vec<Authenticator>, Problem> {
     let mut chain = Vec::new();
-    for word in words {
-        let found = Authenticator::ALL.into_iter().find(|a| a.as_str() == word);
+    for name in names {
+        let found = Authenticator::ALL.into_iter().find(|a| a.as_str() == name);
         match found.filter(|a| !chain.contains(a)) {
             Some(authenticator) => chain.push(authenticator),
             None => {
@@ -187,7 +198,7 @@ pub fn chain_of(words: &[String]) -> Result<Vec<Authenticator>, Problem> {
     Ok(if chain.is_empty() { Authenticator::ALL.to_vec() } else { chain })
 }
 
-impl DoorObject {
+impl ListenerObject {
     /// Validates the record, and converts it to the settings that the acceptor uses.
     pub fn settings(&self) -> Result<Listener, Problem> {
         let good = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
@@ -210,12 +221,13 @@ impl DoorObject {
             })?;
             addresses.push(SocketAddr::new(ip, self.port));
         }
-        let ws = (self.kind == DoorKind::Ws).then(|| WsSettings { path: String::new(), origins: Vec::new() });
+        let ws =
+            (self.kind == ListenerKind::Ws).then(|| WsSettings { path: String::new(), origins: Vec::new() });
         Ok(Listener {
             name: self.name.clone(),
             endpoint: Endpoint::Tcp { addresses, optional_v6: false },
             ws,
-            tls: self.tls.as_ref().map(DoorTls::files).transpose()?,
+            tls: self.tls.as_ref().map(ListenerTls::files).transpose()?,
             proxy: None,
             proxy_identity: false,
             max_connections: self.max_connections,
@@ -239,11 +251,11 @@ impl NewCertificates {
     }
 }
 
-impl Resource for DoorObject {
+impl Resource for ListenerObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
         match cause {
             Cause::Ready => {
-                admin.open_doors();
+                admin.open_listeners();
                 tokio::spawn(closed_listeners::retry(Arc::downgrade(admin)));
             }
             // A local request opens the sockets that it bound before the commit.
@@ -254,7 +266,7 @@ impl Resource for DoorObject {
             }
             Cause::Remote(_) => {
                 for name in cause.changed::<Self>().concat() {
-                    admin.follow_door(&name).await;
+                    admin.follow_listener(&name).await;
                 }
             }
             Cause::Startup | Cause::Reload | Cause::TenantDeleted(_) => {}
@@ -268,8 +280,8 @@ impl Resource for DoorObject {
 
 impl Admin {
     /// Binds a listener's sockets and reads its certificates, without accepting clients yet.
-    pub fn prepare_door(&self, door: &DoorObject) -> Result<OpenListener, Problem> {
-        let settings = door.settings()?;
+    pub fn prepare_listener(&self, listener: &ListenerObject) -> Result<OpenListener, Problem> {
+        let settings = listener.settings()?;
         let config = self.control.config();
         let max_chain = usize::try_from(config.limits.max_cert_chain).unwrap_or(usize::MAX);
         let tls = match &settings.tls {
@@ -290,13 +302,13 @@ impl Admin {
     }
 
     /// Starts accepting clients on a prepared listener.
-    pub fn open_door(&self, open: OpenListener) -> Result<(), Problem> {
+    pub fn open_listener(&self, open: OpenListener) -> Result<(), Problem> {
         let (settings, tls) = (open.settings.clone(), open.tls.clone());
         let loops = self.control.listen(open).map_err(|e| {
             Problem::new(503, "cannot_listen", e.to_string(), "check the open file limit, and try again")
         })?;
         self.doors.closed.remove(&settings.name);
-        self.doors.open().insert(settings.name.clone(), Open { settings, loops, tls });
+        self.doors.open().insert(settings.name.clone(), RunningListener { settings, loops, tls });
         Ok(())
     }
 
@@ -304,41 +316,45 @@ impl Admin {
     ///
     /// # Errors
     /// The certificates are unusable, or the listener is not open or does not use TLS.
-    pub fn prepare_certificates(&self, door: &DoorObject) -> Result<NewCertificates, Problem> {
-        let Some(tls) = self.doors.tls(&door.name) else {
+    pub fn prepare_certificates(&self, listener: &ListenerObject) -> Result<NewCertificates, Problem> {
+        let Some(tls) = self.doors.tls(&listener.name) else {
             let what = "this listener is not open, or does not use TLS";
             return Err(Problem::invalid(what, "delete it and create it again with tls"));
         };
-        let files = door.tls.as_ref().map(DoorTls::files).transpose()?;
+        let files = listener.tls.as_ref().map(ListenerTls::files).transpose()?;
         let files = files.ok_or_else(|| Problem::missing("certificate"))?;
         let prepared = tls.prepare(&files).map_err(|e| unusable(&e, &files))?;
         Ok(NewCertificates(tls, prepared))
     }
 
     /// Like [`Admin::prepare_certificates`], but only checks the files if the listener is not open on this node.
-    pub(super) fn prepare_update(&self, door: &DoorObject) -> Result<Option<NewCertificates>, Problem> {
-        match door.settings()?.tls {
-            Some(files) if !self.doors.is_open(&door.name) => {
+    pub(super) fn prepare_update(
+        &self,
+        listener: &ListenerObject,
+    ) -> Result<Option<NewCertificates>, Problem> {
+        match listener.settings()?.tls {
+            Some(files) if !self.doors.is_open(&listener.name) => {
                 TlsListener::load(&files, false, 0).map(|_| None).map_err(|e| unusable(&e, &files))
             }
-            Some(_) | None => self.prepare_certificates(door).map(Some),
+            Some(_) | None => self.prepare_certificates(listener).map(Some),
         }
     }
 
     /// Reloads the certificate files of all stored listeners.
     pub fn reload_certificates(&self) {
-        let doors: Vec<DoorObject> = self.state().listeners.values().map(|kept| kept.value.clone()).collect();
-        doors.iter().for_each(|door| self.renew_certificates(door));
+        let listeners: Vec<ListenerObject> =
+            self.state().listeners.values().map(|stored| stored.value.clone()).collect();
+        listeners.iter().for_each(|listener| self.renew_certificates(listener));
     }
 
     /// Loads and applies a listener's current certificates, if it is open and uses TLS.
-    fn renew_certificates(&self, door: &DoorObject) {
-        let Some(tls) = self.doors.tls(&door.name).filter(|_| door.tls.is_some()) else { return };
-        match self.prepare_certificates(door) {
+    fn renew_certificates(&self, listener: &ListenerObject) {
+        let Some(tls) = self.doors.tls(&listener.name).filter(|_| listener.tls.is_some()) else { return };
+        match self.prepare_certificates(listener) {
             Ok(new) => new.apply(),
             Err(problem) => {
                 tracing::error!(
-                    listener = door.name,
+                    listener = listener.name,
                     "failed to update the listener's certificates; keeping the previous ones: {}",
                     problem.what
                 );
@@ -348,49 +364,71 @@ impl Admin {
     }
 
     /// Applies another node's change to a listener: opens it, updates it in place, or closes it.
-    async fn follow_door(&self, name: &str) {
-        let door = self.state().get::<DoorObject>(&[name]).map(|kept| kept.value.clone());
-        match door {
-            Some(door) if door.settings().is_ok_and(|wanted| self.doors.has(&wanted)) => {
-                self.renew_certificates(&door);
+    async fn follow_listener(&self, name: &str) {
+        let listener = self.state().get::<ListenerObject>(&[name]).map(|stored| stored.value.clone());
+        match listener {
+            Some(listener)
+                if listener.settings().is_ok_and(|wanted| self.doors.can_update_in_place(&wanted)) =>
+            {
+                self.renew_certificates(&listener);
             }
-            Some(door) => {
+            Some(listener) => {
                 self.doors.close(name).await;
-                self.open_one(&door);
+                self.open_stored_listener(&listener);
             }
             None => self.doors.close(name).await,
         }
     }
 
     /// Opens all stored listeners. A failure to open one does not affect the others.
-    pub fn open_doors(&self) {
-        let doors: Vec<DoorObject> = self.state().listeners.values().map(|kept| kept.value.clone()).collect();
-        doors.iter().for_each(|door| self.open_one(door));
+    pub fn open_listeners(&self) {
+        let listeners: Vec<ListenerObject> =
+            self.state().listeners.values().map(|stored| stored.value.clone()).collect();
+        listeners.iter().for_each(|listener| self.open_stored_listener(listener));
     }
 
     /// Opens a stored listener. A failure is logged, and retried in the background.
-    pub(super) fn open_one(&self, door: &DoorObject) {
-        if self.control.config().listeners.iter().any(|l| l.name == door.name) {
-            self.doors.closed.remove(&door.name);
+    pub(super) fn open_stored_listener(&self, listener: &ListenerObject) {
+        if self.control.config().listeners.iter().any(|l| l.name == listener.name) {
+            self.doors.closed.remove(&listener.name);
             tracing::error!(
-                listener = door.name,
+                listener = listener.name,
                 "the configuration defines a listener with the same name, which takes precedence"
             );
             return;
         }
-        match self.prepare_door(door).and_then(|open| self.open_door(open)) {
+        match self.prepare_listener(listener).and_then(|open| self.open_listener(open)) {
             Ok(()) => {
-                tracing::info!(listener = door.name, port = door.port, "listening (created through the API)")
+                tracing::info!(
+                    listener = listener.name,
+                    port = listener.port,
+                    "listening (created through the API)"
+                )
             }
             Err(problem) => {
-                if self.doors.closed.insert(&door.name, &problem.what) {
+                if self.doors.closed.insert(&listener.name, &problem.what) {
                     tracing::error!(
-                        listener = door.name,
+                        listener = listener.name,
                         problem = problem.what,
                         "failed to open listener; retrying"
                     );
                 }
             }
         }
+    }
+
+    /// The released name of [`Admin::prepare_listener`].
+    pub fn prepare_door(&self, listener: &ListenerObject) -> Result<OpenListener, Problem> {
+        self.prepare_listener(listener)
+    }
+
+    /// The released name of [`Admin::open_listener`].
+    pub fn open_door(&self, open: OpenListener) -> Result<(), Problem> {
+        self.open_listener(open)
+    }
+
+    /// The released name of [`Admin::open_listeners`].
+    pub fn open_doors(&self) {
+        self.open_listeners();
     }
 }
