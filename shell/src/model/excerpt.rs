@@ -45,15 +45,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_value_is_shortened_and_says_so() {
+    fn a_large_value_is_truncated_and_reports_its_original_size() {
         let small = json!({ "rules": ["a", { "b": 1 }] });
         assert_eq!(serde_json::to_value(Excerpt::new(&small)).expect("JSON"), small);
         let large = json!({ "rules": "é".repeat(TEXT_MAX) });
         let shown = Excerpt::new(&large);
         assert!(shown.0.len() < 2 * TEXT_MAX);
-        let told = serde_json::to_value(&shown).expect("JSON");
-        assert_eq!(told["shortened_from_bytes"], large.to_string().len());
-        assert!(told["beginning"].as_str().is_some_and(|text| text.starts_with("{\"rules\":\"éé")));
-        assert_eq!(serde_json::from_value::<Excerpt>(told).expect("a record"), shown);
+        let encoded = serde_json::to_value(&shown).expect("JSON");
+        assert_eq!(encoded["shortened_from_bytes"], large.to_string().len());
+        assert!(encoded["beginning"].as_str().is_some_and(|text| text.starts_with("{\"rules\":\"éé")));
+        assert_eq!(serde_json::from_value::<Excerpt>(encoded).expect("a record"), shown);
     }
 }

@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_comes_back_and_one_of_a_later_format_is_refused() {
+    fn a_record_round_trips_and_a_newer_format_is_rejected() {
         let tenant =
             TenantObject { name: "acme".into(), description: String::new(), created: 7, ending: true };
         let value = encode(&tenant).expect("encodable");
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_audit_shows_holds_no_secret() {
+    fn audit_records_omit_password_hashes_and_token_digests() {
         let user = UserObject {
             client_type: None,
             tenant: "acme".into(),
