@@ -113,13 +113,14 @@ impl Input {
 impl Read for Input {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let timed_out = |message: String| Err(io::Error::new(ErrorKind::TimedOut, message));
-        let mut silent = std::mem::take(&mut self.awaits_writer) && !self.wait(Some(&WRITER_TIMEOUT))?;
+        let mut writer_timed_out =
+            std::mem::take(&mut self.awaits_writer) && !self.wait(Some(&WRITER_TIMEOUT))?;
         loop {
             match self.file.read(buffer) {
-                Ok(0) if silent => {
+                Ok(0) if writer_timed_out => {
                     return timed_out("a named pipe (FIFO) without a writer, not a regular file".into());
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => silent = false,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => writer_timed_out = false,
                 result => return result,
             }
             if !self.wait((!self.file.is_terminal()).then_some(&READ_TIMEOUT))? {
