@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_and_every_truncation_or_changed_byte_is_refused() {
+    fn frames_round_trip_and_every_truncation_or_bit_flip_is_rejected() {
         let message = Message::new(&MessageParts {
             tenant: TenantId(0),
             qos: QoS::ExactlyOnce,
