@@ -91,28 +91,28 @@ fn attribute(text: &str) -> Result<(String, String), String> {
 pub fn run(command: AuthzCommand, before: ConfigArgs) -> Result<(), Failure> {
     let AuthzCommand::Explain(args) = command;
     if args.running {
-        let (allowed, why) = ask(&args, before)?;
-        return tell(allowed, &why);
+        let (allowed, why) = explain_remotely(&args, before)?;
+        return print_verdict(allowed, &why);
     }
     let bad = |error: String| Failure { message: error, code: EXIT_CONFIG };
-    let config = args.config.clone().behind(before).sources().load().map_err(|e| bad(e.to_string()))?;
+    let config = args.config.clone().merged_with(before).sources().load().map_err(|e| bad(e.to_string()))?;
     let rights = Rights::read(&config).map_err(|e| bad(format!("access control list {e}")))?;
     let (verdict, why) = explain(&args, &config, &rights)?;
-    tell(verdict.allowed, &why)
+    print_verdict(verdict.allowed, &why)
 }
 
-fn tell(allowed: bool, why: &str) -> Result<(), Failure> {
+fn print_verdict(allowed: bool, why: &str) -> Result<(), Failure> {
     let word = if allowed { "allowed" } else { "denied" };
     print(format!("{word}: {why}\n").as_bytes())?;
     if allowed { Ok(()) } else { Err(Failure::new("")) }
 }
 
 /// Asks the running broker for the verdict and its explanation.
-fn ask(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, String), Failure> {
+fn explain_remotely(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, String), Failure> {
     let access = super::admin::Access {
         address: args.address.clone(),
         token_file: args.token_file.clone(),
-        config: args.config.clone().behind(before).config,
+        config: args.config.clone().merged_with(before).config,
         json: false,
     };
     let attributes: BTreeMap<_, _> = args.attr.iter().cloned().collect();
@@ -190,7 +190,7 @@ action = \"publish\"
 retain = true
 ";
 
-    fn asked(flags: &str) -> (bool, String) {
+    fn verdict_for(flags: &str) -> (bool, String) {
         let dir = tempfile::tempdir().expect("temporary directory");
         std::fs::write(dir.path().join("acl"), "# who\\nuser ann\ntopic read news\n".replace("\\n", "\n"))
             .expect("write");
@@ -210,7 +210,7 @@ retain = true
     }
 
     #[test]
-    fn the_verdict_names_the_rule_and_its_place() {
+    fn the_verdict_names_the_rule_and_where_it_is_defined() {
         for (flags, allowed, why) in [
             ("publish ops/x", false, "rule \"1\" (/mast.toml:6, rule.1) of the node"),
             (
@@ -225,7 +225,7 @@ retain = true
             ("publish news --superuser", true, "a superuser, and no rule of the node matches"),
             ("publish $SYS/x --superuser", false, "$SYS topics are the broker's own"),
         ] {
-            assert_eq!(asked(flags), (allowed, why.to_owned()), "{flags}");
+            assert_eq!(verdict_for(flags), (allowed, why.to_owned()), "{flags}");
         }
     }
 }

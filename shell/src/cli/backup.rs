@@ -74,9 +74,9 @@ fn load(config: ConfigArgs) -> Result<Config, Failure> {
 }
 
 /// A reader that also writes everything it reads.
-struct Copied<R, W>(R, W);
+struct Tee<R, W>(R, W);
 
-impl<R: Read, W: Write> Read for Copied<R, W> {
+impl<R: Read, W: Write> Read for Tee<R, W> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.0.read(buffer)?;
         self.1.write_all(&buffer[..read]).map(|()| read)
@@ -85,7 +85,7 @@ impl<R: Read, W: Write> Read for Copied<R, W> {
 
 /// Copies a backup and checks it on the way.
 fn copy(input: impl Read, out: impl Write) -> Result<Totals, FileError> {
-    let mut reader = Reader::new(BufReader::with_capacity(1 << 16, Copied(input, out)))?;
+    let mut reader = Reader::new(BufReader::with_capacity(1 << 16, Tee(input, out)))?;
     let mut progress = progress("backing up");
     while reader.next(TenantId(0))?.is_some() {
         progress(reader.totals());
@@ -93,7 +93,7 @@ fn copy(input: impl Read, out: impl Write) -> Result<Totals, FileError> {
     Ok(reader.totals().clone())
 }
 
-fn take(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
+fn write_backup(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
     let failed = |error: &dyn std::fmt::Display| Failure::new(format!("backup failed: {error}"));
     let Some(data_dir) = args.data_dir.clone() else {
         let body = download(&args.access, "/api/v1/backup", &serde_json::json!({ "tenant": args.tenant }))?;
@@ -122,7 +122,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
                 "--json needs a file name, because - writes the backup to standard output",
             ));
         }
-        let totals = take(args, io::stdout().lock())?;
+        let totals = write_backup(args, io::stdout().lock())?;
         io::stdout().flush().map_err(failed)?;
         eprintln!("mast: backup complete: {totals}");
         return Ok(());
@@ -135,7 +135,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let directory =
         args.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let partial = Partial::create(directory).map_err(failed)?;
-    let totals = take(args, partial.file())?;
+    let totals = write_backup(args, partial.file())?;
     partial.persist(directory, &args.file, args.force).map_err(failed)?;
     let text = if args.access.json {
         serde_json::json!(totals).to_string()
@@ -146,7 +146,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
 }
 
 pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
-    let config = (!args.check).then(|| load(args.config.behind(before))).transpose()?;
+    let config = (!args.check).then(|| load(args.config.merged_with(before))).transpose()?;
     let checked = args.file.metadata().and_then(|metadata| match metadata.is_file() {
         true => File::open(&args.file),
         false => Err(io::Error::other("it is not a regular file, and a restore reads it twice")),

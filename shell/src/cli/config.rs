@@ -30,9 +30,9 @@ pub enum ConfigCommand {
 /// Runs the command. `before` holds the flags given before the subcommand.
 pub fn run(command: ConfigCommand, before: ConfigArgs) -> Result<(), Failure> {
     match command {
-        ConfigCommand::Check(args) => check(args.behind(before)),
+        ConfigCommand::Check(args) => check(args.merged_with(before)),
         ConfigCommand::Show { config, origin } => {
-            let (_, layers) = config.behind(before).sources().load_layers().map_err(bad)?;
+            let (_, layers) = config.merged_with(before).sources().load_layers().map_err(config_failure)?;
             print(reference::show(&layers, origin).as_bytes())
         }
         ConfigCommand::Reference => print(reference::reference().as_bytes()),
@@ -40,11 +40,11 @@ pub fn run(command: ConfigCommand, before: ConfigArgs) -> Result<(), Failure> {
 }
 
 fn check(args: ConfigArgs) -> Result<(), Failure> {
-    let config = args.sources().load().map_err(bad)?;
-    let checked = Checked::read(&config).map_err(bad)?;
-    serve::load_tls(&config).map_err(bad)?;
+    let config = args.sources().load().map_err(config_failure)?;
+    let checked = Checked::read(&config).map_err(config_failure)?;
+    serve::load_tls(&config).map_err(config_failure)?;
     if config.cluster.role != Role::AllInOne {
-        Credentials::of(&config.cluster).map_err(bad)?;
+        Credentials::of(&config.cluster).map_err(config_failure)?;
     }
     let mut out = String::from("the configuration is valid\n");
     for remark in checked.remarks().into_iter().chain(banner::advice(&config)) {
@@ -55,6 +55,6 @@ fn check(args: ConfigArgs) -> Result<(), Failure> {
     print(out.as_bytes())
 }
 
-fn bad(error: impl std::fmt::Display) -> Failure {
+fn config_failure(error: impl std::fmt::Display) -> Failure {
     Failure { message: error.to_string(), code: EXIT_CONFIG }
 }

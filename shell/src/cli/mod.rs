@@ -208,7 +208,7 @@ impl ConfigArgs {
     }
 
     /// Merges in the flags given before the subcommand. Those given after it take precedence.
-    fn behind(self, before: ConfigArgs) -> ConfigArgs {
+    fn merged_with(self, before: ConfigArgs) -> ConfigArgs {
         ConfigArgs {
             config: self.config.or(before.config),
             data_dir: self.data_dir.or(before.data_dir),
@@ -281,9 +281,9 @@ fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         if !lacks_host {
             return error;
         }
-        let mut helped = arguments[..arguments.len() - 1].to_vec();
-        helped.push("--help".into());
-        Cli::try_parse_from(helped).err().unwrap_or(error)
+        let mut with_help = arguments[..arguments.len() - 1].to_vec();
+        with_help.push("--help".into());
+        Cli::try_parse_from(with_help).err().unwrap_or(error)
     })
 }
 
@@ -309,7 +309,7 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Sub(args) => client::sub(*args),
         Command::Pub(args) => client::publish(*args),
         Command::Bench(args) => client::bench(*args),
-        Command::Doctor(args) => doctor::run(args.behind(before)),
+        Command::Doctor(args) => doctor::run(args.merged_with(before)),
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => backup::restore(args, before),
         Command::Salvage(args) => salvage::run(args),
@@ -378,12 +378,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn the_command_definitions_pass_claps_checks() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn a_configuration_behind_a_command_of_administration_is_that_commands_own() {
+    fn a_config_flag_after_an_admin_command_is_not_parsed_as_the_global_flag() {
         for command in [["tenant", "list"], ["record", "list"], ["cluster", "status"]] {
             let arguments = ["mast", command[0], command[1], "-c", "a"].map(OsString::from);
             let cli = parse(&arguments).unwrap_or_else(|e| panic!("{e}"));
@@ -392,14 +392,14 @@ mod tests {
     }
 
     #[test]
-    fn flags_before_a_command_count_as_those_behind_it_and_the_nearer_one_wins() {
+    fn flags_before_a_command_apply_unless_repeated_after_it() {
         let cli =
             parse(&["mast", "-c", "a", "--port", "7", "config", "check", "-c", "b"].map(OsString::from));
         let cli = cli.unwrap_or_else(|e| panic!("{e}"));
         let Some(Command::Config { command: config::ConfigCommand::Check(args) }) = cli.command else {
             panic!("not config check")
         };
-        let merged = args.behind(cli.config);
+        let merged = args.merged_with(cli.config);
         assert_eq!((merged.config, merged.port), (Some("b".into()), Some(7)));
         let cli = parse(&["mast", "-c", "a", "sub", "-c", "-i", "x", "-t", "t"].map(OsString::from));
         let failure = run(cli.unwrap_or_else(|e| panic!("{e}")), |_| Ok(())).map_err(|f| f.code);
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn h_without_a_host_is_help() {
+    fn dash_h_without_a_host_shows_help() {
         for command in ["sub", "pub", "bench"] {
             let error = parse(&["mast", command, "-h"].map(OsString::from)).map(|_| ()).expect_err("help");
             assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{command}");

@@ -52,7 +52,7 @@ pub fn run(args: PasswdArgs) -> Result<(), Failure> {
                     "a password on the command line needs -b; omit the password to be prompted for it",
                 ));
             }
-            None => ask()?,
+            None => read_password()?,
         };
         if password.is_empty() {
             return Err(Failure::new("the password is empty"));
@@ -112,11 +112,11 @@ fn io_failure(file: &Path, e: &std::io::Error) -> Failure {
 }
 
 /// Reads a password. On a terminal it prompts twice, without echo; otherwise it reads one line.
-fn ask() -> Result<Zeroizing<Vec<u8>>, Failure> {
+fn read_password() -> Result<Zeroizing<Vec<u8>>, Failure> {
     if !std::io::stdin().is_terminal() {
         return read_line();
     }
-    let _silence = Silence::new().map_err(|e| Failure::new(e.to_string()))?;
+    let _echo_off = EchoOff::new().map_err(|e| Failure::new(e.to_string()))?;
     let first = prompt("Password: ")?;
     let second = prompt("Again: ")?;
     if first == second { Ok(first) } else { Err(Failure::new("the passwords do not match")) }
@@ -143,11 +143,11 @@ fn read_line() -> Result<Zeroizing<Vec<u8>>, Failure> {
 }
 
 /// Disables terminal echo until it is dropped.
-struct Silence {
+struct EchoOff {
     before: rustix::termios::Termios,
 }
 
-impl Silence {
+impl EchoOff {
     fn new() -> std::io::Result<Self> {
         use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
         let stdin = std::io::stdin();
@@ -159,7 +159,7 @@ impl Silence {
     }
 }
 
-impl Drop for Silence {
+impl Drop for EchoOff {
     fn drop(&mut self) {
         use rustix::termios::{OptionalActions, tcsetattr};
         if let Err(e) = tcsetattr(std::io::stdin(), OptionalActions::Flush, &self.before) {

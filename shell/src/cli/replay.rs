@@ -33,9 +33,9 @@ enum Stop {
     /// The time given with `--until` was reached.
     Until,
     /// The file ends after a complete step, without an end marker.
-    Silent(Ends),
+    NoEndMarker(Ends),
     /// This version cannot decode a step.
-    Senseless,
+    Undecodable,
     /// The core panicked.
     Panic,
 }
@@ -64,9 +64,9 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
             args.file.display()
         )));
     }
-    let is_own = head.build != 0 && head.build == crate::recording::build();
+    let is_same_build = head.build != 0 && head.build == crate::recording::build();
     let mut out = BufWriter::new(io::stdout().lock());
-    let played = play(args, (&head, is_own), &mut blocks, &mut out);
+    let played = play(args, (&head, is_same_build), &mut blocks, &mut out);
     let report = match played {
         Ok(Ok(report)) => report,
         Ok(Err(ends)) => {
@@ -82,11 +82,11 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
         Err(e) => return Err(failed(e)),
     };
-    match out.write_all(report.text(&head, is_own, blocks.at).as_bytes()).and_then(|()| out.flush()) {
+    match out.write_all(report.text(&head, is_same_build, blocks.at).as_bytes()).and_then(|()| out.flush()) {
         Err(e) if e.kind() != io::ErrorKind::BrokenPipe => return Err(failed(e)),
         Ok(()) | Err(_) => {}
     }
-    if report.difference.is_some() || matches!(report.stop, Stop::Senseless | Stop::Panic) {
+    if report.difference.is_some() || matches!(report.stop, Stop::Undecodable | Stop::Panic) {
         // The report has already described the failure.
         return Err(Failure::new(""));
     }
@@ -96,7 +96,7 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
 /// Replays all blocks. The inner error means that the file ends before its first step.
 fn play(
     args: &ReplayArgs,
-    (head, is_own): (&Head, bool),
+    (head, is_same_build): (&Head, bool),
     blocks: &mut Blocks<BufReader<user_file::Input>>,
     out: &mut impl Write,
 ) -> io::Result<Result<Report, Ends>> {
@@ -111,10 +111,8 @@ fn play(
     }
     let mut rest = first.as_slice();
     let Ok(Some(mut player)) = catch_unwind(AssertUnwindSafe(|| Player::new(&mut rest))) else {
-        let way_out = if is_own { "" } else { "; replay it with the build that recorded it" };
-        return Err(io::Error::other(format!(
-            "this version cannot decode the start of the recording{way_out}"
-        )));
+        let hint = if is_same_build { "" } else { "; replay it with the build that recorded it" };
+        return Err(io::Error::other(format!("this version cannot decode the start of the recording{hint}")));
     };
     let begin = player.begin();
     if let Some(until) = args.until {
@@ -148,13 +146,13 @@ fn play(
                 Ok(Some(Played::Step)) => {}
                 Ok(Some(Played::Later)) => break 'all Stop::Until,
                 Ok(Some(Played::End(why))) => break 'all Stop::End(why),
-                Ok(None) => break 'all Stop::Senseless,
+                Ok(None) => break 'all Stop::Undecodable,
                 Err(_) => break 'all Stop::Panic,
             }
         }
         match blocks.block()? {
             Ok(next) => block = next,
-            Err(ends) => break Stop::Silent(ends),
+            Err(ends) => break Stop::NoEndMarker(ends),
         }
     };
     let (now, steps, difference) = (player.now(), player.steps(), player.difference());
@@ -168,9 +166,9 @@ fn since(begin: Now, now: Now) -> String {
 }
 
 impl Report {
-    fn text(&self, head: &Head, is_own: bool, at: u64) -> String {
+    fn text(&self, head: &Head, is_same_build: bool, at: u64) -> String {
         let time = |now| since(self.begin, now).trim_start().to_owned();
-        let build = if is_own { "this build" } else { "another build" };
+        let build = if is_same_build { "this build" } else { "another build" };
         let from = crate::timestamp::iso(Duration::from_millis(self.begin.wall.0), false);
         let mut text = format!("recorded by mast {} ({build}) from {from}\n", head.version);
         text.push_str(&format!("played {} steps in {} s of recorded time\n", self.steps, time(self.now)));
@@ -190,25 +188,25 @@ impl Report {
                 "end: continued in the next file, unless the shard has outgrown the ring\n".to_owned()
             }
             Stop::Until => "end: --until\n".to_owned(),
-            Stop::Silent(Ends::Here) => {
+            Stop::NoEndMarker(Ends::Here) => {
                 "end: no end marker: the broker was killed or crashed, or it is still recording\n".to_owned()
             }
-            Stop::Silent(Ends::Cut) => {
+            Stop::NoEndMarker(Ends::Cut) => {
                 format!(
                     "end: the file is cut off; played up to byte {at}, the end of the last complete block\n"
                 )
             }
-            Stop::Silent(Ends::Damaged) => {
+            Stop::NoEndMarker(Ends::Damaged) => {
                 format!("end: the file is damaged from byte {at} on; played up to there\n")
             }
-            Stop::Senseless => format!("end: step {} cannot be decoded by this version\n", self.steps + 1),
+            Stop::Undecodable => format!("end: step {} cannot be decoded by this version\n", self.steps + 1),
             Stop::Panic => format!("end: the core panicked in step {} at {} s\n", self.steps, time(self.now)),
         });
         match self.difference {
             None => text.push_str("identical: the core's output matches the recording\n"),
             Some(Difference { step, at }) => {
                 text.push_str(&format!("different: from step {step} on, at {} s\n", time(at)));
-                text.push_str(if is_own {
+                text.push_str(if is_same_build {
                     "the same build must produce the same output: please report this\n"
                 } else {
                     "only the build that made the recording must produce the same output\n"

@@ -24,7 +24,7 @@ pub struct Access {
 
 /// The tenant that a command applies to.
 #[derive(Debug, Args)]
-pub struct Of {
+pub struct TenantArg {
     /// Tenant. Default: MAST_TENANT, then the token's tenant, then `default`.
     #[arg(short, long, global = true)]
     pub tenant: Option<String>,
@@ -75,7 +75,7 @@ pub struct UserArgs {
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]
-    pub of: Of,
+    pub scope: TenantArg,
     #[command(subcommand)]
     pub command: UserCommand,
 }
@@ -211,7 +211,7 @@ pub struct SessionArgs {
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]
-    pub of: Of,
+    pub scope: TenantArg,
     #[command(subcommand)]
     pub command: SessionCommand,
 }
@@ -285,7 +285,7 @@ pub struct RetainedArgs {
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]
-    pub of: Of,
+    pub scope: TenantArg,
     #[command(subcommand)]
     pub command: RetainedCommand,
 }
@@ -341,7 +341,7 @@ pub struct DropsArgs {
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]
-    pub of: Of,
+    pub scope: TenantArg,
     /// Filter by reason, as in mast_dropped_total.
     #[arg(long)]
     pub reason: Option<String>,

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How often to poll the progress of a drain or rebalancing.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
@@ -95,7 +95,7 @@ fn rebalance(job: &Job) -> Result<(), Failure> {
             print(format!("{step}\n").as_bytes())?;
         }
         step.clone_into(&mut shown);
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
@@ -158,7 +158,7 @@ pub fn drain(args: DrainArgs) -> Result<(), Failure> {
     }
     job.send("POST", &path, Some(&json!({ "rate": args.rate, "force": args.force })))?;
     while args.wait && clients(&job, &args.node)? > 0 {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_is_told_with_what_is_wrong() {
+    fn the_status_text_shows_nodes_replica_lag_and_problems() {
         let status = json!({
             "nodes": [ { "name": "e1", "role": "edge", "state": "draining", "clients": 2 } ],
             "partitions": 1,

@@ -1,6 +1,6 @@
 //! `mast connector`: bridges and integrations.
 
-use super::args::{Access, Of};
+use super::args::{Access, TenantArg};
 use super::http::escape;
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
@@ -14,7 +14,7 @@ pub struct ConnectorArgs {
     #[command(flatten)]
     access: Access,
     #[command(flatten)]
-    of: Of,
+    scope: TenantArg,
     #[command(subcommand)]
     command: ConnectorCommand,
 }
@@ -82,7 +82,7 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
 
 pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let base = format!("{}/connectors", args.of.base(&job)?);
+    let base = format!("{}/connectors", args.scope.base(&job)?);
     let at = |name: &str| format!("{base}/{}", escape(name));
     let enable =
         |name: &str, on: bool| job.send("PATCH", &at(name), Some(&json!({ "settings": { "enabled": on } })));
@@ -105,7 +105,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         }
         ConnectorCommand::Show(Named { name }) => job.get(&at(&name)),
         ConnectorCommand::Create(WithSettings { name, settings }) => {
-            if job.client.has(&at(&name))? {
+            if job.client.exists(&at(&name))? {
                 return Err(Failure::new(format!(
                     "the connector {name} already exists; change it with `mast connector set`"
                 )));

@@ -12,15 +12,15 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// How long to wait for a response.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest pause within a download.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-const LARGEST: usize = 256 << 20;
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// A request body below this size fits into the socket buffers.
-const LARGE_BODY: usize = 64 << 10;
+const LARGE_BODY_BYTES: usize = 64 << 10;
 
 /// The pauses before each retry of a change that failed with a write conflict.
-const OVERTAKEN_PAUSES_MS: [u64; 4] = [20, 50, 100, 200];
+const CONFLICT_PAUSES_MS: [u64; 4] = [20, 50, 100, 200];
 
 /// A client for one admin API address and token.
 pub struct Client {
@@ -33,15 +33,15 @@ pub struct Client {
 impl Client {
     /// The tenant to which the token is limited. Brokers that cannot report it give `None`.
     pub(super) fn token_tenant(&self) -> Result<Option<String>, Failure> {
-        Ok(self.ask("GET", "/api/v1/scope", None)?.1["tenant"].as_str().map(str::to_owned))
+        Ok(self.send_once("GET", "/api/v1/scope", None)?.1["tenant"].as_str().map(str::to_owned))
     }
 
     /// Sends a request, and returns the body of a successful response. A write conflict with another edge changes
     /// nothing, so the request is then retried.
     pub fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
-        let mut pauses = OVERTAKEN_PAUSES_MS.into_iter();
+        let mut pauses = CONFLICT_PAUSES_MS.into_iter();
         loop {
-            let (status, value) = self.ask(method, path, body)?;
+            let (status, value) = self.send_once(method, path, body)?;
             if (200..300).contains(&status) {
                 return Ok(value);
             }
@@ -73,10 +73,10 @@ impl Client {
     /// Explains a failed request. A broker that rejects a large request before its body has arrived resets the
     /// connection and its response is lost, so a second request looks for the cause.
     fn failure(&self, error: &(dyn std::error::Error + 'static), body_size: usize) -> Failure {
-        if body_size < LARGE_BODY || !matches!(error.downcast_ref(), Some(HttpError::Failed(_))) {
+        if body_size < LARGE_BODY_BYTES || !matches!(error.downcast_ref(), Some(HttpError::Failed(_))) {
             return self.unreachable(&error);
         }
-        match self.ask("GET", "/api/v1/scope", None) {
+        match self.send_once("GET", "/api/v1/scope", None) {
             Err(failure) => failure,
             Ok((401, problem)) => self.refusal(401, &problem),
             Ok(_) => Failure::new(format!(
@@ -92,7 +92,7 @@ impl Client {
         let start = || -> Result<_, Box<dyn std::error::Error>> {
             let (runtime, client, request) = self.prepare("POST", path, body.to_string())?;
             let response = runtime
-                .block_on(async { tokio::time::timeout(PATIENCE, client.request(request)).await })??;
+                .block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, client.request(request)).await })??;
             Ok((
                 response.status().as_u16(),
                 Download { runtime, body: response.into_body(), chunk: Bytes::new() },
@@ -116,8 +116,8 @@ impl Client {
     }
 
     /// Whether an object exists at `path`.
-    pub fn has(&self, path: &str) -> Result<bool, Failure> {
-        match self.ask("GET", path, None)? {
+    pub fn exists(&self, path: &str) -> Result<bool, Failure> {
+        match self.send_once("GET", path, None)? {
             (404, _) => Ok(false),
             (200..300, _) => Ok(true),
             _ => self.send("GET", path, None).map(|_| true),
@@ -125,7 +125,7 @@ impl Client {
     }
 
     /// Sends a request once, and returns the response's status and body.
-    fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value), Failure> {
+    fn send_once(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value), Failure> {
         let body = body.map(Value::to_string).unwrap_or_default();
         let size = body.len();
         let (status, body) =
@@ -170,7 +170,11 @@ impl Client {
             .body(Full::from(body))?;
         request.headers_mut().extend(self.revision.map(|revision| (IF_MATCH, HeaderValue::from(revision))));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok((runtime, HttpClient::new(&url, ca_file.as_deref(), PATIENCE, LARGEST)?.for_changes(), request))
+        Ok((
+            runtime,
+            HttpClient::new(&url, ca_file.as_deref(), REQUEST_TIMEOUT, MAX_RESPONSE_BYTES)?.for_changes(),
+            request,
+        ))
     }
 }
 

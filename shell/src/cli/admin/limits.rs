@@ -1,8 +1,8 @@
 //! `mast limit` and `mast logins`: a tenant's limits and usage, and refused logins.
 
-use super::args::{Access, Of};
+use super::args::{Access, TenantArg};
 use super::http::escape;
-use super::{print, say_missing, show};
+use super::{print, show, warn_missing};
 use crate::cli::Failure;
 use crate::config::tenant_limits::value_of;
 use clap::{Args, Subcommand};
@@ -13,7 +13,7 @@ pub struct LimitArgs {
     #[command(flatten)]
     access: Access,
     #[command(flatten)]
-    of: Of,
+    scope: TenantArg,
     #[command(subcommand)]
     command: LimitCommand,
 }
@@ -49,7 +49,7 @@ enum LimitCommand {
 
 pub fn limit(args: LimitArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let limits = format!("{}/limits", args.of.base(&job)?);
+    let limits = format!("{}/limits", args.scope.base(&job)?);
     let at = |name: &str| format!("{limits}/{}", escape(name));
     match args.command {
         LimitCommand::List { all } => {
@@ -58,11 +58,11 @@ pub fn limit(args: LimitArgs) -> Result<(), Failure> {
             if job.json {
                 return job.show(&list["items"]);
             }
-            let tells = |item: &&Value| {
+            let is_relevant = |item: &&Value| {
                 let counts = [&item["used"], &item["hits"]["enforced"], &item["hits"]["observed"]];
                 all || !item["value"].is_null() || counts.iter().any(|n| n.as_u64().is_some_and(|n| n > 0))
             };
-            let shown: Vec<Value> = items.iter().filter(tells).cloned().collect();
+            let shown: Vec<Value> = items.iter().filter(is_relevant).cloned().collect();
             let columns =
                 ["name", "used", "value", "unit", "observe", "source", "hits.enforced", "hits.observed"];
             print(show::table(&shown, &columns).as_bytes())
@@ -117,16 +117,16 @@ pub fn logins(args: LoginsArgs) -> Result<(), Failure> {
             "Showing logins with no known tenant. For a tenant's logins, add --tenant (such as `default`)."
         );
     }
-    let silent = list["missing"].as_array().into_iter().flatten();
-    say_missing(&silent.filter_map(Value::as_str).map(str::to_owned).collect());
+    let unresponsive = list["missing"].as_array().into_iter().flatten();
+    warn_missing(&unresponsive.filter_map(Value::as_str).map(str::to_owned).collect());
     let Value::Array(mut items) = list["items"].take() else { return Ok(()) };
     for item in &mut items {
-        let said = item["reasons"].as_array().map_or(&[][..], Vec::as_slice).iter();
+        let reasons = item["reasons"].as_array().map_or(&[][..], Vec::as_slice).iter();
         let text = |reason: &Value| {
             let part = |key: &str| reason[key].as_str().unwrap_or_default().to_owned();
             format!("{}: {}", part("by"), part("why"))
         };
-        item["reasons"] = json!(said.map(text).collect::<Vec<_>>().join("; "));
+        item["reasons"] = json!(reasons.map(text).collect::<Vec<_>>().join("; "));
     }
     let columns = ["last", "client_id", "user", "address", "count", "reasons"];
     print(show::table(&items, &columns).as_bytes())

@@ -1,6 +1,6 @@
 //! `mast trace` and `mast publish`: a tenant's traffic, through the admin API.
 
-use super::{Access, Of, escape, print, show};
+use super::{Access, TenantArg, escape, print, show};
 use crate::cli::Failure;
 use clap::Args;
 use serde_json::json;
@@ -14,7 +14,7 @@ pub struct TraceArgs {
     #[command(flatten)]
     access: Access,
     #[command(flatten)]
-    of: Of,
+    scope: TenantArg,
     /// The client ID. The client need not be connected yet.
     client: String,
     /// How long to trace, up to 1h.
@@ -27,7 +27,7 @@ pub struct TraceArgs {
 
 pub fn trace(args: TraceArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let path = format!("{}/traces/{}", args.of.base(&job)?, escape(&args.client));
+    let path = format!("{}/traces/{}", args.scope.base(&job)?, escape(&args.client));
     if args.stop {
         return job.client.send("DELETE", &path, None).map(drop);
     }
@@ -69,7 +69,7 @@ pub struct PublishArgs {
     #[command(flatten)]
     access: Access,
     #[command(flatten)]
-    of: Of,
+    scope: TenantArg,
     /// The topic.
     topic: String,
     /// The payload.
@@ -87,5 +87,5 @@ pub fn publish(args: PublishArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let body =
         json!({ "topic": args.topic, "payload": args.payload, "qos": args.qos, "retain": args.retain });
-    job.send("POST", &format!("{}/publish", args.of.base(&job)?), Some(&body))
+    job.send("POST", &format!("{}/publish", args.scope.base(&job)?), Some(&body))
 }

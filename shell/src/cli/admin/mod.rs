@@ -21,7 +21,9 @@ use crate::user_file::{self, Limit};
 pub use args::{
     Access, AuditArgs, DropsArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs, UserArgs,
 };
-use args::{Of, RetainedCommand, SessionCommand, TenantCommand, TokenCommand, UserCommand, UserFields};
+use args::{
+    RetainedCommand, SessionCommand, TenantArg, TenantCommand, TokenCommand, UserCommand, UserFields,
+};
 pub use authenticators::{AuthenticatorArgs, run as authenticator};
 pub use bans::{BanArgs, run as ban};
 pub use cluster::{ClusterArgs, DrainArgs, cluster, drain};
@@ -94,7 +96,7 @@ pub(super) fn download(access: &Access, path: &str, body: &Value) -> Result<impl
     access.job()?.client.download(path, body)
 }
 
-impl Of {
+impl TenantArg {
     fn base(&self, job: &Job) -> Result<String, Failure> {
         let tenant = job.tenant(self.tenant.clone())?;
         Ok(format!("/api/v1/tenants/{}", escape(tenant.as_deref().unwrap_or("default"))))
@@ -152,14 +154,14 @@ impl Job {
             if let Value::Array(more) = page["items"].take() {
                 items.extend(more);
             }
-            let silent = page["missing"].as_array().into_iter().flatten();
-            missing.extend(silent.filter_map(Value::as_str).map(str::to_owned));
+            let unresponsive = page["missing"].as_array().into_iter().flatten();
+            missing.extend(unresponsive.filter_map(Value::as_str).map(str::to_owned));
             match page["next"].as_str() {
                 Some(next) if (items.len() as u64) < at_most => after = format!("&after={}", escape(next)),
                 _ => break,
             }
         }
-        say_missing(&missing);
+        warn_missing(&missing);
         if self.json {
             return print(format!("{}\n", Value::Array(items)).as_bytes());
         }
@@ -168,7 +170,7 @@ impl Job {
 }
 
 /// Warns about each edge that did not respond.
-fn say_missing(nodes: &BTreeSet<String>) {
+fn warn_missing(nodes: &BTreeSet<String>) {
     for node in nodes {
         eprintln!("mast: no answer from {node}: its data is missing from this result");
     }
@@ -241,7 +243,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             if !wait {
                 return job.show(&answer);
             }
-            while job.client.has(&at(&name))? {
+            while job.client.exists(&at(&name))? {
                 std::thread::sleep(std::time::Duration::from_millis(200));
             }
             Ok(())
@@ -283,7 +285,7 @@ fn read_csv(file: &std::path::Path) -> Result<String, Failure> {
 
 pub fn user(args: UserArgs) -> Result<(), Failure> {
     let mut job = args.access.job()?;
-    let users = format!("{}/users", args.of.base(&job)?);
+    let users = format!("{}/users", args.scope.base(&job)?);
     let at = |name: &str| format!("{users}/{}", escape(name));
     match args.command {
         UserCommand::List => job.list(
@@ -296,7 +298,7 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
             if skip_existing {
                 body["skip_existing"] = json!(true);
             }
-            job.send("POST", &format!("{}/user-import", args.of.base(&job)?), Some(&body))
+            job.send("POST", &format!("{}/user-import", args.scope.base(&job)?), Some(&body))
         }
         UserCommand::Show { name } => job.get(&at(&name)),
         UserCommand::Create { name, fields } => {
@@ -351,7 +353,7 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
 
 pub fn session(args: SessionArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let base = args.of.base(&job)?;
+    let base = args.scope.base(&job)?;
     let sessions = format!("{base}/sessions");
     let at = |client: &str| format!("{sessions}/{}", escape(client));
     match args.command {
@@ -428,7 +430,7 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
 
 pub fn retained(args: RetainedArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let base = format!("{}/retained", args.of.base(&job)?);
+    let base = format!("{}/retained", args.scope.base(&job)?);
     let at = |topic: &str| format!("{base}/message?topic={}", escape(topic));
     match args.command {
         RetainedCommand::List { filter } => {
@@ -451,7 +453,7 @@ pub fn retained(args: RetainedArgs) -> Result<(), Failure> {
 
 pub fn drops(args: DropsArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let drops = format!("{}/drops", args.of.base(&job)?);
+    let drops = format!("{}/drops", args.scope.base(&job)?);
     if args.totals {
         return job.show(&job.client.send("GET", &format!("{drops}?limit=1"), None)?["totals"]);
     }
@@ -466,7 +468,7 @@ pub fn drops(args: DropsArgs) -> Result<(), Failure> {
 /// Asks a running broker whether a client may do something.
 pub fn explain(access: Access, tenant: Option<String>, question: &Value) -> Result<Value, Failure> {
     let job = access.job()?;
-    job.client.send("POST", &format!("{}/explain", Of { tenant }.base(&job)?), Some(question))
+    job.client.send("POST", &format!("{}/explain", TenantArg { tenant }.base(&job)?), Some(question))
 }
 
 pub fn audit(args: AuditArgs) -> Result<(), Failure> {

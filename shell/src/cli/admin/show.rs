@@ -16,7 +16,7 @@ pub fn table(items: &[Value], columns: &[&str]) -> String {
 }
 
 /// Columns with times, which the API gives in milliseconds since 1970.
-const TIMES: [&str; 10] =
+const TIME_COLUMNS: [&str; 10] =
     ["created", "first", "since", "away_since", "at", "last", "until", "expires", "oldest", "last_error_at"];
 
 fn shown(item: &Value, column: &str) -> String {
@@ -24,7 +24,7 @@ fn shown(item: &Value, column: &str) -> String {
 }
 
 fn field(column: &str, value: &Value) -> String {
-    match value.as_u64().filter(|_| TIMES.contains(&column)) {
+    match value.as_u64().filter(|_| TIME_COLUMNS.contains(&column)) {
         Some(ms) => rfc3339(ms),
         None => cell(value),
     }
