@@ -21,7 +21,7 @@ use super::{
 /// The client accepts packets of any size.
 const MAX_PACKET: u32 = u32::MAX;
 /// How long the broker may take for CONNACK and PINGRESP.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An open connection.
 pub struct Link {
@@ -112,7 +112,7 @@ impl Link {
     }
 
     async fn await_connack(&mut self) -> Result<(), ClientError> {
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.next()).await;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, self.next()).await;
         let bytes = match answer {
             Err(_) => return Err(ClientError::new("the broker did not respond to CONNECT")),
             Ok(Event::Closed(why)) => {
@@ -210,7 +210,7 @@ impl Link {
                 Ok(Some(frame)) => {
                     let bytes = self.input[self.used..self.used + frame.total].to_vec();
                     self.used += bytes.len();
-                    if let Some(event) = self.sort(bytes) {
+                    if let Some(event) = self.event_for(bytes) {
                         return event;
                     }
                 }
@@ -226,7 +226,7 @@ impl Link {
     }
 
     /// Turns a received packet into an event. PINGRESP is handled here and gives `None`.
-    fn sort(&mut self, bytes: Vec<u8>) -> Option<Event> {
+    fn event_for(&mut self, bytes: Vec<u8>) -> Option<Event> {
         match parse(&bytes, self.version) {
             Err(e) => Some(Event::Closed(e.message)),
             Ok(packet) => {
@@ -252,7 +252,7 @@ impl Link {
     async fn fill(&mut self) -> Result<(), String> {
         let deadline = match self.ping_sent {
             _ if self.keep_alive.is_zero() => None,
-            Some(sent) => Some(sent + ANSWER_TIMEOUT),
+            Some(sent) => Some(sent + RESPONSE_TIMEOUT),
             None => Some(self.last_sent + self.keep_alive),
         };
         let timer = async {

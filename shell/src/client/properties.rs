@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_in_a_row_become_properties_of_their_packets() {
+    fn each_property_flag_is_added_to_its_packet() {
         let text = "publish user-property a b publish content-type text connect session-expiry-interval 60";
         let props = parse(&words(text)).unwrap_or_else(|e| panic!("{e}"));
         let publish: Vec<_> = props.publish.as_props().iter().collect();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_what_there_is() {
+    fn property_errors_say_what_is_expected() {
         let error = |text: &str| parse(&words(text)).err().map(|e| e.to_string()).unwrap_or_default();
         assert!(error("pub content-type x").contains("one of connect, publish"));
         assert!(error("publish will-delay-interval 1").contains("no such property"));

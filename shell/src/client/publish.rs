@@ -71,12 +71,19 @@ pub async fn run(mut args: PubArgs, input: impl AsyncBufRead + Unpin) -> Result<
     if args.client.qos > link.max_qos {
         return Err(ClientError::new(format!("the broker's maximum QoS is {}", link.max_qos)));
     }
-    let mut flow =
-        Flow { args: &args, topic, props: &props, link, under_way: BTreeMap::new(), next_id: 1, worst: 0 };
-    flow.run(&mut source).await?;
-    let (worst, link) = (flow.worst, flow.link);
+    let mut publisher = Publisher {
+        args: &args,
+        topic,
+        props: &props,
+        link,
+        in_flight: BTreeMap::new(),
+        next_id: 1,
+        worst_reason: 0,
+    };
+    publisher.run(&mut source).await?;
+    let (worst_reason, link) = (publisher.worst_reason, publisher.link);
     link.disconnect(&props.disconnect).await?;
-    if worst == 0 { Ok(()) } else { Err(ClientError { message: String::new(), code: worst }) }
+    if worst_reason == 0 { Ok(()) } else { Err(ClientError { message: String::new(), code: worst_reason }) }
 }
 
 /// Where messages come from.
@@ -142,24 +149,24 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
     }
 }
 
-struct Flow<'a> {
+struct Publisher<'a> {
     args: &'a PubArgs,
     topic: &'a str,
     props: &'a PacketProps,
     link: Link,
     /// The packet IDs that await their final acknowledgement.
-    under_way: BTreeMap<u16, ()>,
+    in_flight: BTreeMap<u16, ()>,
     next_id: u16,
     /// The highest reason code of a refused publish.
-    worst: u8,
+    worst_reason: u8,
 }
 
-impl Flow<'_> {
+impl Publisher<'_> {
     async fn run<R: AsyncBufRead + Unpin>(&mut self, source: &mut Source<R>) -> Result<(), ClientError> {
         let window = usize::from(self.link.receive_maximum.min(WINDOW));
         let mut more = true;
-        while more || !self.under_way.is_empty() {
-            let may_send = more && self.under_way.len() < window;
+        while more || !self.in_flight.is_empty() {
+            let may_send = more && self.in_flight.len() < window;
             tokio::select! {
                 message = source.next(), if may_send => match message? {
                     Some(message) => self.publish(&message).await?,
@@ -185,11 +192,11 @@ impl Flow<'_> {
     }
 
     fn take_id(&mut self) -> u16 {
-        while self.under_way.contains_key(&self.next_id) {
+        while self.in_flight.contains_key(&self.next_id) {
             self.next_id = self.next_id.checked_add(1).unwrap_or(1);
         }
         let id = self.next_id;
-        self.under_way.insert(id, ());
+        self.in_flight.insert(id, ());
         self.next_id = id.checked_add(1).unwrap_or(1);
         id
     }
@@ -200,9 +207,9 @@ impl Flow<'_> {
                 return self.link.acknowledge(Packet::PubRel, ack.packet_id).await;
             }
             Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack) => {
-                self.under_way.remove(&ack.packet_id);
+                self.in_flight.remove(&ack.packet_id);
                 if ack.reason.is_error() {
-                    self.worst = self.worst.max(ack.reason.0);
+                    self.worst_reason = self.worst_reason.max(ack.reason.0);
                     if !self.args.client.quiet {
                         let why = explain(ack.reason, ack.props);
                         eprintln!("Warning: Publish {} failed: {why}.", ack.packet_id);

@@ -23,9 +23,9 @@ use super::{
 };
 
 /// The pause between attempts to reconnect.
-const RETRY: Duration = Duration::from_secs(1);
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// Queued acknowledgements are sent once they reach this size, even during a burst.
-const ACKNOWLEDGE_FROM: usize = 4096;
+const ACK_FLUSH_BYTES: usize = 4096;
 
 #[derive(Debug, Clone, Args)]
 #[command(disable_help_flag = true)]
@@ -86,13 +86,13 @@ struct Session<'a, W> {
     props: &'a PacketProps,
     output: &'a Output,
     out: &'a mut W,
-    seen: &'a mut u64,
+    printed: &'a mut u64,
     /// QoS 2 messages between PUBLISH and PUBREL.
-    half: BTreeMap<u16, Vec<u8>>,
+    awaiting_release: BTreeMap<u16, Vec<u8>>,
     aliases: HashMap<u16, String>,
     /// The number of outstanding SUBACK and UNSUBACK packets.
-    missing: u32,
-    next_removal: u16,
+    pending_acks: u32,
+    next_removal_id: u16,
 }
 
 /// Prints messages to `out` until an exit condition is met or `stop` completes.
@@ -128,7 +128,7 @@ async fn reconnecting(
 ) -> Result<(), ClientError> {
     tokio::pin!(stop);
     let id = args.client.client_id("sub")?;
-    let (mut seen, mut connected) = (0, false);
+    let (mut printed, mut connected) = (0, false);
     loop {
         let opened = tokio::select! {
             opened = Link::open(&args.client, target, &id, props) => opened,
@@ -142,11 +142,11 @@ async fn reconnecting(
                     props,
                     output,
                     out: &mut *out,
-                    seen: &mut seen,
-                    half: BTreeMap::new(),
+                    printed: &mut printed,
+                    awaiting_release: BTreeMap::new(),
                     aliases: HashMap::new(),
-                    missing: 0,
-                    next_removal: 3,
+                    pending_acks: 0,
+                    next_removal_id: 3,
                 };
                 if session.run(link, stop.as_mut()).await? == End::Done {
                     return Ok(());
@@ -157,7 +157,7 @@ async fn reconnecting(
             Err(_) => {}
         }
         tokio::select! {
-            () = tokio::time::sleep(RETRY) => {}
+            () = tokio::time::sleep(RECONNECT_PAUSE) => {}
             () = stop.as_mut() => return Ok(()),
         }
     }
@@ -173,8 +173,8 @@ impl<W: Write> Session<'_, W> {
         loop {
             // Output is flushed at once, or in batches during a burst. Messages are acknowledged only after that, so
             // that none is lost.
-            if !link.has_packet() || link.queued() >= ACKNOWLEDGE_FROM {
-                self.out.flush().map_err(|e| output_gone(&e))?;
+            if !link.has_packet() || link.queued() >= ACK_FLUSH_BYTES {
+                self.out.flush().map_err(|e| output_error(&e))?;
                 if let Err(error) = link.flush().await {
                     return Ok(self.lost(&error.message));
                 }
@@ -197,7 +197,7 @@ impl<W: Write> Session<'_, W> {
 
     /// Ends cleanly: acknowledges the printed messages and sends DISCONNECT, so that the will is not published.
     async fn finish(&mut self, mut link: Link) -> Result<End, ClientError> {
-        self.out.flush().map_err(|e| output_gone(&e))?;
+        self.out.flush().map_err(|e| output_error(&e))?;
         link.flush().await?;
         link.disconnect(&self.props.disconnect).await?;
         Ok(End::Done)
@@ -221,7 +221,7 @@ impl<W: Write> Session<'_, W> {
             let props = self.props.unsubscribe.as_props();
             link.send(&Packet::Unsubscribe(Unsubscribe { packet_id: 1, props, filters: names.as_names() }))
                 .await?;
-            self.missing += 1;
+            self.pending_acks += 1;
         }
         if !args.client.topics.is_empty() {
             let mut options = SubOptions::new(qos(args.client.qos));
@@ -240,7 +240,7 @@ impl<W: Write> Session<'_, W> {
             let props = self.props.subscribe.as_props();
             link.send(&Packet::Subscribe(Subscribe { packet_id: 2, props, filters: filters.as_filters() }))
                 .await?;
-            self.missing += 1;
+            self.pending_acks += 1;
         }
         Ok(())
     }
@@ -269,7 +269,7 @@ impl<W: Write> Session<'_, W> {
                 }
                 QoS::ExactlyOnce => {
                     let id = message.packet_id;
-                    self.half.entry(id).or_insert(bytes);
+                    self.awaiting_release.entry(id).or_insert(bytes);
                     link.acknowledge_later(Packet::PubRec, id)?;
                     Ok(false)
                 }
@@ -277,7 +277,7 @@ impl<W: Write> Session<'_, W> {
             Packet::PubRel(ack) => {
                 let id = ack.packet_id;
                 let mut done = false;
-                if let Some(bytes) = self.half.remove(&id)
+                if let Some(bytes) = self.awaiting_release.remove(&id)
                     && let Packet::Publish(message) = parse(&bytes, link.version)?
                 {
                     done = self.deliver(link, &message).await?;
@@ -299,9 +299,10 @@ impl<W: Write> Session<'_, W> {
         }
     }
 
+    /// Counts a SUBACK or UNSUBACK. Returns true if the client should exit, because of `-E`.
     fn acknowledged(&mut self) -> bool {
-        self.missing = self.missing.saturating_sub(1);
-        self.missing == 0 && self.args.exit_after_subscribe
+        self.pending_acks = self.pending_acks.saturating_sub(1);
+        self.pending_acks == 0 && self.args.exit_after_subscribe
     }
 
     /// Prints a message, unless it is filtered out. Returns true if the client should exit.
@@ -328,15 +329,15 @@ impl<W: Write> Session<'_, W> {
             self.remove(link, message.topic).await?;
         }
         let written = self.output.write(self.out, &message, now());
-        written.map_err(|e| output_gone(&e))?;
-        *self.seen += 1;
-        Ok(self.args.count.is_some_and(|count| *self.seen >= count))
+        written.map_err(|e| output_error(&e))?;
+        *self.printed += 1;
+        Ok(self.args.count.is_some_and(|count| *self.printed >= count))
     }
 
     /// Clears a retained message.
     async fn remove(&mut self, link: &mut Link, topic: &str) -> Result<(), ClientError> {
-        let packet_id = self.next_removal;
-        self.next_removal = self.next_removal.checked_add(1).unwrap_or(3);
+        let packet_id = self.next_removal_id;
+        self.next_removal_id = self.next_removal_id.checked_add(1).unwrap_or(3);
         let props = mast_core::codec::Props::EMPTY;
         let (qos, payload) = (QoS::AtLeastOnce, &[][..]);
         let clear = Publish { dup: false, qos, retain: true, topic, packet_id, props, payload };
@@ -345,7 +346,7 @@ impl<W: Write> Session<'_, W> {
 }
 
 /// The error for a failed write to the output. A closed pipe ends the client without a message.
-fn output_gone(e: &std::io::Error) -> ClientError {
+fn output_error(e: &std::io::Error) -> ClientError {
     let message = if e.kind() == std::io::ErrorKind::BrokenPipe { String::new() } else { e.to_string() };
     ClientError { message, code: 1 }
 }

@@ -43,12 +43,12 @@ impl Peer {
     }
 
     /// Reads the next packet, checks its type and passes it to `inspect`.
-    async fn expect<T>(&mut self, kind: PacketType, look: impl FnOnce(&Packet<'_>) -> T) -> T {
+    async fn expect<T>(&mut self, kind: PacketType, inspect: impl FnOnce(&Packet<'_>) -> T) -> T {
         loop {
             if let Some(frame) = cut(&self.input, u32::MAX).expect("a frame") {
                 let packet = decode(&frame, self.version).expect("a packet");
                 assert_eq!(packet.packet_type(), kind, "{packet:?}");
-                let seen = look(&packet);
+                let seen = inspect(&packet);
                 let total = frame.total;
                 self.input.drain(..total);
                 return seen;
@@ -64,7 +64,7 @@ impl Peer {
         self.socket.write_all(&bytes).await.expect("write");
     }
 
-    async fn welcome(&mut self) {
+    async fn accept_connect(&mut self) {
         self.expect(PacketType::Connect, |_| ()).await;
         let (session_present, code, props) = (false, Reason::SUCCESS, Props::EMPTY);
         self.send(Packet::ConnAck(ConnAck { session_present, code, props })).await;
@@ -121,7 +121,7 @@ async fn sub_prints_messages_of_each_qos_once_and_ends_after_its_count() {
     let (listener, port) = listen().await;
     let broker = async {
         let mut peer = Peer::accept(&listener, Version::V311).await;
-        peer.welcome().await;
+        peer.accept_connect().await;
         peer.subscribed(&[2]).await;
         peer.message(QoS::AtMostOnce, "a", b"zero", false, Props::EMPTY).await;
         peer.message(QoS::AtMostOnce, "skip/x", b"no", false, Props::EMPTY).await;
@@ -142,7 +142,7 @@ async fn sub_prints_messages_of_each_qos_once_and_ends_after_its_count() {
 }
 
 #[tokio::test]
-async fn sub_tells_refusals_by_its_exit_code() {
+async fn sub_exits_with_the_reason_code_of_a_refused_connect_or_subscribe() {
     let (listener, port) = listen().await;
     let broker = async {
         let mut peer = Peer::accept(&listener, Version::V5).await;
@@ -150,7 +150,7 @@ async fn sub_tells_refusals_by_its_exit_code() {
         let (session_present, code, props) = (false, Reason::NOT_AUTHORIZED, Props::EMPTY);
         peer.send(Packet::ConnAck(ConnAck { session_present, code, props })).await;
         let mut peer = Peer::accept(&listener, Version::V311).await;
-        peer.welcome().await;
+        peer.accept_connect().await;
         peer.subscribed(&[0x80]).await;
     };
     let client = async {
@@ -165,12 +165,12 @@ async fn sub_connects_again_when_the_connection_is_lost_and_subscribes_again() {
     let (listener, port) = listen().await;
     let broker = async {
         let mut peer = Peer::accept(&listener, Version::V311).await;
-        peer.welcome().await;
+        peer.accept_connect().await;
         peer.subscribed(&[0]).await;
         peer.message(QoS::AtMostOnce, "a", b"1", false, Props::EMPTY).await;
         drop(peer);
         let mut peer = Peer::accept(&listener, Version::V311).await;
-        peer.welcome().await;
+        peer.accept_connect().await;
         peer.subscribed(&[0]).await;
         peer.message(QoS::AtMostOnce, "a", b"2", false, Props::EMPTY).await;
         peer.expect(PacketType::Disconnect, |_| ()).await;
@@ -180,11 +180,11 @@ async fn sub_connects_again_when_the_connection_is_lost_and_subscribes_again() {
 }
 
 #[tokio::test]
-async fn sub_ends_with_27_when_its_time_is_over() {
+async fn sub_exits_with_27_when_its_timeout_expires() {
     let (listener, port) = listen().await;
     let broker = async {
         let mut peer = Peer::accept(&listener, Version::V311).await;
-        peer.welcome().await;
+        peer.accept_connect().await;
         peer.subscribed(&[0]).await;
         let mut rest = vec![];
         peer.socket.read_to_end(&mut rest).await.expect("read");
@@ -198,7 +198,7 @@ async fn pub_sends_each_line_and_waits_for_the_last_acknowledgement() {
     let (listener, port) = listen().await;
     let broker = async {
         let mut peer = Peer::accept(&listener, Version::V311).await;
-        peer.welcome().await;
+        peer.accept_connect().await;
         let mut seen = vec![];
         for _ in 0..3 {
             let (packet_id, payload) = peer
@@ -228,7 +228,7 @@ async fn pub_gives_the_reason_of_a_refused_message_as_exit_code() {
     let (listener, port) = listen().await;
     let broker = async {
         let mut peer = Peer::accept(&listener, Version::V5).await;
-        peer.welcome().await;
+        peer.accept_connect().await;
         let (packet_id, content_type) = peer
             .expect(PacketType::Publish, |p| {
                 let Packet::Publish(p) = p else { panic!("{p:?}") };
@@ -246,7 +246,7 @@ async fn pub_gives_the_reason_of_a_refused_message_as_exit_code() {
 }
 
 #[tokio::test]
-async fn wrong_usage_ends_with_2_before_anything_is_sent() {
+async fn wrong_usage_exits_with_2_before_connecting() {
     for flags in [&["-t", "a/#", "-m", "x"][..], &["-m", "x"], &["-t", "a"], &["-t", "a", "-m", "x", "-c"]] {
         assert_eq!(publish("1", flags, b"").await, 2, "{flags:?}");
     }
@@ -255,7 +255,7 @@ async fn wrong_usage_ends_with_2_before_anything_is_sent() {
 }
 
 #[test]
-fn a_url_gives_address_user_and_topic() {
+fn a_url_sets_the_address_credentials_and_topic() {
     let words = ["sub", "-L", "mqtts://ann:pa:ss@[::1]:99/a/b/#"];
     let mut args = SubCli::try_parse_from(words).unwrap_or_else(|e| panic!("{e}")).args.client;
     let target = args.normalise().unwrap_or_else(|e| panic!("{e}"));
@@ -289,7 +289,7 @@ fn printed(text: &str, payload: &[u8]) -> String {
 }
 
 #[test]
-fn formats_take_mosquittos_escapes() {
+fn output_formats_support_mosquittos_escapes() {
     assert_eq!(printed("%t|%p|%q|%r|%l|%m\\n", b"hi"), "a/b|hi|1|1|2|9\n");
     assert_eq!(printed("%x %X %% @@ \\\\", b"\xabz"), "ab7a AB7A % @ \\");
     assert_eq!(printed("[%6t][%-6t][%06l]", b"hi"), "[   a/b][a/b   ][000002]");

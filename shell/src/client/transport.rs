@@ -19,7 +19,7 @@ use crate::listen::{
 pub use crate::listen::outbound::Io;
 
 /// The paths of the CA bundle on common operating systems.
-const OS_AUTHORITIES: [&str; 3] =
+const OS_CA_BUNDLES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// A stream of MQTT bytes.
@@ -37,14 +37,14 @@ struct Ws {
 impl Transport {
     /// Connects, and completes the TLS and WebSocket handshakes.
     pub async fn connect(args: &ClientArgs, target: &Target) -> Result<Self, ClientError> {
-        let place = format!("{}:{}", target.host, target.port);
+        let address = format!("{}:{}", target.host, target.port);
         let mut io: Box<dyn Io> = if let Some(path) = &args.unix {
             let socket = tokio::net::UnixStream::connect(path).await;
             Box::new(socket.map_err(|e| ClientError::new(format!("{}: {e}", path.display())))?)
         } else {
             let socket = tokio::net::TcpStream::connect((target.host.as_str(), target.port)).await;
-            let socket = socket.map_err(|e| ClientError::new(format!("{place}: {e}")))?;
-            socket.set_nodelay(true).map_err(|e| ClientError::new(format!("{place}: {e}")))?;
+            let socket = socket.map_err(|e| ClientError::new(format!("{address}: {e}")))?;
+            socket.set_nodelay(true).map_err(|e| ClientError::new(format!("{address}: {e}")))?;
             Box::new(socket)
         };
         if target.tls {
@@ -52,16 +52,16 @@ impl Transport {
                 .map_err(|_| ClientError::new(format!("{} is not a valid host name for TLS", target.host)))?;
             let connector = TlsConnector::from(Arc::new(tls_config(args)?));
             let tls = connector.connect(name, io).await;
-            io = Box::new(tls.map_err(|e| ClientError::new(format!("{place}: TLS: {e}")))?);
+            io = Box::new(tls.map_err(|e| ClientError::new(format!("{address}: TLS: {e}")))?);
         }
         if args.ws {
             let subprotocol =
                 if args.protocol.version() == mast_core::codec::Version::V31 { "mqttv3.1" } else { "mqtt" };
             let rest =
-                outbound::upgrade(&mut io, &place, &args.ws_path, subprotocol).await.map_err(|error| {
+                outbound::upgrade(&mut io, &address, &args.ws_path, subprotocol).await.map_err(|error| {
                     let body =
                         if let outbound::UpgradeError::Refused { body, .. } = &error { body } else { "" };
-                    ClientError::new(format!("{place}: WebSocket: {error} {body}").trim_end())
+                    ClientError::new(format!("{address}: WebSocket: {error} {body}").trim_end())
                 })?;
             let mut ws = Ws { codec: WsCodec::client(u64::MAX >> 1), buffer: Vec::new(), closed: false };
             ws.buffer = rest;
@@ -123,7 +123,7 @@ fn tls_config(args: &ClientArgs) -> Result<ClientConfig, ClientError> {
     match &args.cafile {
         Some(path) => add_authorities(&mut roots, path)?,
         None => {
-            let path = OS_AUTHORITIES.iter().map(Path::new).find(|p| p.exists());
+            let path = OS_CA_BUNDLES.iter().map(Path::new).find(|p| p.exists());
             let path =
                 path.ok_or_else(|| ClientError::new("no system CA certificates found: use --cafile"))?;
             add_authorities(&mut roots, path)?;
