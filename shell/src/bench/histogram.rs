@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_come_from_the_ranks() {
+    fn merged_histograms_give_the_right_percentiles() {
         let mut one = Histogram::default();
         assert_eq!(one.per_mille(500), 0);
         (1..=500).for_each(|v| one.record(v));

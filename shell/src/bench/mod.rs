@@ -6,10 +6,10 @@
 //! does not appear faster.
 
 mod histogram;
-mod ledger;
 mod publisher;
 mod report;
 mod subscriber;
+mod tracker;
 
 use std::{
     sync::{
@@ -35,14 +35,14 @@ use crate::{
     driver::clock::Clock,
 };
 use histogram::Histogram;
-use ledger::Ledger;
+use tracker::DeliveryTracker;
 
 /// How many connections are opened concurrently.
-const CONNECTING: usize = 64;
+const CONCURRENT_CONNECTS: usize = 64;
 /// Part of a subscriber's client id.
 const SUBSCRIBER: &str = "s";
 /// The size of the header in each payload: run ID, publisher, sequence number and due time.
-const STAMP: usize = 32;
+const HEADER_BYTES: usize = 32;
 
 /// How messages are routed from publishers to subscribers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -102,7 +102,7 @@ struct Run {
     /// The broker to which publishers connect.
     target: Target,
     /// The broker to which subscribers connect.
-    other: Target,
+    subscriber_target: Target,
     clock: Clock,
     /// Distinguishes this run's messages from those of other runs.
     id: u64,
@@ -110,9 +110,9 @@ struct Run {
     /// The start time in microseconds, or 0 until the run begins.
     start: AtomicU64,
     /// Set when the publishers must stop sending.
-    over: AtomicBool,
-    publishers: Vec<Publishing>,
-    subscribers: Vec<Mutex<Received>>,
+    stopping: AtomicBool,
+    publishers: Vec<PublisherStats>,
+    subscribers: Vec<Mutex<SubscriberStats>>,
     /// When the last message arrived, in microseconds.
     last_received: AtomicU64,
     /// Latencies from a message's due time to its acknowledgement.
@@ -121,10 +121,11 @@ struct Run {
 
 /// A publisher's counters, shared with the pacer and the report.
 #[derive(Default)]
-struct Publishing {
+struct PublisherStats {
     /// The number of messages that have become due.
     due: AtomicU64,
-    bell: Notify,
+    /// Wakes the publisher when a message is due or the run ends.
+    wake: Notify,
     sent: AtomicU64,
     acknowledged: AtomicU64,
     refused: AtomicU64,
@@ -132,9 +133,9 @@ struct Publishing {
 
 /// One subscriber's results.
 #[derive(Default)]
-struct Received {
+struct SubscriberStats {
     /// One per publisher, or just one with [`Pattern::Pairs`].
-    ledgers: Vec<Ledger>,
+    trackers: Vec<DeliveryTracker>,
     latency: Histogram,
     /// The latencies since the last progress line.
     recent: Histogram,
@@ -144,14 +145,16 @@ struct Received {
 impl Run {
     fn new(mut args: BenchArgs) -> Result<Run, ClientError> {
         let target = args.client.normalise()?;
-        let other = match &args.subscribe_at {
+        let subscriber_target = match &args.subscribe_at {
             None => target.clone(),
             Some(at) => target.other(at).ok_or_else(|| {
                 ClientError::usage(format!("--subscribe-at: {at} is not a valid HOST[:PORT]"))
             })?,
         };
-        if args.size < STAMP {
-            return Err(ClientError::usage(format!("--size: the payload must be at least {STAMP} bytes")));
+        if args.size < HEADER_BYTES {
+            return Err(ClientError::usage(format!(
+                "--size: the payload must be at least {HEADER_BYTES} bytes"
+            )));
         }
         if args.rate == Some(0) {
             return Err(ClientError::usage("--rate must be greater than 0; omit it for the maximum rate"));
@@ -169,18 +172,22 @@ impl Run {
             ));
         }
         let id = crate::entropy::entropy().map_err(|e| ClientError::new(e.to_string()))?;
-        let ledgers = if args.pattern == Pattern::Pairs { 1 } else { args.publishers as usize };
-        let received =
-            || Mutex::new(Received { ledgers: vec![Ledger::default(); ledgers], ..Received::default() });
+        let trackers = if args.pattern == Pattern::Pairs { 1 } else { args.publishers as usize };
+        let received = || {
+            Mutex::new(SubscriberStats {
+                trackers: vec![DeliveryTracker::default(); trackers],
+                ..SubscriberStats::default()
+            })
+        };
         Ok(Run {
             target,
-            other,
+            subscriber_target,
             clock: Clock::new(),
             id,
             qos: args.client.qos,
             start: AtomicU64::new(0),
-            over: AtomicBool::new(false),
-            publishers: (0..args.publishers).map(|_| Publishing::default()).collect(),
+            stopping: AtomicBool::new(false),
+            publishers: (0..args.publishers).map(|_| PublisherStats::default()).collect(),
             subscribers: (0..args.subscribers).map(|_| received()).collect(),
             last_received: AtomicU64::new(0),
             acknowledgements: Mutex::default(),
@@ -201,7 +208,7 @@ impl Run {
             (None, None) => format!("bench{:06x}", self.id & 0xff_ffff),
         };
         let props = properties::parse(&self.args.client.properties)?;
-        let target = if role == SUBSCRIBER { &self.other } else { &self.target };
+        let target = if role == SUBSCRIBER { &self.subscriber_target } else { &self.target };
         Link::open(&self.args.client, target, &format!("{base}-{role}{number}"), &props).await
     }
 
@@ -213,7 +220,7 @@ impl Run {
     }
 
     /// Whether a subscriber's filter matches a publisher's topic.
-    fn hears(&self, subscriber: usize, publisher: usize) -> bool {
+    fn receives_from(&self, subscriber: usize, publisher: usize) -> bool {
         match self.args.pattern {
             Pattern::Pairs => subscriber % self.publishers.len() == publisher,
             Pattern::Fan | Pattern::Shared => true,
@@ -227,24 +234,24 @@ impl Run {
 /// A client cannot connect, or loses its connection.
 pub async fn run(args: BenchArgs, on_progress: impl FnMut(&str)) -> Result<Report, ClientError> {
     let run = Arc::new(Run::new(args)?);
-    let mut listeners = tokio::task::JoinSet::new();
+    let mut subscriber_tasks = tokio::task::JoinSet::new();
     for (number, link) in connect_all(&run, SUBSCRIBER, run.subscribers.len()).await?.into_iter().enumerate()
     {
         let link = subscriber::subscribe(&run, link, number).await?;
-        listeners.spawn(subscriber::run(Arc::clone(&run), link, number));
+        subscriber_tasks.spawn(subscriber::run(Arc::clone(&run), link, number));
     }
     let links = connect_all(&run, "p", run.publishers.len()).await?;
     run.start.store(run.clock.mono().0, Ordering::Relaxed);
-    let mut senders = tokio::task::JoinSet::new();
+    let mut publisher_tasks = tokio::task::JoinSet::new();
     for (number, link) in links.into_iter().enumerate() {
-        senders.spawn(publisher::run(Arc::clone(&run), link, number));
+        publisher_tasks.spawn(publisher::run(Arc::clone(&run), link, number));
     }
     let pacer = publisher::pace(&run)?;
-    let watched = watch(&run, &mut listeners, &mut senders, on_progress).await;
-    run.over.store(true, Ordering::Relaxed);
-    run.publishers.iter().for_each(|p| p.bell.notify_one());
-    listeners.shutdown().await;
-    senders.shutdown().await;
+    let watched = watch(&run, &mut subscriber_tasks, &mut publisher_tasks, on_progress).await;
+    run.stopping.store(true, Ordering::Relaxed);
+    run.publishers.iter().for_each(|p| p.wake.notify_one());
+    subscriber_tasks.shutdown().await;
+    publisher_tasks.shutdown().await;
     if let Some(pacer) = pacer
         && pacer.join().is_err()
     {
@@ -259,7 +266,7 @@ async fn connect_all(run: &Arc<Run>, role: &'static str, count: usize) -> Result
     let mut from = 0;
     while from < count {
         let mut opening = Vec::new();
-        for number in from..count.min(from + CONNECTING) {
+        for number in from..count.min(from + CONCURRENT_CONNECTS) {
             let run = Arc::clone(run);
             opening.push(tokio::spawn(async move { run.connect(role, number).await }));
         }
@@ -276,39 +283,39 @@ type Tasks = tokio::task::JoinSet<Result<(), ClientError>>;
 /// Reports progress until all messages have arrived or the idle timeout expires. Returns how long the publishers sent.
 async fn watch(
     run: &Run,
-    listeners: &mut Tasks,
-    senders: &mut Tasks,
+    subscriber_tasks: &mut Tasks,
+    publisher_tasks: &mut Tasks,
     mut on_progress: impl FnMut(&str),
 ) -> Result<Duration, ClientError> {
     let start = run.start.load(Ordering::Relaxed);
     let duration = Duration::from_secs_f64(run.args.duration);
-    let patience = Duration::from_secs_f64(run.args.patience);
+    let idle_timeout = Duration::from_secs_f64(run.args.patience);
     let age = |of: u64| Duration::from_micros(run.clock.mono().0.saturating_sub(of));
     let mut progress = report::Progress::default();
-    let mut beat = tokio::time::interval(Duration::from_millis(50));
+    let mut ticker = tokio::time::interval(Duration::from_millis(50));
     let mut sent_in = None;
     loop {
         tokio::select! {
-            Some(ended) = listeners.join_next() => ended.map_err(|e| ClientError::new(e.to_string()))??,
-            Some(ended) = senders.join_next() => ended.map_err(|e| ClientError::new(e.to_string()))??,
-            _ = beat.tick() => {}
+            Some(ended) = subscriber_tasks.join_next() => ended.map_err(|e| ClientError::new(e.to_string()))??,
+            Some(ended) = publisher_tasks.join_next() => ended.map_err(|e| ClientError::new(e.to_string()))??,
+            _ = ticker.tick() => {}
         }
         let elapsed = age(start);
         if let Some(line) = progress.line(run, elapsed) {
             on_progress(&line);
         }
         if elapsed >= duration && sent_in.is_none() {
-            run.over.store(true, Ordering::Relaxed);
-            run.publishers.iter().for_each(|p| p.bell.notify_one());
+            run.stopping.store(true, Ordering::Relaxed);
+            run.publishers.iter().for_each(|p| p.wake.notify_one());
             sent_in = Some(elapsed);
         }
         let Some(sending) = sent_in else { continue };
         let last = run.last_received.load(Ordering::Relaxed).max(start + sending.as_micros() as u64);
-        if senders.is_empty() && (report::all_here(run) || age(last) >= patience) {
+        if publisher_tasks.is_empty() && (report::all_received(run) || age(last) >= idle_timeout) {
             return Ok(sending);
         }
         // Give up on publishers whose acknowledgements never arrive.
-        if age(last) >= patience + Duration::from_secs(10) {
+        if age(last) >= idle_timeout + Duration::from_secs(10) {
             return Ok(sending);
         }
     }

@@ -13,26 +13,26 @@ use mast_core::{
     time::Mono,
 };
 
-use super::{Run, STAMP};
+use super::{HEADER_BYTES, Run};
 use crate::client::{
     ClientError,
     link::{Event, Link, parse, qos},
 };
 
 /// The approximate size of one write.
-const BATCH: usize = 64 * 1024;
+const BATCH_BYTES: usize = 64 * 1024;
 
 /// Starts the pacer thread if `--rate` is set. The runtime's timers are too coarse for this, at one millisecond.
 pub fn pace(run: &Arc<Run>) -> Result<Option<JoinHandle<()>>, ClientError> {
     let Some(rate) = run.args.rate else { return Ok(None) };
     let run = Arc::clone(run);
-    let thread = std::thread::Builder::new().name("pacer".into()).spawn(move || keep_time(&run, rate));
+    let thread = std::thread::Builder::new().name("pacer".into()).spawn(move || run_pacer(&run, rate));
     thread.map(Some).map_err(|e| ClientError::new(format!("cannot start a thread: {e}")))
 }
 
-fn keep_time(run: &Run, rate: u32) {
+fn run_pacer(run: &Run, rate: u32) {
     let (mut next, count) = (0u64, run.publishers.len() as u64);
-    while !run.over.load(Ordering::Relaxed) {
+    while !run.stopping.load(Ordering::Relaxed) {
         let (publisher, seq) = ((next % count) as usize, next / count);
         let due = run.due(publisher, seq, rate);
         let now = run.clock.mono();
@@ -43,7 +43,7 @@ fn keep_time(run: &Run, rate: u32) {
         }
         let publisher = &run.publishers[publisher];
         publisher.due.fetch_add(1, Ordering::Relaxed);
-        publisher.bell.notify_one();
+        publisher.wake.notify_one();
         next += 1;
     }
 }
@@ -58,7 +58,7 @@ struct Publisher<'a> {
     window: usize,
     next: u64,
     /// The due time of each unacknowledged message, by packet ID.
-    under_way: BTreeMap<u16, Mono>,
+    in_flight: BTreeMap<u16, Mono>,
     next_id: u16,
 }
 
@@ -77,7 +77,7 @@ pub async fn run(run: Arc<Run>, link: Link, number: usize) -> Result<(), ClientE
         number,
         payload,
         next: 0,
-        under_way: BTreeMap::new(),
+        in_flight: BTreeMap::new(),
         next_id: 1,
     };
     let sent = publisher.send_all().await;
@@ -89,31 +89,31 @@ impl Publisher<'_> {
     async fn send_all(&mut self) -> Result<(), ClientError> {
         let run = self.run;
         loop {
-            let over = run.over.load(Ordering::Relaxed);
+            let stopping = run.stopping.load(Ordering::Relaxed);
             let mut full = false;
-            while !over && !full && self.is_due() {
-                full = self.qos > QoS::AtMostOnce && self.under_way.len() >= self.window;
-                if full || self.link.queued() >= BATCH {
+            while !stopping && !full && self.is_due() {
+                full = self.qos > QoS::AtMostOnce && self.in_flight.len() >= self.window;
+                if full || self.link.queued() >= BATCH_BYTES {
                     break;
                 }
                 self.publish()?;
             }
             self.link.flush().await?;
-            if over && self.under_way.is_empty() {
+            if stopping && self.in_flight.is_empty() {
                 return Ok(());
             }
-            let goes_on = !over && !full && self.is_due();
-            let bell = &run.publishers[self.number].bell;
+            let can_continue = !stopping && !full && self.is_due();
+            let wake = &run.publishers[self.number].wake;
             let event = tokio::select! {
                 biased;
                 event = self.link.next() => event,
-                () = bell.notified() => continue,
-                () = tokio::task::yield_now(), if goes_on => continue,
+                () = wake.notified() => continue,
+                () = tokio::task::yield_now(), if can_continue => continue,
             };
-            self.take(event)?;
+            self.handle_incoming(event)?;
             while self.link.has_packet() {
                 let event = self.link.next().await;
-                self.take(event)?;
+                self.handle_incoming(event)?;
             }
         }
     }
@@ -129,15 +129,15 @@ impl Publisher<'_> {
             None => self.run.clock.mono(),
         };
         self.payload[16..24].copy_from_slice(&self.next.to_be_bytes());
-        self.payload[24..STAMP].copy_from_slice(&due.0.to_be_bytes());
+        self.payload[24..HEADER_BYTES].copy_from_slice(&due.0.to_be_bytes());
         let mut packet_id = 0;
         if self.qos > QoS::AtMostOnce {
-            while self.under_way.contains_key(&self.next_id) {
+            while self.in_flight.contains_key(&self.next_id) {
                 self.next_id = self.next_id.checked_add(1).unwrap_or(1);
             }
             packet_id = self.next_id;
             self.next_id = self.next_id.checked_add(1).unwrap_or(1);
-            self.under_way.insert(packet_id, due);
+            self.in_flight.insert(packet_id, due);
         }
         self.next += 1;
         self.run.publishers[self.number].sent.fetch_add(1, Ordering::Relaxed);
@@ -152,7 +152,7 @@ impl Publisher<'_> {
         }))
     }
 
-    fn take(&mut self, event: Event) -> Result<(), ClientError> {
+    fn handle_incoming(&mut self, event: Event) -> Result<(), ClientError> {
         let bytes = match event {
             Event::Packet(bytes) => bytes,
             Event::Closed(why) => return Err(ClientError::new(why)),
@@ -169,7 +169,7 @@ impl Publisher<'_> {
                 return Err(ClientError::new(format!("the broker sent an unexpected {name} to a publisher")));
             }
         };
-        let Some(due) = self.under_way.remove(&ack.packet_id) else { return Ok(()) };
+        let Some(due) = self.in_flight.remove(&ack.packet_id) else { return Ok(()) };
         let mine = &self.run.publishers[self.number];
         if ack.reason.is_error() {
             mine.refused.fetch_add(1, Ordering::Relaxed);

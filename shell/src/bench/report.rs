@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Pattern, Run, histogram::Histogram, ledger::Ledger};
+use super::{Pattern, Run, histogram::Histogram, tracker::DeliveryTracker};
 
 /// Percentiles in thousandths, with their names.
 const PERCENTILES: [(u64, &str); 4] = [(500, "p50"), (900, "p90"), (990, "p99"), (999, "p99.9")];
@@ -49,20 +49,20 @@ impl Progress {
 
 /// How many of a publisher's messages its subscribers should receive: at QoS 0 all that were sent, and otherwise all
 /// that were acknowledged.
-fn promised(run: &Run, publisher: usize) -> u64 {
+fn expected(run: &Run, publisher: usize) -> u64 {
     let p = &run.publishers[publisher];
     if run.qos == 0 { p.sent.load(Ordering::Relaxed) } else { p.acknowledged.load(Ordering::Relaxed) }
 }
 
 /// Whether every expected message has arrived.
-pub(super) fn all_here(run: &Run) -> bool {
-    missing(run, &ledgers(run)) == 0
+pub(super) fn all_received(run: &Run) -> bool {
+    missing(run, &trackers(run)) == 0
 }
 
 /// Each subscriber's trackers. A shared group counts as one subscriber.
-fn ledgers(run: &Run) -> Vec<Vec<Ledger>> {
+fn trackers(run: &Run) -> Vec<Vec<DeliveryTracker>> {
     let all =
-        run.subscribers.iter().map(|s| s.lock().unwrap_or_else(PoisonError::into_inner).ledgers.clone());
+        run.subscribers.iter().map(|s| s.lock().unwrap_or_else(PoisonError::into_inner).trackers.clone());
     if run.args.pattern != Pattern::Shared {
         return all.collect();
     }
@@ -73,12 +73,12 @@ fn ledgers(run: &Run) -> Vec<Vec<Ledger>> {
     joined.into_iter().collect()
 }
 
-fn missing(run: &Run, ledgers: &[Vec<Ledger>]) -> u64 {
+fn missing(run: &Run, trackers: &[Vec<DeliveryTracker>]) -> u64 {
     let mut missing = 0;
-    for (subscriber, of) in ledgers.iter().enumerate() {
-        for publisher in (0..run.publishers.len()).filter(|p| run.hears(subscriber, *p)) {
+    for (subscriber, of) in trackers.iter().enumerate() {
+        for publisher in (0..run.publishers.len()).filter(|p| run.receives_from(subscriber, *p)) {
             let at = if run.args.pattern == Pattern::Pairs { 0 } else { publisher };
-            missing += promised(run, publisher).saturating_sub(of[at].unique());
+            missing += expected(run, publisher).saturating_sub(of[at].unique());
         }
     }
     missing
@@ -106,9 +106,9 @@ pub struct Report {
 
 impl Report {
     pub(super) fn of(run: &Run, sending: Duration) -> Report {
-        let sum = |get: fn(&super::Publishing) -> u64| run.publishers.iter().map(get).sum::<u64>();
+        let sum = |get: fn(&super::PublisherStats) -> u64| run.publishers.iter().map(get).sum::<u64>();
         let sent = sum(|p| p.sent.load(Ordering::Relaxed));
-        let ledgers = ledgers(run);
+        let trackers = trackers(run);
         let mut report = Report {
             qos: run.qos,
             sending,
@@ -117,9 +117,9 @@ impl Report {
             acknowledged: sum(|p| p.acknowledged.load(Ordering::Relaxed)),
             refused: sum(|p| p.refused.load(Ordering::Relaxed)),
             received: 0,
-            missing: missing(run, &ledgers),
-            duplicates: ledgers.iter().flatten().map(|l| l.duplicates).sum(),
-            reordered: ledgers.iter().flatten().map(|l| l.reordered).sum(),
+            missing: missing(run, &trackers),
+            duplicates: trackers.iter().flatten().map(|l| l.duplicates).sum(),
+            reordered: trackers.iter().flatten().map(|l| l.reordered).sum(),
             foreign: 0,
             delivery: Histogram::default(),
             acknowledgement: run.acknowledgements.lock().unwrap_or_else(PoisonError::into_inner).clone(),

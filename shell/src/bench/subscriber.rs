@@ -11,7 +11,7 @@ use mast_core::{
     time::Mono,
 };
 
-use super::{Pattern, Run, STAMP};
+use super::{HEADER_BYTES, Pattern, Run};
 use crate::client::{
     ClientError,
     link::{Event, Link, parse, qos},
@@ -46,7 +46,7 @@ pub async fn subscribe(run: &Run, mut link: Link, number: usize) -> Result<Link,
 /// Receives until it is stopped.
 pub async fn run(run: Arc<Run>, mut link: Link, number: usize) -> Result<(), ClientError> {
     let failed = |e: ClientError| ClientError { message: format!("subscriber {number}: {}", e.message), ..e };
-    let mut begun = BTreeSet::new();
+    let mut awaiting_release = BTreeSet::new();
     loop {
         let mut event = link.next().await;
         loop {
@@ -54,7 +54,7 @@ pub async fn run(run: Arc<Run>, mut link: Link, number: usize) -> Result<(), Cli
                 Event::Packet(bytes) => bytes,
                 Event::Closed(why) => return Err(failed(ClientError::new(why))),
             };
-            take(&run, &mut link, number, &bytes, &mut begun).map_err(failed)?;
+            handle_incoming(&run, &mut link, number, &bytes, &mut awaiting_release).map_err(failed)?;
             if !link.has_packet() {
                 break;
             }
@@ -64,12 +64,12 @@ pub async fn run(run: Arc<Run>, mut link: Link, number: usize) -> Result<(), Cli
     }
 }
 
-fn take(
+fn handle_incoming(
     run: &Run,
     link: &mut Link,
     number: usize,
     bytes: &[u8],
-    begun: &mut BTreeSet<u16>,
+    awaiting_release: &mut BTreeSet<u16>,
 ) -> Result<(), ClientError> {
     let answer = |packet_id| Ack { packet_id, reason: Reason::SUCCESS, props: Props::EMPTY };
     match parse(bytes, link.version)? {
@@ -82,7 +82,7 @@ fn take(
                     link.queue(&Packet::PubAck(answer(id)))?;
                 }
                 QoS::ExactlyOnce => {
-                    if begun.insert(id) {
+                    if awaiting_release.insert(id) {
                         record(run, number, &publish);
                     }
                     link.queue(&Packet::PubRec(answer(id)))?;
@@ -91,7 +91,7 @@ fn take(
             Ok(())
         }
         Packet::PubRel(ack) => {
-            begun.remove(&ack.packet_id);
+            awaiting_release.remove(&ack.packet_id);
             link.queue(&Packet::PubComp(answer(ack.packet_id)))
         }
         other => {
@@ -108,17 +108,17 @@ fn record(run: &Run, number: usize, publish: &Publish<'_>) {
         bytes.try_into().ok().map(u64::from_be_bytes)
     };
     let mut received = run.subscribers[number].lock().unwrap_or_else(PoisonError::into_inner);
-    let stamp = (word(0), word(8), word(16), word(STAMP - 8));
+    let stamp = (word(0), word(8), word(16), word(HEADER_BYTES - 8));
     let (Some(id), Some(publisher), Some(seq), Some(due)) = stamp else {
         received.foreign += 1;
         return;
     };
     let at = if run.args.pattern == Pattern::Pairs { 0 } else { publisher as usize };
-    if id != run.id || at >= received.ledgers.len() || publish.payload.len() != run.args.size {
+    if id != run.id || at >= received.trackers.len() || publish.payload.len() != run.args.size {
         received.foreign += 1;
         return;
     }
-    received.ledgers[at].record(seq);
+    received.trackers[at].record(seq);
     let latency = now.micros_since(Mono(due));
     received.latency.record(latency);
     received.recent.record(latency);

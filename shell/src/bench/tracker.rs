@@ -2,7 +2,7 @@
 
 /// The sequence numbers received from one publisher. `seen` is a bitmap.
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub struct DeliveryTracker {
     seen: Vec<u64>,
     unique: u64,
     highest: Option<u64>,
@@ -10,7 +10,7 @@ pub struct Ledger {
     pub reordered: u64,
 }
 
-impl Ledger {
+impl DeliveryTracker {
     /// Records the arrival of message `seq`.
     pub fn record(&mut self, seq: u64) {
         let (word, bit) = ((seq / 64) as usize, 1u64 << (seq % 64));
@@ -36,7 +36,7 @@ impl Ledger {
 
     /// Merges the tracker of another member of the same shared group. A message that both received counts as a
     /// duplicate.
-    pub fn join(&mut self, other: &Ledger) {
+    pub fn join(&mut self, other: &DeliveryTracker) {
         if self.seen.len() < other.seen.len() {
             self.seen.resize(other.seen.len(), 0);
         }
@@ -55,17 +55,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_are_told_apart() {
-        let mut ledger = Ledger::default();
+    fn duplicates_and_reordered_messages_are_counted_separately() {
+        let mut tracker = DeliveryTracker::default();
         for seq in [0, 1, 3, 2, 2, 100] {
-            ledger.record(seq);
+            tracker.record(seq);
         }
-        assert_eq!((ledger.unique(), ledger.duplicates, ledger.reordered), (5, 1, 1));
-        let mut other = Ledger::default();
+        assert_eq!((tracker.unique(), tracker.duplicates, tracker.reordered), (5, 1, 1));
+        let mut other = DeliveryTracker::default();
         for seq in [4, 100, 200] {
             other.record(seq);
         }
-        ledger.join(&other);
-        assert_eq!((ledger.unique(), ledger.duplicates, ledger.reordered), (7, 2, 1));
+        tracker.join(&other);
+        assert_eq!((tracker.unique(), tracker.duplicates, tracker.reordered), (7, 2, 1));
     }
 }
