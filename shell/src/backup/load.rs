@@ -74,7 +74,7 @@ fn failure(result: &CommitResult) -> io::Error {
         CommitResult::Refused(Refusal::TooLarge) => {
             "a message or record is too large for this store; raise mqtt.max_packet_size".to_owned()
         }
-        other => format!("the store did not take a write: {other:?}"),
+        other => format!("a write to the store failed: {other:?}"),
     })
 }
 

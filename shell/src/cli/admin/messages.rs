@@ -44,7 +44,7 @@ pub fn trace(args: TraceArgs) -> Result<(), Failure> {
             );
             let Some(skipped) = number.checked_sub(*last + 1) else { continue };
             if skipped > 0 {
-                eprintln!("{skipped} packets were too fast to show");
+                eprintln!("skipped {skipped} packets that arrived too fast to show");
             }
             *last = number;
             let ([direction, name, detail], at) = (
