@@ -1,5 +1,5 @@
-//! Looks at a store without changing it: it is opened as at a start, but every record is read, and what opening
-//! writes stays in memory. So whatever a start refuses is found.
+//! Verifies a store without changing it. The store is opened as at startup, except that every record is read and all
+//! writes stay in memory. The check therefore finds everything that would make startup fail.
 
 use super::error::StoreError;
 use super::files::overlay::OverlayFiles;
@@ -13,20 +13,20 @@ use mast_core::time::Wall;
 use std::io;
 use std::sync::Arc;
 
-/// What was read.
+/// The result of a successful check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckReport {
-    /// Journal files.
+    /// The number of journal segments.
     pub segments: usize,
-    /// Valid bytes in them.
+    /// Valid bytes in those segments.
     pub bytes: u64,
-    /// The journal's end was cut off in a crash. That is normal.
+    /// The journal's last write was incomplete, which is normal after a crash.
     pub torn: bool,
-    /// Bytes that the file system has free.
+    /// Free bytes on the file system.
     pub free_bytes: u64,
 }
 
-/// Reads everything. Only the lock file is written. A store that does not exist yet is a good one.
+/// Reads and verifies the whole store. Only the lock file is written. An empty directory passes.
 ///
 /// # Errors
 /// The store is in use ([`StoreError::Locked`]), or would not open.
@@ -34,19 +34,19 @@ pub fn check(files: &Arc<dyn Files>, registry: &Registry) -> Result<CheckReport,
     check_with_tail(files, registry).map(|(report, _)| report)
 }
 
-/// Like [`check`], with what a start would discard.
+/// Like [`check`], but also returns the journal tail that startup would discard.
 pub(crate) fn check_with_tail(
     files: &Arc<dyn Files>,
     registry: &Registry,
 ) -> Result<(CheckReport, Option<Discarded>), StoreError> {
-    let at = |name: &str, what, source| StoreError::Io { place: files.describe(name), what, source };
+    let io_error = |name: &str, what, source| StoreError::Io { place: files.describe(name), what, source };
     let _lock = files.lock().map_err(|e| match e.kind() {
         io::ErrorKind::WouldBlock => StoreError::Locked { place: files.describe("lock") },
-        _ => at("lock", "lock", e),
+        _ => io_error("lock", "lock", e),
     })?;
-    let names = files.list().map_err(|e| at("", "list", e))?;
+    let names = files.list().map_err(|e| io_error("", "list", e))?;
     let mut report = CheckReport {
-        free_bytes: files.free_bytes().map_err(|e| at("", "check the free space of", e))?,
+        free_bytes: files.free_bytes().map_err(|e| io_error("", "check the free space of", e))?,
         ..CheckReport::default()
     };
     if !names.iter().any(|n| n == state::FILE || n.ends_with(".idx") || segment::id_of(n).is_some()) {
@@ -73,21 +73,21 @@ mod tests {
     use mast_core::store::key::{Key, Space};
     use mast_core::store::port::{Durability, Expect, Write};
 
-    struct Deaf;
+    struct NullSink;
 
-    impl Sink for Deaf {
+    impl Sink for NullSink {
         fn deliver(&mut self, _events: Vec<Event>) {}
     }
 
     fn registry() -> Registry {
-        Registry::new(&["acme"]).expect("a good name")
+        Registry::new(&["acme"]).expect("a valid tenant name")
     }
 
     fn open_on(files: &FaultFiles) -> Result<InlineStore, StoreError> {
         let mut options = StoreOptions::new(Arc::new(|| Wall(1000)), 7);
         options.segment_bytes = 32 << 10;
         options.max_commit_bytes = 16 << 10;
-        InlineStore::open(options, Arc::new(files.clone()), registry(), vec![Box::new(Deaf)]).map(|s| s.0)
+        InlineStore::open(options, Arc::new(files.clone()), registry(), vec![Box::new(NullSink)]).map(|s| s.0)
     }
 
     fn put(client: &StoreClient, n: u8) {
@@ -95,11 +95,11 @@ mod tests {
         let write = Write::Put { key, value: vec![n; 3000].into(), expect: Expect::Any };
         client
             .commit(ShardIx(0), OpId { idx: n.into(), generation: 1 }, vec![write], Durability::Synced)
-            .expect("room");
+            .expect("the queue has room");
     }
 
-    /// A store of several sealed segments that are needed, since no checkpoint covers them.
-    fn stored() -> FaultFiles {
+    /// A store with several sealed segments, all still needed because no checkpoint covers them.
+    fn store_with_sealed_segments() -> FaultFiles {
         let files = FaultFiles::new(64 << 20);
         let mut store = open_on(&files).expect("a new store");
         for n in 0..40 {
@@ -115,46 +115,46 @@ mod tests {
         files.list().expect("a list").into_iter().filter(|n| n.ends_with(suffix)).collect()
     }
 
-    fn examine(files: &FaultFiles) -> Result<CheckReport, StoreError> {
+    fn run_check(files: &FaultFiles) -> Result<CheckReport, StoreError> {
         let files: Arc<dyn Files> = Arc::new(files.clone());
         check(&files, &registry())
     }
 
     #[test]
-    fn a_check_changes_nothing_and_finds_a_good_store_good() {
-        let disk = stored();
+    fn check_accepts_an_intact_store_and_changes_nothing() {
+        let disk = store_with_sealed_segments();
         let before = names(&disk, "");
-        let report = examine(&disk).expect("it is good");
+        let report = run_check(&disk).expect("the store is intact");
         assert!(report.segments >= 3 && report.bytes > 100_000, "{report:?}");
         assert_eq!(names(&disk, ""), before);
-        open_on(&disk).expect("it opens");
+        open_on(&disk).expect("the store still opens");
     }
 
     #[test]
-    fn a_missing_segment_is_named_and_refused_by_start_and_check() {
-        let disk = stored();
+    fn startup_and_check_report_a_missing_segment_by_name() {
+        let disk = store_with_sealed_segments();
         let segments = names(&disk, ".seg");
         assert!(names(&disk, ".idx").len() >= 2, "{:?}", names(&disk, ""));
         for gone in segments[..2].iter().chain(segments.last()) {
             let disk = disk.copy();
             disk.remove(gone).expect("a removal");
-            for refused in [open_on(&disk).err(), examine(&disk).err()] {
-                let text = refused.expect("it is refused").to_string();
+            for refused in [open_on(&disk).err(), run_check(&disk).err()] {
+                let text = refused.expect("the store is rejected").to_string();
                 assert!(text.contains(gone) && text.contains("missing"), "{text}");
             }
         }
     }
 
     #[test]
-    fn a_checkpoint_with_a_page_that_is_none_is_refused_with_its_name() {
-        let disk = stored();
+    fn check_reports_a_checkpoint_with_a_zeroed_page_by_name() {
+        let disk = store_with_sealed_segments();
         let pages = disk.open(state::FILE).and_then(|f| f.len()).expect("a length") / 4096;
         let mut refused = 0;
         for page in 0..pages {
             let disk = disk.copy();
             disk.open(state::FILE).and_then(|f| f.write_at(&[0; 4096], page * 4096)).expect("a write");
             // Not every page is in use.
-            if let Err(error) = examine(&disk) {
+            if let Err(error) = run_check(&disk) {
                 assert!(error.to_string().contains(state::FILE), "page {page}: {error}");
                 refused += 1;
             }
@@ -163,18 +163,18 @@ mod tests {
     }
 
     #[test]
-    fn a_check_names_the_file_that_is_cut_short_or_damaged() {
-        let disk = stored();
+    fn check_names_a_truncated_or_damaged_file() {
+        let disk = store_with_sealed_segments();
         for name in names(&disk, ".seg").iter().take(2).chain([&state::FILE.to_owned()]) {
             let cut = disk.copy();
-            cut.open(name).and_then(|f| f.set_len(5000)).expect("a cut");
-            let text = examine(&cut).expect_err("it is cut short").to_string();
+            cut.open(name).and_then(|f| f.set_len(5000)).expect("a truncation");
+            let text = run_check(&cut).expect_err("the file is truncated").to_string();
             assert!(text.contains(name.as_str()), "{text}");
         }
         let flipped = disk.copy();
         let first = &names(&disk, ".seg")[0];
         flipped.flip(first, 6000, 1).expect("a byte");
-        let text = examine(&flipped).expect_err("it is damaged").to_string();
+        let text = run_check(&flipped).expect_err("the file is damaged").to_string();
         assert!(text.contains(first.as_str()), "{text}");
     }
 }

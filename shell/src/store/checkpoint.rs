@@ -1,7 +1,7 @@
-//! Reads single tenants and topics from the checkpoint file while the store runs.
+//! Reads individual tenants and topics from the checkpoint file while the store is running.
 
 use super::record::{Record, decode};
-use super::state::{KEYS, META, RETAINED, decode_retained, decode_value, retained_key, unharmed};
+use super::state::{KEYS, META, RETAINED, catch_redb_panic, decode_retained, decode_value, retained_key};
 use bytes::Bytes;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
@@ -14,7 +14,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 /// A page of retained messages ends at this size.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// The open checkpoint file. It is absent between a failure and the next attempt to write it.
+/// The open checkpoint file. It is `None` between a failed write and the next attempt.
 #[derive(Clone, Default)]
 pub(super) struct Checkpoint(Arc<RwLock<Option<Database>>>);
 
@@ -36,10 +36,10 @@ impl Checkpoint {
     pub fn with<T>(&self, work: impl FnOnce(&Database) -> Result<T, redb::Error>) -> Result<T, String> {
         let db = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let db = db.as_ref().ok_or("not open")?;
-        unharmed(|| work(db))?.map_err(|error| error.to_string())
+        catch_redb_panic(|| work(db))?.map_err(|error| error.to_string())
     }
 
-    /// A tenant's keys in some spaces, and the sequence as of which they were read.
+    /// Returns a tenant's keys in `spaces`, and the last sequence that the checkpoint covers.
     pub fn keys(&self, tenant: &str, spaces: &[Space]) -> Result<(Vec<(Key, Bytes)>, Seq), String> {
         self.with(|db| {
             let (tx, mut records) = (db.begin_read()?, Vec::new());

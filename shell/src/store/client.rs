@@ -13,17 +13,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// What a request costs beside its bytes, about.
+/// Approximate memory of a request in bytes, excluding its messages, keys and values.
 const REQUEST_OVERHEAD: usize = 128;
 
-/// What a tenant has in the log.
+/// A tenant's log usage.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogUse {
-    /// Bytes of its messages.
+    /// Total size of the tenant's messages.
     pub bytes: u64,
-    /// Times that its oldest messages went because of its limit.
+    /// How often the tenant's oldest messages were deleted to enforce its limit.
     pub enforced: u64,
-    /// Times that they would have gone.
+    /// How often the tenant exceeded a limit that is only observed.
     pub observed: u64,
 }
 
@@ -47,11 +47,11 @@ impl StoreClient {
         StoreClient { shared }
     }
 
-    /// Asks for a commit; its end is told to the sink of `shard`, under `op`.
+    /// Queues a commit. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors
-    /// The queue is full (callers heed [`StoreClient::is_congested`] long before) or the store is shut
-    /// down: the commit is refused, and no event will come.
+    /// The queue is full or the store is shut down. The commit is then refused and no event follows. Callers avoid a
+    /// full queue by checking [`StoreClient::is_congested`].
     pub fn commit(
         &self,
         shard: ShardIx,
@@ -63,7 +63,7 @@ impl StoreClient {
         self.shared.queue.push(CommitRequest { shard, op, writes, class, bytes })
     }
 
-    /// Asks for a read; the answer goes to the sink of `shard`, under `op`.
+    /// Queues a read. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors
     /// The store is shut down: no event will come.
@@ -72,9 +72,9 @@ impl StoreClient {
         if queued { Ok(()) } else { Err(Refusal::Unavailable) }
     }
 
-    /// Tells how far a shard still needs a tenant's log: the lowest cursor of all its sessions that read
-    /// it, those with spilled messages included; `None` if there are none. Until every shard has told for the first
-    /// time, nothing of the tenant's log is trimmed by need.
+    /// Sets a shard's low-water mark for a tenant's log: the lowest cursor among its sessions that read the log,
+    /// including those with spilled messages, or `None` if there are none. Until every shard has reported once, the
+    /// tenant's log is trimmed only by age and size limits.
     pub fn set_floor(&self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
         let mut index = self.shared.index();
         let Some(slot) = index.tenants.slot_of(tenant) else { return };
@@ -86,8 +86,8 @@ impl StoreClient {
         }
     }
 
-    /// Takes in the node's tenants from now on: before the shards are told of new ones, after they were told of removed
-    /// ones. A commit with a message of a tenant that is not among them is refused.
+    /// Replaces the set of tenants. Call this before notifying the shards of new tenants, and after notifying them of
+    /// removed ones. A commit with a message for an unregistered tenant is refused.
     pub fn set_tenants(&self, registry: &Registry) {
         self.shared.index().tenants.register(registry);
         self.shared.registry.store(Arc::new(registry.clone()));
@@ -99,24 +99,24 @@ impl StoreClient {
     /// The store is shut down.
     pub async fn keys_of(&self, tenant: &str) -> Result<Vec<Key>, Refusal> {
         let (reply, keys) = tokio::sync::oneshot::channel();
-        let asked = self.shared.queue.push_own(Request::KeysOf { tenant: tenant.to_owned(), reply });
-        if !asked {
+        let queued = self.shared.queue.push_own(Request::KeysOf { tenant: tenant.to_owned(), reply });
+        if !queued {
             return Err(Refusal::Unavailable);
         }
         keys.await.map_err(|_| Refusal::Unavailable)
     }
 
-    /// The tenant of this name has ended: nothing that the log holds under it is needed any more, and none of it is
-    /// ever read again, whoever has the name later.
+    /// Marks a deleted tenant's log for removal. Its messages are never read again, even if a new tenant reuses the
+    /// name.
     pub fn end_log(&self, tenant: &str) {
         let mut index = self.shared.index();
         let slot = index.tenants.slot(tenant);
         index.tenants.get_mut(slot).ended = true;
         drop(index);
-        self.shared.bell.ring();
+        self.shared.maintenance_signal.ring();
     }
 
-    /// Bytes and messages that the log holds of a tenant.
+    /// Returns the bytes and the number of a tenant's messages in the log.
     #[must_use]
     pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
         let index = self.shared.index();
@@ -124,7 +124,7 @@ impl StoreClient {
         slot.map_or((0, 0), |slot| (index.tenants.get(slot).bytes, index.tenants.get(slot).count))
     }
 
-    /// Puts tenants' own limits on the bytes of their messages in force, from the next trimming on.
+    /// Applies the tenants' log size limits, starting with the next trim.
     pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
         let mut index = self.shared.index();
         for id in registry.ids() {
@@ -134,7 +134,7 @@ impl StoreClient {
         }
     }
 
-    /// Bytes in the log, and how often a limit on them was met, by tenant; of those that have any of it.
+    /// Log usage by tenant name, for each tenant that has logged messages or a limit.
     #[must_use]
     pub fn log_use(&self) -> BTreeMap<String, LogUse> {
         let index = self.shared.index();
@@ -146,25 +146,26 @@ impl StoreClient {
         .collect()
     }
 
-    /// True if publishers should be read no further for now: the queue is over half of a bound, or
-    /// changes of keys wait for their checkpoint.
+    /// Whether to pause reading from publishers: the queue is more than half full, or too many changes await a
+    /// checkpoint.
     #[must_use]
     pub fn is_congested(&self) -> bool {
-        self.shared.queue.is_congested() || self.shared.dirty_full.load(Ordering::Relaxed)
+        self.shared.queue.is_congested() || self.shared.checkpoint_overdue.load(Ordering::Relaxed)
     }
 
-    /// True if nobody should be read any further for now: three quarters of a bound are taken, or changes of keys wait.
+    /// Whether to pause reading from all clients: the queue is more than three quarters full, or too many changes await
+    /// a checkpoint.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
-        self.shared.queue.is_crowded() || self.shared.dirty_full.load(Ordering::Relaxed)
+        self.shared.queue.is_crowded() || self.shared.checkpoint_overdue.load(Ordering::Relaxed)
     }
 
-    /// Lets the keeper look now for what is due, and not at its next beat.
+    /// Wakes the maintenance thread, so that it runs due work now instead of at its next interval.
     pub fn wake_keeper(&self) {
-        self.shared.bell.ring();
+        self.shared.maintenance_signal.ring();
     }
 
-    /// How the store is.
+    /// The store's current health.
     #[must_use]
     pub fn health(&self) -> StoreHealth {
         self.shared.health().clone()
@@ -173,7 +174,7 @@ impl StoreClient {
     /// Counters, for metrics.
     #[must_use]
     pub fn stats(&self) -> StoreStats {
-        self.shared.gauge();
+        self.shared.update_gauges();
         self.shared.counters.read()
     }
 }

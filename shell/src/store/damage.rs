@@ -1,5 +1,5 @@
-//! Damage met while the store runs: each place is told once, in the log and to health, and kept until its segment
-//! is gone.
+//! Tracks journal damage found at runtime. Each damaged location is reported once, in the log and in the store's
+//! health, and is remembered until its segment is freed.
 
 use super::segment;
 use super::shared::Shared;
@@ -10,58 +10,58 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Places remembered, at most. More are counted again whenever they are met.
-const MAX_PLACES: usize = 4096;
-/// One log line per segment in this time.
-const LOG_EVERY: Duration = Duration::from_secs(10);
-/// A read that the file system refuses is tried so often before what it was for is given up: callers try again
-/// every second, and a disk may come back.
-const ATTEMPTS: u32 = 10;
+/// The maximum number of locations remembered. Further locations are counted again each time they are read.
+const MAX_LOCATIONS: usize = 4096;
+/// The minimum time between two log lines about the same segment.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Failed reads after which a location counts as damaged. Callers retry every second, and a disk error may be
+/// temporary.
+const MAX_READ_ATTEMPTS: u32 = 10;
 
-/// What is known of damage.
-pub struct DamageBook {
-    places: Mutex<Places>,
+/// The known damaged locations and failed reads.
+pub struct DamageTracker {
+    locations: Mutex<Locations>,
     log_limit: RateLimited<u64>,
     since: Stopwatch,
 }
 
 #[derive(Default)]
-struct Places {
-    /// Offsets by segment.
+struct Locations {
+    /// Damaged offsets by segment.
     damaged: BTreeMap<u64, BTreeSet<u64>>,
-    /// Reads refused by the file system, by segment and offset.
+    /// The number of failed reads, by segment and offset.
     failed: BTreeMap<(u64, u64), u32>,
 }
 
-impl Places {
+impl Locations {
     fn len(&self) -> usize {
         self.damaged.values().map(BTreeSet::len).sum()
     }
 }
 
-impl Default for DamageBook {
-    fn default() -> DamageBook {
-        DamageBook {
-            places: Mutex::default(),
-            log_limit: RateLimited::new(LOG_EVERY, 64),
+impl Default for DamageTracker {
+    fn default() -> DamageTracker {
+        DamageTracker {
+            locations: Mutex::default(),
+            log_limit: RateLimited::new(LOG_INTERVAL, 64),
             since: Stopwatch::start(),
         }
     }
 }
 
-impl DamageBook {
-    fn places(&self) -> MutexGuard<'_, Places> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+impl DamageTracker {
+    fn locations(&self) -> MutexGuard<'_, Locations> {
+        self.locations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Shared {
-    /// What lies at `offset` of a segment cannot be read, and never will be.
-    pub(super) fn damaged(&self, segment: u64, offset: u64, what: &str) {
+    /// Records and reports that the data at `offset` of a segment is permanently unreadable.
+    pub(super) fn report_damage(&self, segment: u64, offset: u64, what: &str) {
         {
-            let mut places = self.damage.places();
-            let room = places.len() < MAX_PLACES;
-            let offsets = places.damaged.entry(segment).or_default();
+            let mut locations = self.damage.locations();
+            let room = locations.len() < MAX_LOCATIONS;
+            let offsets = locations.damaged.entry(segment).or_default();
             if offsets.contains(&offset) {
                 return;
             }
@@ -70,7 +70,7 @@ impl Shared {
             }
         }
         add(&self.counters.damage, 1);
-        self.tell_damage();
+        self.update_damage_health();
         let now = Duration::from_micros(self.damage.since.micros());
         if let Some(held_back) = self.damage.log_limit.permit(segment, now) {
             let file = self.files.describe(&segment::name(segment));
@@ -84,20 +84,19 @@ impl Shared {
         }
     }
 
-    /// The file system refused to read at a place. True once it has been tried often enough: what lies there is
-    /// then taken for damaged.
-    pub(super) fn read_refused(&self, segment: u64, offset: u64, error: &io::Error) -> bool {
+    /// Records a failed read. After [`MAX_READ_ATTEMPTS`] failures, marks the location as damaged and returns true.
+    pub(super) fn record_read_failure(&self, segment: u64, offset: u64, error: &io::Error) -> bool {
         let attempts = {
-            let mut places = self.damage.places();
-            if places.failed.len() >= MAX_PLACES {
-                places.failed.clear();
+            let mut locations = self.damage.locations();
+            if locations.failed.len() >= MAX_LOCATIONS {
+                locations.failed.clear();
             }
-            let attempts = places.failed.entry((segment, offset)).or_insert(0);
+            let attempts = locations.failed.entry((segment, offset)).or_insert(0);
             *attempts += 1;
             *attempts
         };
-        if attempts >= ATTEMPTS {
-            self.damaged(segment, offset, &format!("it cannot be read ({error})"));
+        if attempts >= MAX_READ_ATTEMPTS {
+            self.report_damage(segment, offset, &format!("it cannot be read ({error})"));
             return true;
         }
         let now = Duration::from_micros(self.damage.since.micros());
@@ -108,25 +107,25 @@ impl Shared {
         false
     }
 
-    /// A segment was freed: its damage harms nobody any more.
+    /// Clears the damage recorded for a segment that has been freed.
     pub(super) fn forget_damage(&self, segment: u64) {
         let known = {
-            let mut places = self.damage.places();
-            places.failed.retain(|place, _| place.0 != segment);
-            places.damaged.remove(&segment).is_some()
+            let mut locations = self.damage.locations();
+            locations.failed.retain(|place, _| place.0 != segment);
+            locations.damaged.remove(&segment).is_some()
         };
         if known {
-            self.tell_damage();
+            self.update_damage_health();
         }
     }
 
-    fn tell_damage(&self) {
+    fn update_damage_health(&self) {
         let text = {
-            let places = self.damage.places();
-            let first = places.damaged.iter().next().map(|(id, offsets)| (*id, offsets.first().copied()));
+            let locations = self.damage.locations();
+            let first = locations.damaged.iter().next().map(|(id, offsets)| (*id, offsets.first().copied()));
             first.map(|(id, offset)| {
                 let (file, offset) = (self.files.describe(&segment::name(id)), offset.unwrap_or(0));
-                match places.len() {
+                match locations.len() {
                     0 | 1 => format!("{file}: damaged at byte {offset}"),
                     n => format!("{file}: damaged at byte {offset}, and {} more places", n - 1),
                 }

@@ -1,5 +1,5 @@
-//! The storage thread's work: takes all commits that wait, judges their conditions, writes them as one batch,
-//! and tells the shards.
+//! The writer thread: takes all queued commits, checks their conditions, writes them as one batch and notifies the
+//! shards.
 
 use super::files::is_full;
 use super::index::NewMessage;
@@ -22,47 +22,48 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// What keys and retained messages cost in memory beside their bytes, about.
-const DIRTY_OVERHEAD: usize = 96;
+/// Approximate memory overhead of a changed key or retained message, in bytes.
+const CHANGE_OVERHEAD_BYTES: usize = 96;
 
-/// Commits in one batch, at most: entering them in the index must not hold its lock for long.
-const BATCH_COUNT: usize = 4096;
+/// The maximum number of commits in a batch. It limits how long indexing a batch holds the index lock.
+const MAX_BATCH_COMMITS: usize = 4096;
 
-/// The storage thread's state.
+/// The writer thread's state.
 pub struct Engine {
     shared: Arc<Shared>,
     journal: Journal,
-    /// Revision of every key.
+    /// The current revision of every key.
     keys: SeededMap<Bytes, u64>,
+    /// Changes since the last checkpoint.
     changes: Changes,
-    chunk: Chunk,
-    /// Read once a turn.
+    batch: Batch,
+    /// The wall time, read once per [`Engine::turn`].
     wall: Wall,
 }
 
 /// Commits that are written together.
 #[derive(Default)]
-struct Chunk {
-    /// `next` before them.
+struct Batch {
+    /// The journal's next sequence before this batch.
     first: u64,
     sync: bool,
-    /// The last sequence of their last change of access control.
+    /// The last sequence of the batch's last commit that changed access control.
     access_change: Option<u64>,
     results: Vec<(ShardIx, OpId, CommitResult)>,
-    appends: Vec<Staged>,
+    appends: Vec<StagedAppend>,
     keys: Vec<(Bytes, Option<(Bytes, u64)>)>,
-    /// Keys changed in the table, with their former revision, to take back.
+    /// The keys that the batch changed, with their previous revisions, for rollback.
     undo: Vec<(Bytes, Option<u64>)>,
 }
 
-struct Staged {
+struct StagedAppend {
     seq: u64,
     offset: u64,
     append: Append,
 }
 
 impl Engine {
-    /// An engine that continues `journal` with these keys.
+    /// Creates an engine that appends to `journal`. `keys` holds the current revisions.
     #[must_use]
     pub fn new(
         shared: Arc<Shared>,
@@ -71,17 +72,17 @@ impl Engine {
         changes: Changes,
     ) -> Engine {
         let wall = (shared.options.clock)();
-        Engine { shared, journal, keys, changes, chunk: Chunk::default(), wall }
+        Engine { shared, journal, keys, changes, batch: Batch::default(), wall }
     }
 
     /// Handles all of `requests`.
     pub fn turn(&mut self, requests: &mut VecDeque<Request>) {
-        self.chunk.first = self.journal.next;
+        self.batch.first = self.journal.next;
         self.wall = (self.shared.options.clock)();
         for request in requests.drain(..) {
             match request {
                 Request::Commit(commit) => self.commit(commit),
-                // A receiver that is gone has no use for the answer: its keeper has ended.
+                // A send fails only if the requester has stopped, and then the response is not needed.
                 Request::Changes(reply) => drop(reply.send(self.take_changes())),
                 Request::Move { from, records, reply } => drop(reply.send(self.move_records(from, &records))),
                 Request::Recover => self.recover(),
@@ -110,7 +111,7 @@ impl Engine {
         };
         let bytes = self.journal.buf.len() + size;
         let full = bytes > self.shared.options.batch_bytes && !self.journal.buf.is_empty();
-        if full || self.chunk.results.len() >= BATCH_COUNT {
+        if full || self.batch.results.len() >= MAX_BATCH_COMMITS {
             self.flush();
         }
         if !self.journal.has_room(size) {
@@ -129,10 +130,10 @@ impl Engine {
             Refusal::Full | Refusal::TooLarge => add(&counters.refused_full, 1),
             Refusal::Unavailable => add(&counters.refused_unavailable, 1),
         }
-        self.chunk.results.push((commit.shard, commit.op, CommitResult::Refused(refusal)));
+        self.batch.results.push((commit.shard, commit.op, CommitResult::Refused(refusal)));
     }
 
-    /// Size of the commit in the journal, or why it is not taken.
+    /// Returns the commit's size in the journal, or the reason to refuse it.
     fn admit(&self, commit: &CommitRequest) -> Result<usize, Refusal> {
         if self.journal.failed {
             return Err(Refusal::Unavailable);
@@ -156,7 +157,7 @@ impl Engine {
         if size as u64 > self.shared.options.max_commit_bytes {
             return Err(Refusal::TooLarge);
         }
-        // What only changes keys may use the reserve: cursors that move on are what frees space.
+        // Commits without appends may use the reserved space, because advancing cursors is what frees segments.
         if appends && self.shared.low_space.load(Ordering::Relaxed) {
             return Err(Refusal::Full);
         }
@@ -176,14 +177,14 @@ impl Engine {
             Ok(()) => Err(Refusal::TooLarge),
             Err(error) => {
                 let full = is_full(&error) && !self.journal.failed;
-                self.report(&error);
+                self.report_error(&error);
                 if full {
                     self.shared.low_space.store(true, Ordering::Relaxed);
                     return Err(Refusal::Full);
                 }
-                // The active file failed, or the next could not be begun.
+                // If the active file failed or the next segment could not be started, try to recover right away.
                 if self.journal.failed && self.journal.recover().is_ok() && self.journal.has_room(size) {
-                    self.healthy();
+                    self.report_writable();
                     return Ok(());
                 }
                 Err(Refusal::Unavailable)
@@ -191,7 +192,7 @@ impl Engine {
         }
     }
 
-    fn report(&self, error: &io::Error) {
+    fn report_error(&self, error: &io::Error) {
         let mut health = self.shared.health();
         health.writable = !self.journal.failed;
         health.full |= is_full(error);
@@ -200,7 +201,7 @@ impl Engine {
         self.shared.broken.store(self.journal.failed, Ordering::Relaxed);
     }
 
-    fn healthy(&self) {
+    fn report_writable(&self) {
         let mut health = self.shared.health();
         health.writable = true;
         if !health.full {
@@ -209,11 +210,11 @@ impl Engine {
         self.shared.broken.store(false, Ordering::Relaxed);
     }
 
-    /// Judges the commit's conditions, and encodes it if they hold.
+    /// Checks the commit's conditions and, if they hold, encodes it into the journal's buffer.
     fn stage(&mut self, commit: CommitRequest) {
         let CommitRequest { shard, op, writes, class, .. } = commit;
-        let (mark_undo, mark_keys) = (self.chunk.undo.len(), self.chunk.keys.len());
-        let mark_appends = self.chunk.appends.len();
+        let (undo_len, keys_len) = (self.batch.undo.len(), self.batch.keys.len());
+        let appends_len = self.batch.appends.len();
         let first = self.journal.next;
         let mut next = first;
         let (wall, synced) = (self.wall, self.journal.synced);
@@ -221,7 +222,7 @@ impl Engine {
         let mut refusal = None;
         for (part, write) in writes.into_iter().enumerate() {
             if let Some((key, expect)) = condition(&write)
-                && let Err(current) = judge(&self.keys, key, expect)
+                && let Err(current) = check_condition(&self.keys, key, expect)
             {
                 refusal = Some(Refusal::Conflict { part: part as u32, current: current.map(Seq) });
                 break;
@@ -232,23 +233,23 @@ impl Engine {
                     let tenant = registry.name(append.message.tenant).unwrap_or_default();
                     let spill = append.spill.as_deref();
                     let offset = group.append(tenant, &append.message, append.log, append.retain, spill);
-                    self.chunk.appends.push(Staged { seq: next, offset, append });
+                    self.batch.appends.push(StagedAppend { seq: next, offset, append });
                     next += 1;
                 }
                 Write::Put { key, value, .. } => {
                     group.put(key.as_bytes(), &value);
-                    let raw = own(&key);
-                    let former = self.keys.insert(raw.clone(), next);
-                    self.chunk.undo.push((raw.clone(), former));
-                    self.chunk.keys.push((raw, Some((value, next))));
+                    let raw = copy_key(&key);
+                    let previous = self.keys.insert(raw.clone(), next);
+                    self.batch.undo.push((raw.clone(), previous));
+                    self.batch.keys.push((raw, Some((value, next))));
                     next += 1;
                 }
                 Write::Delete { key, .. } => {
                     group.delete(key.as_bytes());
-                    let former = self.keys.remove(key.as_bytes());
-                    let raw = own(&key);
-                    self.chunk.undo.push((raw.clone(), former));
-                    self.chunk.keys.push((raw, None));
+                    let previous = self.keys.remove(key.as_bytes());
+                    let raw = copy_key(&key);
+                    self.batch.undo.push((raw.clone(), previous));
+                    self.batch.keys.push((raw, None));
                     next += 1;
                 }
                 Write::Check { .. } => {}
@@ -260,48 +261,48 @@ impl Engine {
             group.finish(first, synced, wall);
         }
         if let Some(refusal) = refusal {
-            undo(&mut self.keys, self.chunk.undo.drain(mark_undo..));
-            self.chunk.keys.truncate(mark_keys);
-            self.chunk.appends.truncate(mark_appends);
+            undo(&mut self.keys, self.batch.undo.drain(undo_len..));
+            self.batch.keys.truncate(keys_len);
+            self.batch.appends.truncate(appends_len);
             add(&self.shared.counters.conflicts, 1);
-            self.chunk.results.push((shard, op, CommitResult::Refused(refusal)));
+            self.batch.results.push((shard, op, CommitResult::Refused(refusal)));
             return;
         }
         self.journal.next = next;
-        if self.chunk.keys[mark_keys..].iter().any(|(key, _)| controls_access(key)) {
-            self.chunk.access_change = Some(next - 1);
+        if self.batch.keys[keys_len..].iter().any(|(key, _)| controls_access(key)) {
+            self.batch.access_change = Some(next - 1);
         }
-        self.chunk.sync |= class == Durability::Synced && next > first;
-        self.chunk.results.push((shard, op, CommitResult::Done { last: Seq(next - 1) }));
+        self.batch.sync |= class == Durability::Synced && next > first;
+        self.batch.results.push((shard, op, CommitResult::Done { last: Seq(next - 1) }));
     }
 
-    /// Writes the chunk and tells the shards.
+    /// Writes the batch and notifies the shards.
     fn flush(&mut self) {
-        let mut chunk = std::mem::take(&mut self.chunk);
-        if let Err(error) = self.journal.write(chunk.sync) {
-            self.fail(&mut chunk, &error);
+        let mut batch = std::mem::take(&mut self.batch);
+        if let Err(error) = self.journal.write(batch.sync) {
+            self.roll_back_batch(&mut batch, &error);
         } else {
-            if chunk.sync {
+            if batch.sync {
                 self.journal.mark_synced();
-                if let Some(seq) = chunk.access_change {
+                if let Some(seq) = batch.access_change {
                     self.journal.mark_access_change(seq);
                 }
             }
-            self.publish(&chunk);
+            self.index_messages(&batch);
         }
-        self.note_changes(&mut chunk);
-        self.tell(chunk);
-        self.chunk.first = self.journal.next;
+        self.collect_changes(&mut batch);
+        self.notify_shards(batch);
+        self.batch.first = self.journal.next;
     }
 
-    /// The chunk could not be written: takes everything back. It is refused for good once the journal
-    /// goes on in a new segment, which cuts it off; until then nobody knows what a restart would find.
-    fn fail(&mut self, chunk: &mut Chunk, error: &io::Error) {
-        undo(&mut self.keys, chunk.undo.drain(..));
-        chunk.keys.clear();
-        chunk.appends.clear();
-        self.journal.next = chunk.first;
-        self.report(error);
+    /// Rolls back a batch that could not be written. Its commits are refused only if the journal recovers into a new
+    /// segment, whose header excludes them. Otherwise a restart might still find them, so their outcome is unknown.
+    fn roll_back_batch(&mut self, batch: &mut Batch, error: &io::Error) {
+        undo(&mut self.keys, batch.undo.drain(..));
+        batch.keys.clear();
+        batch.appends.clear();
+        self.journal.next = batch.first;
+        self.report_error(error);
         let recovered = self.journal.recover();
         let result = match &recovered {
             Ok(()) if is_full(error) => CommitResult::Refused(Refusal::Full),
@@ -312,23 +313,23 @@ impl Engine {
             CommitResult::Refused(_) | CommitResult::Done { .. } => &self.shared.counters.refused_unavailable,
             CommitResult::Unknown => &self.shared.counters.unknown,
         };
-        for (_, _, outcome) in &mut chunk.results {
+        for (_, _, outcome) in &mut batch.results {
             if matches!(outcome, CommitResult::Done { .. }) {
                 add(counter, 1);
                 outcome.clone_from(&result);
             }
         }
         match recovered {
-            Ok(()) => self.healthy(),
-            Err(error) => self.report(&error),
+            Ok(()) => self.report_writable(),
+            Err(error) => self.report_error(&error),
         }
     }
 
-    /// Enters the chunk's messages in the index.
-    fn publish(&self, chunk: &Chunk) {
+    /// Adds the batch's messages to the index.
+    fn index_messages(&self, batch: &Batch) {
         let mut index = self.shared.index();
         index.note_age(self.wall, self.journal.next - 1);
-        for staged in &chunk.appends {
+        for staged in &batch.appends {
             let Append { message, log, spill, .. } = &staged.append;
             if !log && spill.is_none() {
                 continue;
@@ -349,20 +350,20 @@ impl Engine {
     }
 
     /// Collects keys and retained messages for the checkpoint.
-    fn note_changes(&mut self, chunk: &mut Chunk) {
-        chunk.undo.clear();
-        for (key, value) in chunk.keys.drain(..) {
-            self.changes.bytes += key.len() + value.as_ref().map_or(0, |v| v.0.len()) + DIRTY_OVERHEAD;
+    fn collect_changes(&mut self, batch: &mut Batch) {
+        batch.undo.clear();
+        for (key, value) in batch.keys.drain(..) {
+            self.changes.bytes += key.len() + value.as_ref().map_or(0, |v| v.0.len()) + CHANGE_OVERHEAD_BYTES;
             self.changes.keys.insert(key, value);
         }
-        for staged in &chunk.appends {
+        for staged in &batch.appends {
             let message = &staged.append.message;
             if !staged.append.retain {
                 continue;
             }
             let registry = self.shared.registry.load();
             let Some(tenant) = registry.name(message.tenant) else { continue };
-            self.changes.bytes += message.size() + message.topic().len() + DIRTY_OVERHEAD;
+            self.changes.bytes += message.size() + message.topic().len() + CHANGE_OVERHEAD_BYTES;
             let kept = (!message.payload().is_empty()).then(|| (staged.seq, message.clone()));
             if self.shared.options.retained_bytes.is_some() && kept.is_some() {
                 self.shared.recent_retained.push(staged.seq, message);
@@ -370,80 +371,80 @@ impl Engine {
             self.changes.retained.insert((tenant.into(), message.topic().into()), kept);
         }
         let over = self.changes.bytes > self.shared.options.checkpoint_bytes;
-        if over && !self.shared.dirty_full.swap(over, Ordering::Relaxed) {
-            self.shared.bell.ring();
+        if over && !self.shared.checkpoint_overdue.swap(over, Ordering::Relaxed) {
+            self.shared.maintenance_signal.ring();
         }
     }
 
-    /// Tells every shard of the messages, and the askers of their commits: one delivery a shard.
-    fn tell(&mut self, chunk: Chunk) {
-        if chunk.results.is_empty() {
+    /// Announces the batch's messages to every shard, and sends each commit's result to the shard that requested it.
+    fn notify_shards(&mut self, batch: Batch) {
+        if batch.results.is_empty() {
             return;
         }
         let counters = &self.shared.counters;
-        let done = chunk.results.iter().filter(|r| matches!(r.2, CommitResult::Done { .. })).count();
+        let done = batch.results.iter().filter(|r| matches!(r.2, CommitResult::Done { .. })).count();
         add(&counters.commits, done as u64);
-        add(&counters.appends, chunk.appends.len() as u64);
+        add(&counters.appends, batch.appends.len() as u64);
         let upto = self.journal.next - 1;
-        let committed = (!chunk.appends.is_empty()).then(|| {
-            let entry = |s: Staged| CommittedEntry { seq: Seq(s.seq), append: s.append };
-            let entries = chunk.appends.into_iter().map(entry).collect();
+        let committed = (!batch.appends.is_empty()).then(|| {
+            let entry = |s: StagedAppend| CommittedEntry { seq: Seq(s.seq), append: s.append };
+            let entries = batch.appends.into_iter().map(entry).collect();
             let records = Vec::new();
             Arc::new(Committed { partition: Partition(0), entries, records, upto: Seq(upto) })
         });
-        let mut answers: Vec<Vec<Event>> = Vec::new();
-        answers.resize_with(self.shared.sinks.len(), Vec::new);
-        for (shard, op, result) in chunk.results {
-            if let Some(list) = answers.get_mut(shard.0 as usize) {
+        let mut results_by_shard: Vec<Vec<Event>> = Vec::new();
+        results_by_shard.resize_with(self.shared.sinks.len(), Vec::new);
+        for (shard, op, result) in batch.results {
+            if let Some(list) = results_by_shard.get_mut(shard.0 as usize) {
                 list.push(Event::CommitDone { op, result });
             }
         }
-        // Every shard has the announcement before any of them has an answer, and so before anybody is told that a
-        // message is stored. If only one is asked for, it comes last and gets both at once.
-        let one = answers.iter().filter(|list| !list.is_empty()).count() == 1;
+        // Every shard must have the announcement before any shard has a result, and so before a client learns that its
+        // message is stored. If only one shard awaits results, it is served last and gets both in one delivery.
+        let single_requester = results_by_shard.iter().filter(|list| !list.is_empty()).count() == 1;
         let announcement = committed.map(Event::Committed);
-        for (shard, list) in answers.iter_mut().enumerate() {
+        for (shard, list) in results_by_shard.iter_mut().enumerate() {
             match &announcement {
-                Some(event) if one && !list.is_empty() => list.insert(0, event.clone()),
-                Some(event) => self.give(shard, vec![event.clone()], Some(upto)),
+                Some(event) if single_requester && !list.is_empty() => list.insert(0, event.clone()),
+                Some(event) => self.deliver_to_shard(shard, vec![event.clone()], Some(upto)),
                 None => {}
             }
         }
-        for (shard, list) in answers.into_iter().enumerate().filter(|(_, list)| !list.is_empty()) {
-            self.give(shard, list, announcement.is_some().then_some(upto));
+        for (shard, list) in results_by_shard.into_iter().enumerate().filter(|(_, list)| !list.is_empty()) {
+            self.deliver_to_shard(shard, list, announcement.is_some().then_some(upto));
         }
         if announcement.is_some() {
             self.shared.head.store(upto, Ordering::Release);
         }
     }
 
-    /// Gives events to a shard, which has the announcement of everything up to `announced` with them.
-    fn give(&self, shard: usize, events: Vec<Event>, announced: Option<u64>) {
+    /// Delivers events to a shard. If they include an announcement, `announced` is the last sequence that it covers.
+    fn deliver_to_shard(&self, shard: usize, events: Vec<Event>, announced: Option<u64>) {
         if let Some(mut state) = self.shared.sink(ShardIx(shard as u16)) {
             state.sink.deliver(events);
             state.announced = announced.unwrap_or(state.announced);
         }
     }
 
-    /// Hands over what has changed since the last time; the journal is synced up to there first, because a
-    /// checkpoint must never be ahead of it.
+    /// Takes the changes since the last call. Syncs the journal first, because a checkpoint must never be ahead of it.
+    /// Returns `None` if nothing changed or the journal cannot be written.
     pub fn take_changes(&mut self) -> Option<Changes> {
         self.flush();
         let trimmed: Vec<(Box<str>, u64)> = {
             let index = self.shared.index();
             index.tenants.iter().map(|t| (t.name.clone(), t.trimmed)).collect()
         };
-        // Without changes of keys the checkpoint still moves on, so that segments may go.
-        let moved_on = self.journal.next - 1 > self.changes.covers || trimmed != self.changes.trimmed;
+        // The checkpoint advances even if no key changed, so that segments can be freed.
+        let advanced = self.journal.next - 1 > self.changes.covers || trimmed != self.changes.trimmed;
         let changed = !self.changes.keys.is_empty() || !self.changes.retained.is_empty();
-        if self.journal.failed || !(moved_on || changed) {
+        if self.journal.failed || !(advanced || changed) {
             return None;
         }
         if let Err(error) = self.journal.write(true) {
-            self.report(&error);
+            self.report_error(&error);
             match self.journal.recover() {
-                Ok(()) => self.healthy(),
-                Err(error) => self.report(&error),
+                Ok(()) => self.report_writable(),
+                Err(error) => self.report_error(&error),
             }
             return None;
         }
@@ -454,11 +455,12 @@ impl Engine {
         let mut changes = std::mem::replace(&mut self.changes, fresh);
         changes.covers = self.journal.next - 1;
         changes.trimmed = trimmed;
-        self.shared.dirty_full.store(false, Ordering::Relaxed);
+        self.shared.checkpoint_overdue.store(false, Ordering::Relaxed);
         Some(changes)
     }
 
-    /// Writes records of segment `from` again at the end of the journal and moves their places there.
+    /// Copies records of segment `from` to the end of the journal and points the index at the copies. Returns false on
+    /// failure.
     pub fn move_records(&mut self, from: u64, records: &[MovedRecord]) -> bool {
         self.flush();
         let size: usize = records.iter().map(|r| align(RECORD_HEADER + 9 + r.1.len())).sum();
@@ -473,10 +475,10 @@ impl Engine {
         group.finish(next, synced, wall);
         let bytes = self.journal.buf.len() as u64;
         if let Err(error) = self.journal.write(true) {
-            self.report(&error);
+            self.report_error(&error);
             match self.journal.recover() {
-                Ok(()) => self.healthy(),
-                Err(error) => self.report(&error),
+                Ok(()) => self.report_writable(),
+                Err(error) => self.report_error(&error),
             }
             return false;
         }
@@ -494,8 +496,8 @@ impl Engine {
     pub fn recover(&mut self) {
         if self.journal.failed {
             match self.journal.recover() {
-                Ok(()) => self.healthy(),
-                Err(error) => self.report(&error),
+                Ok(()) => self.report_writable(),
+                Err(error) => self.report_error(&error),
             }
         }
     }
@@ -503,7 +505,7 @@ impl Engine {
     /// Syncs what was written, at shutdown.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Any file system error.
     pub fn sync(&mut self) -> io::Result<()> {
         self.journal.write(true)
     }
@@ -516,8 +518,8 @@ fn controls_access(key: &Bytes) -> bool {
             .is_some_and(|key| !matches!(kind_of(&key), Some("audit" | "drops" | "login")))
 }
 
-/// A copy of a key that pins no larger buffer.
-fn own(key: &Key) -> Bytes {
+/// Copies a key, so that storing it does not keep a larger buffer alive.
+fn copy_key(key: &Key) -> Bytes {
     Bytes::copy_from_slice(key.as_bytes())
 }
 
@@ -530,7 +532,8 @@ fn condition(write: &Write) -> Option<(&Key, Expect)> {
     }
 }
 
-fn judge(keys: &SeededMap<Bytes, u64>, key: &Key, expect: Expect) -> Result<(), Option<u64>> {
+/// Checks a write's condition. The error is the key's current revision, if it exists.
+fn check_condition(keys: &SeededMap<Bytes, u64>, key: &Key, expect: Expect) -> Result<(), Option<u64>> {
     let current = || keys.get(key.as_bytes()).copied();
     match expect {
         Expect::Any => Ok(()),
@@ -543,8 +546,8 @@ fn judge(keys: &SeededMap<Bytes, u64>, key: &Key, expect: Expect) -> Result<(), 
 }
 
 fn undo(keys: &mut SeededMap<Bytes, u64>, list: impl DoubleEndedIterator<Item = (Bytes, Option<u64>)>) {
-    for (key, former) in list.rev() {
-        match former {
+    for (key, previous) in list.rev() {
+        match previous {
             Some(revision) => keys.insert(key, revision),
             None => keys.remove(&key),
         };

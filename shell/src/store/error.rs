@@ -1,34 +1,34 @@
-//! Why a store could not be opened.
+//! Errors from opening the embedded store.
 
 use std::io;
 
-/// Why a store could not be opened. Each says what, where and the way out.
+/// Why a store could not be opened. Each message gives the location, the problem and, where there is one, the fix.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another process uses the directory.
     #[error("{place}: in use by another process; stop it, or give this one another data directory")]
     Locked {
-        /// The lock.
+        /// The path of the lock file.
         place: String,
     },
-    /// The file system refused something.
+    /// A file operation failed.
     #[error("{place}: cannot {what}: {source}")]
     Io {
         /// The file.
         place: String,
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// What the file system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file is damaged where it had been on stable storage.
+    /// Data that had been synced is damaged.
     #[error(
         "{place}: damaged at byte {offset}: {reason}; restore a backup, or copy what is intact: `mast salvage --data-dir DIR --to NEW`"
     )]
     Corrupt {
         /// The file.
         place: String,
-        /// Where.
+        /// The byte offset of the damage.
         offset: u64,
         /// What is wrong.
         reason: String,
@@ -38,12 +38,12 @@ pub enum StoreError {
     Format {
         /// The file.
         place: String,
-        /// Its format.
+        /// The file's format version.
         found: u32,
-        /// Ours.
+        /// The format version that this build reads.
         known: u32,
     },
-    /// The file of keys and retained messages cannot be used.
+    /// The checkpoint file, which holds keys and retained messages, is unusable.
     #[error(
         "{place}: {reason}; restore a backup, or copy what is intact: `mast salvage --data-dir DIR --to NEW`"
     )]
@@ -56,7 +56,7 @@ pub enum StoreError {
     /// The options contradict each other.
     #[error("store options: {0}")]
     Options(&'static str),
-    /// The records of administration cannot be used.
+    /// The stored admin records are unusable.
     #[error("admin records: {0}")]
     Admin(String),
     /// A thread could not be started.

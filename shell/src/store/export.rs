@@ -14,15 +14,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How many intervals a checkpoint may take.
+/// How many poll intervals to wait for a checkpoint.
 const CHECKPOINT_POLLS: u32 = 6000;
 /// A request fails after this many failed checkpoints, or maintenance rounds that left the journal unwritable.
 const CHECKPOINT_ATTEMPTS: u64 = 3;
 
-/// What a store finds in a tenant's log.
+/// An item read from a tenant's log.
 #[derive(Clone, Debug)]
 pub(crate) enum Logged {
-    /// A message, and its readers if it is stored for them alone.
+    /// A message and, if it is stored only for specific sessions, those sessions.
     Message(Seq, Arc<Message>, Option<Arc<[SessionUid]>>),
     /// This many messages were deleted by a limit, or are damaged.
     Lost(u64),
@@ -39,10 +39,11 @@ pub(crate) trait Export {
     /// The records of a tenant's sessions and groups, and a position that covers all that they refer to.
     fn sessions(&self, tenant: TenantId) -> io::Result<(Vec<(Key, Bytes)>, Position)>;
 
-    /// A topic can come again with a newer value, or with an empty payload if it was deleted meanwhile.
+    /// Passes each retained message to `each`. A topic can recur with a newer value, or with an empty payload if it was
+    /// deleted meanwhile.
     fn retained(&self, tenant: TenantId, each: Each<'_, (Seq, Arc<Message>)>) -> io::Result<()>;
 
-    /// At least the messages up to `head` that `sessions` need, once each and in order within a topic.
+    /// Passes to `each` at least the messages up to `head` that `sessions` need, once each and in order within a topic.
     fn logged(
         &self,
         tenant: TenantId,

@@ -1,4 +1,4 @@
-//! The store that a process works with: its own, or one that it shares with the other nodes of a cluster.
+//! A common handle to the two stores: the embedded store, and the NATS store that a cluster's nodes share.
 
 use super::{LogUse, StoreClient, StoreHealth, StoreStats};
 use crate::nats::NatsClient;
@@ -11,20 +11,20 @@ use mast_core::tenant::registry::Registry;
 use mast_core::topic::Shapes;
 use std::collections::BTreeMap;
 
-/// A handle to either. No call waits for disk or network.
+/// A handle to either store. No call blocks on the disk or the network.
 #[derive(Clone)]
 pub enum StoreHandle {
     /// The embedded store of this process.
     Own(StoreClient),
-    /// The stream of the cluster.
+    /// The cluster's NATS store.
     Shared(NatsClient),
 }
 
 impl StoreHandle {
-    /// Asks for a commit; its end is told to the sink of `shard`, under `op`.
+    /// Queues a commit. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors
-    /// The commit is refused at once, and no event will come.
+    /// The commit was refused immediately, and no event follows.
     pub fn commit(
         &self,
         shard: ShardIx,
@@ -38,7 +38,7 @@ impl StoreHandle {
         }
     }
 
-    /// Asks for a read; the answer goes to the sink of `shard`, under `op`.
+    /// Queues a read. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors
     /// The store is shut down: no event will come.
@@ -49,8 +49,8 @@ impl StoreHandle {
         }
     }
 
-    /// Tells how far a shard still needs a tenant's log. A shared log goes by age: sessions of other nodes, and of nodes that
-    /// are gone, need it too.
+    /// Sets a shard's low-water mark for a tenant's log. The cluster store ignores it, because the sessions of other
+    /// nodes, including departed ones, need the log too.
     pub fn set_floor(&self, shard: ShardIx, tenant: TenantId, floor: Option<Position>) {
         if let StoreHandle::Own(store) = self {
             store.set_floor(shard, tenant, floor);
@@ -64,7 +64,7 @@ impl StoreHandle {
         }
     }
 
-    /// Takes in the node's tenants from now on.
+    /// Replaces the set of tenants.
     pub fn set_tenants(&self, registry: &Registry) {
         match self {
             StoreHandle::Own(store) => store.set_tenants(registry),
@@ -75,7 +75,7 @@ impl StoreHandle {
     /// All keys that are stored under a tenant's name.
     ///
     /// # Errors
-    /// The store cannot tell now.
+    /// The store is unavailable.
     pub async fn keys_of(&self, tenant: &str) -> Result<Vec<Key>, Refusal> {
         match self {
             StoreHandle::Own(store) => store.keys_of(tenant).await,
@@ -83,15 +83,15 @@ impl StoreHandle {
         }
     }
 
-    /// The tenant of this name has ended: nothing that the log holds under it is read again. From a shared log its
-    /// messages are removed by one node for all ([`NatsClient::purge`]).
+    /// Marks a deleted tenant's log for removal, so that it is never read again. In a cluster, one node removes the
+    /// messages with [`NatsClient::purge`] instead.
     pub fn end_log(&self, tenant: &str) {
         if let StoreHandle::Own(store) = self {
             store.end_log(tenant);
         }
     }
 
-    /// Bytes and messages that the log holds of a tenant.
+    /// Returns the bytes and the number of a tenant's messages in the log.
     #[must_use]
     pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
         match self {
@@ -100,7 +100,7 @@ impl StoreHandle {
         }
     }
 
-    /// Puts tenants' own limits on the bytes of their messages in force.
+    /// Applies the tenants' log size limits.
     pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
         match self {
             StoreHandle::Own(store) => store.set_log_limits(registry, limits),
@@ -108,7 +108,7 @@ impl StoreHandle {
         }
     }
 
-    /// Bytes in the log, and how often a limit on them was met, by tenant.
+    /// Log usage by tenant name.
     #[must_use]
     pub fn log_use(&self) -> BTreeMap<String, LogUse> {
         match self {
@@ -117,7 +117,7 @@ impl StoreHandle {
         }
     }
 
-    /// True if publishers should be read no further for now.
+    /// Whether to pause reading from publishers.
     #[must_use]
     pub fn is_congested(&self) -> bool {
         match self {
@@ -126,7 +126,7 @@ impl StoreHandle {
         }
     }
 
-    /// True if nobody should be read any further for now.
+    /// Whether to pause reading from all clients.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         match self {
@@ -135,7 +135,7 @@ impl StoreHandle {
         }
     }
 
-    /// How the store is.
+    /// The store's current health.
     #[must_use]
     pub fn health(&self) -> StoreHealth {
         match self {
@@ -151,7 +151,7 @@ impl StoreHandle {
         }
     }
 
-    /// Counters of the embedded store; a shared one has its own, in the servers.
+    /// The embedded store's counters. `None` in a cluster, where the NATS servers keep their own.
     #[must_use]
     pub fn stats(&self) -> Option<StoreStats> {
         match self {

@@ -1,18 +1,18 @@
-//! The store without threads: whoever holds it decides when it works. For tests that must repeat exactly.
+//! Assembles the store, and provides a version without threads that works only when called, for deterministic tests.
 
-use super::damage::DamageBook;
+use super::damage::DamageTracker;
 use super::engine::Engine;
 use super::error::StoreError;
 use super::files::{Files, Lock};
 use super::journal::Journal;
-use super::keeper::Keeper;
+use super::maintenance::Maintenance;
 use super::open::{AdminRecord, TenantsOf};
 use super::options::StoreOptions;
 use super::segment::name;
-use super::shared::{Bell, Queue, ReadQueue, Shared, Sink, SinkState, StoreHealth};
+use super::shared::{Queue, ReadQueue, Shared, Sink, SinkState, StoreHealth, WakeSignal};
 use super::stats::{Counters, add};
 use super::tail::Discarded;
-use super::{EngineDesk, StoreClient, open, reader};
+use super::{DirectWriter, StoreClient, open, reader};
 use arc_swap::ArcSwap;
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
@@ -25,12 +25,12 @@ use std::sync::{Arc, Mutex};
 pub(super) struct Parts {
     pub shared: Arc<Shared>,
     pub engine: Engine,
-    pub keeper: Keeper,
+    pub maintenance: Maintenance,
     pub lock: Box<dyn Lock>,
     pub restored: Vec<Restored>,
 }
 
-/// Opens a store and begins its new segment.
+/// Opens a store and starts a new segment.
 pub(super) fn open_parts(
     options: StoreOptions,
     files: Arc<dyn Files>,
@@ -45,11 +45,11 @@ pub(super) fn open_parts(
     let counters = Arc::new(Counters::default());
     let shards = options.shards.min(sinks.len());
     let mut registry = Registry::default();
-    let mut tell = |records: &[AdminRecord]| {
+    let mut load_tenants = |records: &[AdminRecord]| {
         registry = tenants(records)?;
         Ok(registry.clone())
     };
-    let mut opened = open::open(&files, &options, &mut tell, shards, &counters)?;
+    let mut opened = open::open(&files, &options, &mut load_tenants, shards, &counters)?;
     if let Some(discarded) = Discarded::find(&*files, &opened)? {
         discarded.log();
     }
@@ -58,22 +58,22 @@ pub(super) fn open_parts(
     let health = StoreHealth {
         writable: true,
         unknown_tenants: opened.unknown.clone(),
-        // The keeper's first measurement comes later, and 0 would raise the disk alarm.
+        // The maintenance thread measures this only later, and 0 would raise the disk alarm.
         free_bytes: files.free_bytes().unwrap_or_default(),
         ..StoreHealth::default()
     };
     let shared = Arc::new(Shared {
         queue: Queue::new(options.queue_count, options.queue_bytes).congested_at(options.congestion_bytes),
         reads: ReadQueue::default(),
-        bell: Bell::default(),
+        maintenance_signal: WakeSignal::default(),
         sinks,
         index: Mutex::new(opened.index),
         spare: Mutex::new(None),
         health: Mutex::new(health),
-        damage: DamageBook::default(),
+        damage: DamageTracker::default(),
         low_space: AtomicBool::new(false),
         broken: AtomicBool::new(false),
-        dirty_full: AtomicBool::new(false),
+        checkpoint_overdue: AtomicBool::new(false),
         covers: AtomicU64::new(opened.covers),
         head: AtomicU64::new(head),
         counters,
@@ -86,24 +86,24 @@ pub(super) fn open_parts(
         files: files.clone(),
         registry: ArcSwap::from_pointee(registry),
     });
-    settle(&*files, opened.link.prev_id)?;
+    sync_last_segment(&*files, opened.link.prev_id)?;
     let place = files.describe(&name(opened.link.id));
     let start = Journal::start(shared.clone(), &opened.link);
     let journal = start.map_err(|source| StoreError::Io { place, what: "start the segment", source })?;
-    shorten(&*files, opened.link.prev_id, opened.link.prev_end)?;
+    truncate_last_segment(&*files, opened.link.prev_id, opened.link.prev_end)?;
     if opened.link.prev_id == 0 {
         // No other segment refers to the first, so its loss would look like a new store.
         opened.state.list_segments(&[opened.link.id])?;
     }
     add(&shared.counters.keys, opened.keys.len() as u64);
     let engine = Engine::new(shared.clone(), journal, opened.keys, opened.changes);
-    let keeper = Keeper::new(shared.clone(), opened.state);
-    Ok(Parts { shared, engine, keeper, lock, restored: opened.restored })
+    let maintenance = Maintenance::new(shared.clone(), opened.state);
+    Ok(Parts { shared, engine, maintenance, lock, restored: opened.restored })
 }
 
-/// Syncs the last segment. A process that was killed leaves groups that only the page cache has, and the next segment is about to
-/// say that they are there: after a power cut they would count as damaged.
-fn settle(files: &dyn Files, id: u64) -> Result<(), StoreError> {
+/// Syncs the last segment. A killed process can leave groups that are only in the page cache. The next segment's header
+/// is about to record that they exist, so a later power failure would make them look damaged.
+fn sync_last_segment(files: &dyn Files, id: u64) -> Result<(), StoreError> {
     if id == 0 {
         return Ok(());
     }
@@ -111,8 +111,8 @@ fn settle(files: &dyn Files, id: u64) -> Result<(), StoreError> {
     synced.map_err(|source| StoreError::Io { place: files.describe(&name(id)), what: "sync", source })
 }
 
-/// Gives back what the last segment had reserved beyond its end. Its successor already says where it ends.
-fn shorten(files: &dyn Files, id: u64, end: u64) -> Result<(), StoreError> {
+/// Releases the last segment's unused preallocated space. Its successor must already record where it ends.
+fn truncate_last_segment(files: &dyn Files, id: u64, end: u64) -> Result<(), StoreError> {
     if id == 0 {
         return Ok(());
     }
@@ -121,18 +121,18 @@ fn shorten(files: &dyn Files, id: u64, end: u64) -> Result<(), StoreError> {
     cut.map_err(|source| StoreError::Io { place: place(), what: "shorten", source })
 }
 
-/// Syncs and writes the last checkpoint. Failures leave a journal to replay, which is what it is for.
-pub(super) fn finish(mut engine: Engine, mut keeper: Keeper) {
+/// Syncs the journal and writes a final checkpoint. If that fails, the next startup replays the journal.
+pub(super) fn finish(mut engine: Engine, mut maintenance: Maintenance) {
     if engine.sync().is_ok() {
-        let _held: bool = keeper.checkpoint(&mut EngineDesk(&mut engine));
+        let _written: bool = maintenance.checkpoint(&mut DirectWriter(&mut engine));
     }
 }
 
-/// A store that works when told to.
+/// A store without threads, which works only when its methods are called.
 pub struct InlineStore {
     shared: Arc<Shared>,
     engine: Engine,
-    keeper: Keeper,
+    maintenance: Maintenance,
     _lock: Box<dyn Lock>,
 }
 
@@ -160,8 +160,9 @@ impl InlineStore {
         tenants: TenantsOf<'_>,
         sinks: Vec<Box<dyn Sink>>,
     ) -> Result<(InlineStore, Vec<Restored>), StoreError> {
-        let Parts { shared, engine, keeper, lock, restored } = open_parts(options, files, tenants, sinks)?;
-        Ok((InlineStore { shared, engine, keeper, _lock: lock }, restored))
+        let Parts { shared, engine, maintenance, lock, restored } =
+            open_parts(options, files, tenants, sinks)?;
+        Ok((InlineStore { shared, engine, maintenance, _lock: lock }, restored))
     }
 
     /// A handle for the shards.
@@ -170,7 +171,7 @@ impl InlineStore {
         StoreClient::new(self.shared.clone())
     }
 
-    /// Handles all commits and reads that wait: first the commits, as one batch.
+    /// Handles all queued commits as one batch, then all queued reads.
     pub fn pump(&mut self) {
         let mut requests = VecDeque::new();
         self.shared.queue.take(&mut requests);
@@ -180,21 +181,21 @@ impl InlineStore {
         }
     }
 
-    /// Does the housekeeping that is due.
+    /// Runs the maintenance work that is due.
     pub fn tick(&mut self) {
-        self.keeper.tick(&mut EngineDesk(&mut self.engine));
+        self.maintenance.tick(&mut DirectWriter(&mut self.engine));
     }
 
-    /// Writes a checkpoint now; true if it holds.
+    /// Writes a checkpoint now. Returns true on success.
     pub fn checkpoint(&mut self) -> bool {
-        self.keeper.checkpoint(&mut EngineDesk(&mut self.engine))
+        self.maintenance.checkpoint(&mut DirectWriter(&mut self.engine))
     }
 
-    /// Finishes what waits, syncs, and writes the last checkpoint.
+    /// Finishes the queued requests, syncs and writes a final checkpoint.
     pub fn shutdown(mut self) {
         self.shared.queue.close();
         self.shared.reads.close();
         self.pump();
-        finish(self.engine, self.keeper);
+        finish(self.engine, self.maintenance);
     }
 }

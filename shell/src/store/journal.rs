@@ -1,9 +1,8 @@
-//! The writing end of the journal: the active segment, rolling to the next, and what happens when the disk
-//! refuses.
+//! Appends to the journal: manages the active segment, rolls over to the next one and recovers from disk errors.
 //!
-//! After a failed write or sync nothing more is written to that file. The journal goes on in a new segment
-//! whose header says where the old one ends, so that what failed never comes back; what had been written but not
-//! yet synced before the failure is read back, checked and copied into the new segment.
+//! After a failed write or sync, nothing more is written to that file. The journal continues in a new segment whose
+//! header records where the old one ends, so the failed data can never reappear. Data that was written but not synced
+//! before the failure is read back, verified and copied into the new segment.
 
 use super::files::{File, Files};
 use super::index::{Index, Segment};
@@ -19,37 +18,37 @@ use std::sync::Arc;
 pub struct Active {
     /// Its number.
     pub id: u64,
-    /// Mark of its groups.
+    /// The random number that identifies this segment's commit groups.
     pub salt: u64,
     /// The open file.
     pub file: Arc<dyn File>,
     /// Size of the file.
     pub bytes: u64,
-    /// End of what was written and acknowledged.
+    /// The offset up to which data has been written and acknowledged.
     pub end: u64,
-    /// End of what is synced.
+    /// The offset up to which data has been synced.
     pub synced_end: u64,
 }
 
-/// The writing end.
+/// The journal's writer.
 pub struct Journal {
     files: Arc<dyn Files>,
     shared: Arc<Shared>,
     /// The segment that is written to.
     pub active: Active,
-    /// The next part gets this sequence.
+    /// The sequence of the next record.
     pub next: u64,
     /// Last sequence that is synced.
     pub synced: u64,
     /// Staged groups, not yet written.
     pub buf: Vec<u8>,
-    /// The active file failed: nothing may be written until [`Journal::recover`] succeeded.
+    /// The active file failed. Nothing may be written until [`Journal::recover`] succeeds.
     pub failed: bool,
-    salts: u64,
-    spare_names: u64,
+    salt_state: u64,
+    spare_counter: u64,
 }
 
-/// Draws salts from the seed that the operating system gave: SplitMix64.
+/// Generates the next salt with SplitMix64. The state is seeded from the operating system's entropy.
 fn next_salt(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let mut z = *state;
@@ -58,14 +57,14 @@ fn next_salt(state: &mut u64) -> u64 {
     (z ^ (z >> 31)) | 1
 }
 
-/// Makes a preallocated file.
+/// Creates a preallocated file for a future segment.
 ///
 /// # Errors
-/// No space, or whatever the file system says.
+/// The disk is full, or any other file system error.
 pub fn make_spare(files: &dyn Files, name: &str, bytes: u64) -> io::Result<Spare> {
     let file = files.create(name)?;
     if let Err(error) = file.preallocate(bytes).and_then(|()| file.sync_data()) {
-        // Its space is wanted back; if that fails too, the next opening removes it.
+        // Release the space. If that fails too, the next startup removes the file.
         if files.remove(name).is_err() {
             return Err(error);
         }
@@ -74,24 +73,24 @@ pub fn make_spare(files: &dyn Files, name: &str, bytes: u64) -> io::Result<Spare
     Ok(Spare { name: name.to_owned(), file, bytes })
 }
 
-/// What a new segment continues.
+/// How a new segment connects to the previous one.
 pub struct Link {
     /// Number of the new segment.
     pub id: u64,
-    /// Sequence of its first part.
+    /// The new segment's first sequence.
     pub base: u64,
-    /// The segment before, 0 if none.
+    /// The previous segment's number, or 0 if there is none.
     pub prev_id: u64,
-    /// Where that ends.
+    /// The offset at which the previous segment ends.
     pub prev_end: u64,
-    /// Sequences may be missing before it.
+    /// Whether sequences may be missing between the two segments.
     pub gap: bool,
 }
 
-/// Turns a spare file into segment `link.id` with `first` behind its header, all of it on stable storage.
+/// Turns a spare file into segment `link.id`, writes `first` after its header and syncs everything.
 ///
 /// # Errors
-/// Whatever the file system says; the spare is then of no use.
+/// Any file system error. The spare file is then unusable.
 pub fn begin_segment(
     files: &dyn Files,
     spare: Spare,
@@ -115,7 +114,7 @@ pub fn begin_segment(
     let written = spare.file.write_at(&raw, 0).and_then(|()| spare.file.sync_data());
     let begun = written.and_then(|()| files.rename(&spare.name, &name(link.id)));
     if let Err(error) = begun {
-        // Its space is wanted back; if that fails too, the next opening removes it.
+        // Release the space. If that fails too, the next startup removes the file.
         files.remove(&spare.name).unwrap_or_default();
         return Err(error);
     }
@@ -124,9 +123,9 @@ pub fn begin_segment(
     Ok(Active { id: link.id, salt, file: spare.file, bytes: spare.bytes, end, synced_end: end })
 }
 
-/// Notes in a segment which one follows it. Without the note only this is lost: a new file that is missing goes unnoticed
-/// until a checkpoint names it.
-fn note_next(files: &dyn Files, id: u64, next: u64) {
+/// Records a segment's successor in its header. A failure is only logged: it means that losing the successor would go
+/// unnoticed until a checkpoint lists it.
+fn record_successor(files: &dyn Files, id: u64, next: u64) {
     let noted = files.open(&name(id)).and_then(|file| write_next(&*file, next));
     if let Err(error) = noted {
         tracing::warn!(file = files.describe(&name(id)), %error, "journal: failed to record the next segment file");
@@ -134,18 +133,18 @@ fn note_next(files: &dyn Files, id: u64, next: u64) {
 }
 
 impl Journal {
-    /// Begins the segment of `link` and enters it in the index.
+    /// Starts the segment described by `link` and adds it to the index.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Any file system error.
     pub fn start(shared: Arc<Shared>, link: &Link) -> io::Result<Journal> {
         let files = shared.files.clone();
-        let mut salts = shared.options.entropy ^ link.id;
-        let salt = next_salt(&mut salts);
+        let mut salt_state = shared.options.entropy ^ link.id;
+        let salt = next_salt(&mut salt_state);
         let spare = make_spare(&*files, "spare-open", shared.options.segment_bytes)?;
         let active = begin_segment(&*files, spare, link, salt, (shared.options.clock)(), &[])?;
         if link.prev_id > 0 {
-            note_next(&*files, link.prev_id, link.id);
+            record_successor(&*files, link.prev_id, link.id);
         }
         let journal = Journal {
             files,
@@ -154,15 +153,15 @@ impl Journal {
             synced: link.base.saturating_sub(1),
             buf: Vec::new(),
             failed: false,
-            salts,
-            spare_names: 0,
+            salt_state,
+            spare_counter: 0,
             shared,
         };
-        journal.enter(&mut journal.shared.index(), link.base, 0);
+        journal.add_active_to_index(&mut journal.shared.index(), link.base, 0);
         Ok(journal)
     }
 
-    fn enter(&self, index: &mut Index, base: u64, shift: i64) {
+    fn add_active_to_index(&self, index: &mut Index, base: u64, shift: i64) {
         let wall = (self.shared.options.clock)();
         let segment = Segment {
             file: self.active.file.clone(),
@@ -180,21 +179,21 @@ impl Journal {
         index.blocks.begin(self.active.id, base, shift);
     }
 
-    /// True if `bytes` more fit behind what is staged.
+    /// Whether `bytes` more fit in the active segment after the staged groups.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
         self.active.end + (self.buf.len() + bytes) as u64 <= self.active.bytes
     }
 
-    /// Begins a group behind what is staged.
+    /// Starts a group after the staged ones.
     pub fn group(&mut self) -> GroupWriter<'_> {
         GroupWriter::begin(&mut self.buf, self.active.salt, self.active.end)
     }
 
-    /// Writes what is staged; with `sync`, to stable storage.
+    /// Writes the staged groups, and syncs them if `sync` is set.
     ///
     /// # Errors
-    /// The active file must be given up: see [`Journal::recover`].
+    /// The active file must be abandoned; see [`Journal::recover`].
     pub fn write(&mut self, sync: bool) -> io::Result<()> {
         if !self.buf.is_empty() {
             let written = self.active.file.write_at(&self.buf, self.active.end);
@@ -222,7 +221,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Notes that all up to the last part is synced, after a successful synced write.
+    /// Advances `synced` to the last sequence, if everything written has been synced.
     pub fn mark_synced(&mut self) {
         if self.active.synced_end == self.active.end {
             self.synced = self.next - 1;
@@ -242,20 +241,20 @@ impl Journal {
     fn take_spare(&mut self, bytes: u64) -> io::Result<Spare> {
         let ready = self.shared.spare().take_if(|s| s.bytes >= bytes);
         if !self.failed {
-            // The keeper makes another at once. What has failed it tries again in its own time.
-            self.shared.bell.ring();
+            // Have the maintenance thread prepare another spare now. After a failure it retries at its own interval.
+            self.shared.maintenance_signal.ring();
         }
         if let Some(spare) = ready {
             return Ok(spare);
         }
-        self.spare_names += 1;
-        make_spare(&*self.files, &format!("spare-roll-{}", self.spare_names), bytes)
+        self.spare_counter += 1;
+        make_spare(&*self.files, &format!("spare-roll-{}", self.spare_counter), bytes)
     }
 
-    /// Seals the active segment and goes on in the next. Nothing may be staged.
+    /// Seals the active segment and continues in a new one. Nothing may be staged.
     ///
     /// # Errors
-    /// No space (the old segment stays active and good), or the active file must be given up.
+    /// The disk is full, and the old segment stays active; or the active file must be abandoned, and `failed` is set.
     pub fn roll(&mut self) -> io::Result<()> {
         self.write(true)?;
         self.mark_synced();
@@ -267,25 +266,25 @@ impl Journal {
             prev_end: self.active.end,
             gap: false,
         };
-        let salt = next_salt(&mut self.salts);
+        let salt = next_salt(&mut self.salt_state);
         let wall = (self.shared.options.clock)();
         let fresh = match begin_segment(&*self.files, spare, &link, salt, wall, &[]) {
             Ok(fresh) => fresh,
             Err(error) => {
-                // A new segment that says where the old one ends may already lie on the disk: the old
-                // one must not grow any more.
+                // A new segment that records where the old one ends may already be on disk, so the old one must not
+                // grow.
                 self.failed = true;
                 return Err(error);
             }
         };
-        note_next(&*self.files, self.active.id, fresh.id);
+        record_successor(&*self.files, self.active.id, fresh.id);
         let shared = self.shared.clone();
         let mut index = shared.index();
         self.seal(&mut index, self.next, self.active.end);
         self.active = fresh;
-        self.enter(&mut index, self.next, 0);
+        self.add_active_to_index(&mut index, self.next, 0);
         drop(index);
-        shared.bell.ring();
+        shared.maintenance_signal.ring();
         Ok(())
     }
 
@@ -300,15 +299,15 @@ impl Journal {
         }
     }
 
-    /// After a failure: gives the active file up and goes on in a new segment. What was acknowledged
-    /// but not synced is read back from the old file, verified and written again; what failed is cut off
-    /// for good. `next` must be what it was before the failed batch.
+    /// After a failure, abandons the active file and continues in a new segment. Acknowledged but unsynced groups are
+    /// read back, verified and rewritten. The failed batch is discarded permanently, so the caller must first reset
+    /// `next` to its value before that batch.
     ///
     /// # Errors
     /// The journal stays failed.
     pub fn recover(&mut self) -> io::Result<()> {
         self.buf.clear();
-        let salt = next_salt(&mut self.salts);
+        let salt = next_salt(&mut self.salt_state);
         let copy = self.copy_unsynced(salt)?;
         let bytes = self.shared.options.segment_bytes.max(HEADER + copy.len() as u64 * 2);
         let spare = self.take_spare(bytes)?;
@@ -328,14 +327,14 @@ impl Journal {
         self.seal(&mut index, base, self.active.synced_end);
         let old = self.active.id;
         self.active = fresh;
-        self.enter(&mut index, base, shift);
+        self.add_active_to_index(&mut index, base, shift);
         index.recount(old, self.active.id);
         self.synced = self.next - 1;
         self.failed = false;
         Ok(())
     }
 
-    /// The groups between what is synced and what was acknowledged, sealed for another segment.
+    /// Returns the acknowledged but unsynced groups, re-encoded for a segment with `salt`.
     fn copy_unsynced(&self, salt: u64) -> io::Result<Vec<u8>> {
         let mut copy = Vec::new();
         if self.active.end == self.active.synced_end {

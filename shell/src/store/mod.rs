@@ -1,14 +1,17 @@
-//! The embedded store of mast's all-in-one role: an append-only journal that is the only point of durability and
-//! the log, with a checkpoint of keyed state beside it.
+//! The embedded store of the all-in-one role. An append-only journal is both the message log and the only point of
+//! durability. Keyed state is also written to a checkpoint file.
 //!
-//! It answers the port in [`mast_core::store::port`]. Partition 0 is the only one; each append, put and
-//! delete takes the next sequence, a check takes none (a commit of checks alone is done at the sequence
-//! before it). Three threads: one writes (all that waits becomes one write and one sync), one reads, one
-//! keeps house (checkpoints, trimming, spare segments). [`inline::InlineStore`] runs the same without threads.
+//! The store implements the port in [`mast_core::store::port`], with the single partition 0. Each append, put and
+//! delete takes the next sequence. A check takes none, so a commit that only checks completes with the previous
+//! sequence.
 //!
-//! What a commit's class means here: `Synced` waits for the sync of its batch; `Stored` waits for the
-//! write, and for the sync of a `Synced` commit in the same batch, because events leave in sequence order;
-//! `Memory` is treated as `Stored`: the write costs microseconds and keeps one order for all.
+//! There are three threads. The writer combines all queued commits into one write and one sync, the reader serves
+//! reads, and the maintenance thread writes checkpoints, trims the log and prepares spare segments.
+//! [`inline::InlineStore`] does the same work without threads.
+//!
+//! A `Synced` commit waits for its batch to be synced. A `Stored` commit waits for the write, and also for the sync if
+//! its batch has a `Synced` commit, because events are delivered in sequence order. `Memory` is treated as `Stored`:
+//! the write takes microseconds and keeps all commits in one order.
 
 pub mod check;
 mod checkpoint;
@@ -22,8 +25,8 @@ pub mod handle;
 pub mod index;
 pub mod inline;
 pub mod journal;
-pub mod keeper;
 pub(crate) mod loader;
+pub mod maintenance;
 pub mod open;
 pub mod options;
 mod pages;
@@ -38,6 +41,9 @@ pub mod state;
 pub mod stats;
 pub(crate) mod tail;
 
+// Released path.
+pub use maintenance as keeper;
+
 pub use client::{LogUse, StoreClient};
 pub use error::StoreError;
 pub use handle::StoreHandle;
@@ -49,7 +55,7 @@ pub use stats::StoreStats;
 
 use engine::Engine;
 use files::{Files, Lock};
-use keeper::{Desk, Keeper};
+use maintenance::{Maintenance, WriterRequests};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use shared::{MovedRecord, Shared};
@@ -67,15 +73,15 @@ pub struct Store {
 }
 
 struct Threads {
-    storage: JoinHandle<Engine>,
+    writer: JoinHandle<Engine>,
     reader: JoinHandle<()>,
-    keeper: JoinHandle<Keeper>,
+    maintenance: JoinHandle<Maintenance>,
 }
 
-/// Asks the storage thread's state directly.
-struct EngineDesk<'a>(&'a mut Engine);
+/// Calls the writer's state directly, when no writer thread is running.
+struct DirectWriter<'a>(&'a mut Engine);
 
-impl Desk for EngineDesk<'_> {
+impl WriterRequests for DirectWriter<'_> {
     fn changes(&mut self) -> Option<Changes> {
         self.0.take_changes()
     }
@@ -89,7 +95,7 @@ impl Desk for EngineDesk<'_> {
     }
 }
 
-fn storage_life(shared: &Shared, mut engine: Engine) -> Engine {
+fn run_writer(shared: &Shared, mut engine: Engine) -> Engine {
     let _guard = shared::PanicGuard(shared);
     let mut requests = VecDeque::new();
     while shared.queue.wait(&mut requests) {
@@ -99,8 +105,8 @@ fn storage_life(shared: &Shared, mut engine: Engine) -> Engine {
 }
 
 impl Store {
-    /// Opens the store in `files`, or begins one there, with one sink per shard. What it held comes back:
-    /// keys and retained messages in order, then the head of the log.
+    /// Opens or creates the store in `files`, with one sink per shard. Also returns the stored state: keys and retained
+    /// messages in order, then the head of the log.
     ///
     /// # Errors
     /// See [`StoreError`].
@@ -113,10 +119,10 @@ impl Store {
         Store::open_with(options, files, &mut |_| Ok(registry.clone()), sinks)
     }
 
-    /// The same, where the records of administration tell the tenants.
+    /// Like [`Store::open`], but `tenants` derives the registry from the stored admin records.
     ///
     /// # Errors
-    /// See [`StoreError`]; what `tenants` says is passed on.
+    /// See [`StoreError`]. An error from `tenants` is passed on.
     pub fn open_with(
         options: StoreOptions,
         files: Arc<dyn Files>,
@@ -124,15 +130,16 @@ impl Store {
         sinks: Vec<Box<dyn Sink>>,
     ) -> Result<(Store, Vec<Restored>), StoreError> {
         let parts = inline::open_parts(options, files, tenants, sinks)?;
-        let inline::Parts { shared, engine, keeper, lock, restored } = parts;
-        let (for_storage, for_reader) = (shared.clone(), shared.clone());
+        let inline::Parts { shared, engine, maintenance, lock, restored } = parts;
+        let (for_writer, for_reader) = (shared.clone(), shared.clone());
         let spawn = |name: &str| std::thread::Builder::new().name(name.to_owned());
-        let storage = spawn("mast-store").spawn(move || storage_life(&for_storage, engine));
-        let storage = storage.map_err(StoreError::Thread)?;
+        let writer = spawn("mast-store").spawn(move || run_writer(&for_writer, engine));
+        let writer = writer.map_err(StoreError::Thread)?;
         let reader = spawn("mast-store-read").spawn(move || reader::run(&for_reader));
         let reader = reader.map_err(StoreError::Thread)?;
-        let keeper = spawn("mast-store-keep").spawn(move || keeper.run()).map_err(StoreError::Thread)?;
-        let threads = Some(Threads { storage, reader, keeper });
+        let maintenance =
+            spawn("mast-store-keep").spawn(move || maintenance.run()).map_err(StoreError::Thread)?;
+        let threads = Some(Threads { writer, reader, maintenance });
         Ok((Store { shared, threads, _lock: lock }, restored))
     }
 
@@ -142,7 +149,7 @@ impl Store {
         StoreClient::new(self.shared.clone())
     }
 
-    /// Takes no more, finishes what waits, writes a last checkpoint and ends the threads.
+    /// Stops accepting requests, finishes the queued ones, stops the threads and writes a final checkpoint.
     pub fn shutdown(mut self) {
         self.stop();
     }
@@ -151,13 +158,14 @@ impl Store {
         let Some(threads) = self.threads.take() else { return };
         self.shared.queue.close();
         self.shared.reads.close();
-        let engine = threads.storage.join();
+        let engine = threads.writer.join();
         let read = threads.reader.join();
-        self.shared.bell.close();
-        let keeper = threads.keeper.join();
-        match (engine, keeper, read) {
-            (Ok(engine), Ok(keeper), Ok(())) => inline::finish(engine, keeper),
-            // A thread panicked: what was acknowledged is in the journal, a checkpoint of half a state is not wanted.
+        self.shared.maintenance_signal.close();
+        let maintenance = threads.maintenance.join();
+        match (engine, maintenance, read) {
+            (Ok(engine), Ok(maintenance), Ok(())) => inline::finish(engine, maintenance),
+            // A thread panicked, so its state may be inconsistent. Skip the checkpoint: the journal has everything that
+            // was acknowledged.
             (Err(_), _, _) | (_, Err(_), _) | (_, _, Err(_)) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! Opening a store: the checkpoint, the index files, and a replay of the journal's tail.
+//! Opens a store: loads the checkpoint and the index files, then replays the journal's tail.
 
 use super::error::StoreError;
 use super::files::{File, Files};
@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-/// A store read back.
+/// The state recovered from disk.
 pub struct Opened {
     /// The open checkpoint file.
     pub state: State,
@@ -33,24 +33,24 @@ pub struct Opened {
     pub index: Index,
     /// Revisions of the keys.
     pub keys: SeededMap<Bytes, u64>,
-    /// What the journal holds beyond the checkpoint.
+    /// The changes in the journal after the checkpoint.
     pub changes: Changes,
     /// The checkpoint covers the journal up to here.
     pub covers: u64,
-    /// What the first new segment continues.
+    /// How the first new segment connects to the existing journal.
     pub link: Link,
-    /// What the shards are told.
+    /// The state to pass to the shards.
     pub restored: Vec<Restored>,
-    /// Tenants on disk that are not in the registry, with what is kept of them.
+    /// Tenants that have data on disk but are not in the registry, each with its number of messages and keys.
     pub unknown: Vec<(String, u64)>,
-    /// The journal's end was cut off in a crash.
+    /// Whether the journal's last write was incomplete, as after a crash.
     pub torn: bool,
 }
 
-/// A record of administration, as it was stored.
+/// A stored admin record.
 #[derive(Clone, Debug)]
 pub struct AdminRecord {
-    /// Its key, under mast's own name.
+    /// Its key, in the broker's reserved namespace.
     pub key: Key,
     /// Its value.
     pub value: Bytes,
@@ -58,7 +58,7 @@ pub struct AdminRecord {
     pub revision: Seq,
 }
 
-/// Tells the tenants of the node, who may be among the records of administration. An error ends the opening.
+/// Derives the node's tenants from the stored admin records. An error aborts opening the store.
 pub type TenantsOf<'a> = &'a mut dyn FnMut(&[AdminRecord]) -> Result<Registry, String>;
 
 struct Opening<'a> {
@@ -84,10 +84,11 @@ fn io_at<T>(
     result.map_err(|source| StoreError::Io { place: files.describe(name), what, source })
 }
 
-/// Reads a store back, or begins one in an empty directory.
+/// Recovers a store, or creates one in an empty directory.
 ///
 /// # Errors
-/// See [`StoreError`]; nothing is changed on disk then, except that leftovers of an earlier crash may be gone.
+/// See [`StoreError`]. After an error the disk is unchanged, except that temporary files from an earlier crash may be
+/// gone.
 pub fn open(
     files: &Arc<dyn Files>,
     options: &StoreOptions,
@@ -100,7 +101,7 @@ pub fn open(
         let source = io::Error::other("the salvage that wrote it was interrupted; repeat `mast salvage`");
         return Err(StoreError::Io { place: files.describe(""), what: "open the store", source });
     }
-    let ids = tidy(&**files, &names)?;
+    let ids = remove_temporary_files(&**files, &names)?;
     let has_state = names.iter().any(|n| n == state::FILE);
     if !has_state && !ids.is_empty() {
         let reason = "missing, though there is a journal".to_owned();
@@ -133,9 +134,9 @@ pub fn open(
     opening.finish(state, loaded, link, tenants)
 }
 
-/// Removes leftovers and returns the numbers of the segments, ascending. A segment that is freed loses its index file
-/// first, so an index file alone tells that a segment was lost.
-fn tidy(files: &dyn Files, names: &[String]) -> Result<Vec<u64>, StoreError> {
+/// Removes temporary files and returns the segment numbers, ascending. Freeing a segment removes its index file first,
+/// so an index file without a segment means that the segment was lost.
+fn remove_temporary_files(files: &dyn Files, names: &[String]) -> Result<Vec<u64>, StoreError> {
     let mut ids: Vec<u64> = names.iter().filter_map(|n| segment::id_of(n)).collect();
     ids.sort_unstable();
     for found in names {
@@ -178,8 +179,8 @@ fn open_segment(files: &dyn Files, id: u64) -> Result<(Arc<dyn File>, SegmentHea
 fn admin_record((raw, value, revision): &(Bytes, Bytes, u64)) -> Option<AdminRecord> {
     let key = Key::from_bytes(raw.clone())?;
     let (space, owner, _) = key.split()?;
-    let is_one = space == Space::Admin && owner == OWN;
-    is_one.then(|| AdminRecord { key, value: value.clone(), revision: Seq(*revision) })
+    let is_admin = space == Space::Admin && owner == OWN;
+    is_admin.then(|| AdminRecord { key, value: value.clone(), revision: Seq(*revision) })
 }
 
 impl Opening<'_> {
@@ -187,7 +188,7 @@ impl Opening<'_> {
         StoreError::Corrupt { place: self.files.describe(&name(id)), offset, reason: reason.into() }
     }
 
-    /// Reads all segments; returns what the next one continues.
+    /// Reads all segments, and returns the link for the next one.
     fn read_journal(&mut self, ids: &[u64]) -> Result<Link, StoreError> {
         let mut opened = Vec::with_capacity(ids.len());
         for &id in ids {
@@ -232,7 +233,7 @@ impl Opening<'_> {
         Ok(Link { id: last + 1, base: self.next, prev_id: last, prev_end: end, gap: false })
     }
 
-    /// Segments may be missing only where the checkpoint makes them superfluous, or a salvage left them out.
+    /// Allows a gap before a segment only if the checkpoint covers it or a salvage created it.
     fn check_chain(&self, header: &SegmentHeader, i: usize) -> Result<(), StoreError> {
         let continues = i > 0 && header.base == self.next;
         let freed_before = header.base <= self.covers + 1 && header.base >= self.next.max(1);
@@ -243,7 +244,7 @@ impl Opening<'_> {
         Err(self.corrupt(header.id, 0, reason))
     }
 
-    /// Takes in one segment and returns where it ends.
+    /// Loads one segment and returns the offset at which it ends.
     fn read_segment(
         &mut self,
         file: Arc<dyn File>,
@@ -251,23 +252,23 @@ impl Opening<'_> {
         successor: Option<&SegmentHeader>,
     ) -> Result<u64, StoreError> {
         let recorded = successor.filter(|s| s.prev_id == header.id).map(|s| s.prev_end);
-        let side = successor.and_then(|_| self.read_side(header));
-        let side = side.filter(|s| recorded.is_none_or(|end| end == s.end));
-        let (sealed, indexed) = match side {
-            Some(side) if side.next <= self.covers + 1 && !self.options.verify_at_open => {
+        let cached = successor.and_then(|_| self.read_index_file(header));
+        let cached = cached.filter(|s| recorded.is_none_or(|end| end == s.end));
+        let (sealed, indexed) = match cached {
+            Some(cached) if cached.next <= self.covers + 1 && !self.options.verify_at_open => {
                 let len = io_at(&**self.files, &name(header.id), "inspect", file.len())?;
-                if len < side.end {
+                if len < cached.end {
                     return Err(self.corrupt(
                         header.id,
                         len,
                         "the file is shorter than the data written to it",
                     ));
                 }
-                (side, true)
+                (cached, true)
             }
-            side => {
-                let indexed = side.is_some();
-                let end = recorded.or(side.map(|s| s.end));
+            cached => {
+                let indexed = cached.is_some();
+                let end = recorded.or(cached.map(|s| s.end));
                 (self.walk_segment(&*file, header, end, successor.is_none())?, indexed)
             }
         };
@@ -289,12 +290,12 @@ impl Opening<'_> {
         Ok(sealed.end)
     }
 
-    fn read_side(&self, header: &SegmentHeader) -> Option<SegmentIndex> {
+    fn read_index_file(&self, header: &SegmentHeader) -> Option<SegmentIndex> {
         let file = self.files.open(&index_name(header.id)).ok()?;
         SegmentIndex::decode(&read_whole(&*file, None).ok()?, header)
     }
 
-    /// Reads a segment whole, and replays what the checkpoint does not cover.
+    /// Reads a whole segment, and replays the records that the checkpoint does not cover.
     fn walk_segment(
         &mut self,
         file: &dyn File,
@@ -313,8 +314,8 @@ impl Opening<'_> {
         let walked = io_at(&**self.files, &file_name, "read", walked)?;
         match walked.tail {
             Tail::Clean => {}
-            // Only the last segment, or one whose successor is gone, may end so: what follows its end
-            // is the old content of a recycled file.
+            // Only the last segment, or one whose successor was freed, may end like this. The bytes after its end can
+            // be old contents of a recycled file.
             Tail::Torn if end.is_none() => self.torn |= last,
             Tail::Torn | Tail::Corrupt => {
                 return Err(self.corrupt(header.id, walked.end, "a group that had been synced is damaged"));
@@ -418,11 +419,11 @@ impl Opening<'_> {
                     table.insert(raw, revision);
                     restored.extend(key.map(|key| Restored::Key { key, value, revision: Seq(revision) }));
                 }
-                // Told already.
+                // Admin records were already passed to the `tenants` callback.
                 Some(OWN) => {
                     table.insert(raw, revision);
                 }
-                // Kept in the file, for the day the tenant is configured again.
+                // The key stays in the checkpoint, in case the tenant is configured again.
                 Some(tenant) => *unknown.entry(tenant.to_owned()).or_default() += 1,
                 None => *unknown.entry("?".to_owned()).or_default() += 1,
             }
@@ -461,8 +462,8 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// The message of a stored retained one; of a tenant that is not configured, under a number that
-    /// means nothing (it only passes through to the checkpoint).
+    /// Decodes a stored retained message. If its tenant is not configured, the tenant ID is a placeholder, which is
+    /// harmless because the message only goes to the checkpoint.
     fn to_message(&self, stored: &StoredRetained) -> Option<Arc<Message>> {
         let Record::Append(view) = decode(&stored.body)? else { return None };
         let id = self.registry.id(&stored.tenant).unwrap_or(view.message.tenant);

@@ -13,18 +13,18 @@ pub type Clock = Arc<dyn Fn() -> Wall + Send + Sync>;
 /// Settings of a store. [`StoreOptions::new`] has the defaults.
 #[derive(Clone)]
 pub struct StoreOptions {
-    /// How many of the sinks are shards. The others, behind them, may commit, but have no say in
-    /// what of the log is needed.
+    /// How many of the sinks, from the first, are shards. The remaining sinks may commit, but do not hold back
+    /// trimming.
     pub shards: usize,
     /// Size of a journal segment in bytes, preallocated.
     pub segment_bytes: u64,
     /// A commit may take at most this many bytes in the journal; larger ones are refused.
     pub max_commit_bytes: u64,
-    /// Requests that may wait; more are refused.
+    /// The maximum number of queued commits. Further ones are refused.
     pub queue_count: usize,
-    /// Bytes of messages and values that may wait; more are refused.
+    /// The maximum bytes of queued messages and values. Further commits are refused.
     pub queue_bytes: usize,
-    /// Bytes that one write to the journal takes, about.
+    /// The approximate maximum size of one journal write.
     pub batch_bytes: usize,
     /// Bytes of the newest messages kept in memory for readers.
     pub ring_bytes: usize,
@@ -36,26 +36,26 @@ pub struct StoreOptions {
     pub congestion_bytes: usize,
     /// Keyed state goes to the checkpoint at least this often.
     pub checkpoint_interval: Duration,
-    /// ... or once this many bytes of it have changed.
+    /// A checkpoint is also written once this many bytes of keyed state have changed.
     pub checkpoint_bytes: usize,
-    /// Memory for pages of the checkpoint's file.
+    /// The size of the checkpoint file's page cache.
     pub state_cache_bytes: usize,
     /// Appends are refused while the file system has less than this free.
     pub min_free_bytes: u64,
-    /// Appends are refused while the journal has no room for another segment below this.
+    /// The journal's maximum size. Appends are refused while another segment would exceed it.
     pub max_bytes: u64,
-    /// When messages leave the log.
+    /// The log's retention rules.
     pub trim: TrimRules,
-    /// How often the log is looked through for what can go.
+    /// How often the log is trimmed.
     pub trim_interval: Duration,
-    /// A sealed segment with less than this part of it needed is rewritten, in percent.
+    /// A sealed segment is compacted when less than this percentage of it is live.
     pub clean_percent: u64,
-    /// Rewriting reads and writes at most this many bytes a second.
+    /// The maximum bytes per second that compaction reads and writes.
     pub clean_bytes_per_second: u64,
-    /// Read and check every segment at opening, also those that an index file describes.
+    /// Whether to verify every segment at startup, including those that have an index file.
     pub verify_at_open: bool,
-    /// Seed from the operating system's random source: keys hash tables and marks segments so that no
-    /// client can forge a record.
+    /// A seed from the operating system's random source. It keys the hash tables and salts the segments, so that
+    /// clients cannot forge records.
     pub entropy: u64,
     /// The wall clock.
     pub clock: Clock,
@@ -106,10 +106,10 @@ impl StoreOptions {
         }
     }
 
-    /// Checks that the sizes fit together.
+    /// Checks that the sizes are consistent.
     ///
     /// # Errors
-    /// Names the rule that is broken.
+    /// Names the violated rule.
     pub fn check(&self) -> Result<(), StoreError> {
         let rules = [
             (self.segment_bytes >= 32 << 10, "a segment must be at least 32 KiB"),

@@ -56,7 +56,7 @@ pub(super) enum Leaf<'a> {
 /// The part of a leaf in which a flipped bit is corrected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repair {
-    /// Only what locates and names the entries. The search is quadratic, and values can be megabytes.
+    /// Only the offsets and keys. The search is quadratic, and values can be megabytes.
     Keys,
     All,
 }

@@ -1,5 +1,5 @@
-//! Answers reads of the log. Choosing happens under the index's lock in short slices, bodies are read from
-//! the segments without it: however long a read, commits wait for less than a millisecond.
+//! Serves reads of the log. Messages are selected in short steps under the index lock, and their bodies are read from
+//! the segments without it. However long a read takes, commits wait less than a millisecond.
 
 use super::export::Logged;
 use super::files::File;
@@ -17,44 +17,45 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-/// Steps of choosing per hold of the lock: 100 ns each, about.
-const SLICE: u32 = 4096;
-/// A read of a record fetches this much beside the body at first: room for names and a short spill list.
-const MARGIN: usize = 256;
+/// Selection steps per acquisition of the index lock. Each takes about 100 ns.
+const STEPS_PER_LOCK: u32 = 4096;
+/// Extra bytes fetched with a record's body, enough for its header, tenant name and a short spill list.
+const RECORD_MARGIN_BYTES: usize = 256;
 /// Neighbouring records are fetched together up to this many bytes.
 const RUN_BYTES: usize = 256 << 10;
-/// ... if no more than this lies between them.
-const RUN_GAP: u64 = 16 << 10;
+/// The largest gap between two records that are fetched together.
+const RUN_GAP_BYTES: u64 = 16 << 10;
 /// Continuous trimming must not hold a reader forever. After a failure, the session keeps its whole backlog.
 const BOUND_ATTEMPTS: u32 = 3;
 
-/// Answers one request, and delivers the answer.
+/// Serves one read and delivers the result.
 pub fn serve(shared: &Shared, request: ReadRequest) {
     let ReadRequest { shard, op, read } = request;
-    // The shard has been told of everything up to here; nothing later may show.
+    // A read must not return messages that have not yet been announced to this shard.
     let announced = shared.sink(shard).map_or(0, |state| state.announced);
     let result = match read {
-        Read::Log(read) => log(shared, &read, announced),
-        Read::At { seqs, .. } => at(shared, &seqs),
+        Read::Log(read) => read_log(shared, &read, announced),
+        Read::At { seqs, .. } => read_sequences(shared, &seqs),
         Read::Bound { read, max_count, max_bytes } => (0..BOUND_ATTEMPTS)
-            .find_map(|_| bound(shared, &read, announced, max_count, max_bytes).transpose())
+            .find_map(|_| bound_backlog(shared, &read, announced, max_count, max_bytes).transpose())
             .unwrap_or(Err(Refusal::Unavailable)),
         Read::Partitioned(query) => match &*query {
             Query::Payloads { tenant, wanted } => super::retained::read(shared, *tenant, wanted),
             _ => Err(Refusal::Unavailable),
         },
-        // For stores that several nodes share.
+        // Only the cluster store supports these reads.
         Read::Client { .. } | Read::Barrier => Err(Refusal::Unavailable),
     };
-    // A page could lack messages.
+    // If the index has lost entries, a page of the log could be missing messages.
     let complete = !shared.index().has_failed() || matches!(result, Ok(ReadResult::Partitioned(_)));
     let result = if complete { result } else { Err(Refusal::Unavailable) }.unwrap_or_else(ReadResult::Failed);
     add(&shared.counters.reads, 1);
     shared.deliver(shard, vec![Event::ReadDone { op, result }]);
 }
 
-/// Calls `take` for each message that `read` wants up to `upto`, and returns where it stopped; `None` = at the end.
-fn choose(
+/// Calls `take` for each message up to `upto` that `read` selects. Returns the sequence at which `take` stopped, or
+/// `None` if it reached the end.
+fn select(
     shared: &Shared,
     read: &LogRead,
     upto: u64,
@@ -64,7 +65,7 @@ fn choose(
     let mut wanted = Wanted::new(slot, read);
     let mut from = Some(0);
     while let Some(i) = from {
-        from = wanted.resolve(&shared.index(), read, i, SLICE as usize);
+        from = wanted.resolve(&shared.index(), read, i, STEPS_PER_LOCK as usize);
     }
     let mut after = read.after.0;
     loop {
@@ -72,7 +73,7 @@ fn choose(
         let mut on_pick = |seq: u64, place: &super::index::blocks::Place| {
             take(Pick { seq, place: *place, message: index.ring.get(seq) })
         };
-        match wanted.slice(&index, after, upto, read.now, SLICE, &mut on_pick) {
+        match wanted.slice(&index, after, upto, read.now, STEPS_PER_LOCK, &mut on_pick) {
             Slice::Exhausted => return Ok(None),
             Slice::Enough(seq) => return Ok(Some(seq)),
             Slice::Budget(seq) => after = seq,
@@ -80,7 +81,7 @@ fn choose(
     }
 }
 
-fn log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Refusal> {
+fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Refusal> {
     let mut picks: Vec<Pick> = Vec::new();
     let mut bytes = 0u64;
     let max_entries = read.max_entries.max(1) as usize;
@@ -89,18 +90,18 @@ fn log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Re
         picks.push(pick);
         picks.len() < max_entries && bytes <= u64::from(read.max_bytes)
     };
-    let stopped = choose(shared, read, announced, &mut take)?;
+    let stopped = select(shared, read, announced, &mut take)?;
     let (entries, lost) = fetch(shared, picks, Some(read.tenant))?;
     let first = {
         let index = shared.index();
         index.tenants.slot_of(read.tenant).map_or(0, |slot| index.tenants.trimmed(slot) + 1)
     };
-    // The caller may stand above what was announced: behind a commit without messages of its own.
+    // The caller can be ahead of the last announcement, because commits without messages are not announced.
     let upto = Seq(stopped.unwrap_or(announced).max(read.after.0));
     Ok(ReadResult::Page(LogPage { entries, lost, upto, first: Seq(first) }))
 }
 
-/// A page of all that a tenant has in the log, whoever it is for, and the sequence at which the page ends.
+/// Reads a page of a tenant's log for all sessions. Also returns the sequence at which the page ends.
 pub(super) fn everything(
     shared: &Shared,
     tenant: TenantId,
@@ -112,10 +113,10 @@ pub(super) fn everything(
     let mut take = |seq, place: &super::index::blocks::Place| {
         // The ring does not know a message's readers.
         picks.push(Pick { seq, place: *place, message: None });
-        bytes += place.size as usize + MARGIN;
+        bytes += place.size as usize + RECORD_MARGIN_BYTES;
         bytes < 2 * RUN_BYTES
     };
-    let end = match wanted.slice(&index, after.0, upto.0, Wall(0), SLICE, &mut take) {
+    let end = match wanted.slice(&index, after.0, upto.0, Wall(0), STEPS_PER_LOCK, &mut take) {
         Slice::Exhausted => upto,
         Slice::Enough(seq) | Slice::Budget(seq) => Seq(seq),
     };
@@ -125,18 +126,18 @@ pub(super) fn everything(
     drop(index);
     let Fetched { found, lost, mut readers } = fetch_all(shared, picks, Some(tenant))?;
     let messages = found.into_values().filter_map(|LogEntry { seq, message, spilled }| {
-        // An overflow has no readers: it ends with its session's connection.
+        // Skip a slow consumer's overflow. It has no stored readers, because it ends with the session's connection.
         let only = if spilled { Some(readers.remove(&seq.0)?) } else { None };
         Some(Logged::Message(seq, message, only))
     });
     Ok((messages.chain((!lost.is_empty()).then_some(Logged::Lost(lost.len() as u64))).collect(), end))
 }
 
-fn at(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
+fn read_sequences(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
     let mut picks = Vec::with_capacity(seqs.len());
-    for some in seqs.chunks(SLICE as usize) {
+    for chunk in seqs.chunks(STEPS_PER_LOCK as usize) {
         let index = shared.index();
-        picks.extend(some.iter().filter_map(|seq| {
+        picks.extend(chunk.iter().filter_map(|seq| {
             let place = index.blocks.get(seq.0)?;
             Some(Pick { seq: seq.0, place, message: index.ring.get(seq.0) })
         }));
@@ -146,7 +147,9 @@ fn at(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
     Ok(ReadResult::Page(LogPage { entries, lost, upto, first: Seq(0) }))
 }
 
-fn bound(
+/// Finds how many of the oldest messages to drop so that a backlog fits the limits. Returns `None` if a concurrent trim
+/// invalidated the result.
+fn bound_backlog(
     shared: &Shared,
     read: &LogRead,
     announced: u64,
@@ -160,14 +163,14 @@ fn bound(
     let before = trimmed();
     // Two passes, so that memory does not grow with the backlog.
     let (mut left, mut total) = (0u64, 0u64);
-    choose(shared, read, announced, &mut |pick| {
+    select(shared, read, announced, &mut |pick| {
         (left, total) = (left + 1, total + u64::from(pick.place.size));
         true
     })?;
     let (mut floor, mut dropped, mut dropped_bytes) = (0, 0, 0);
     let is_over = |left, total| left > max_count || total > max_bytes;
     if is_over(left, total) {
-        choose(shared, read, announced, &mut |Pick { seq, place, .. }| {
+        select(shared, read, announced, &mut |Pick { seq, place, .. }| {
             (left, total) = (left - 1, total.saturating_sub(place.size.into()));
             (floor, dropped, dropped_bytes) = (seq, dropped + 1, dropped_bytes + u64::from(place.size));
             is_over(left, total) && left > 0
@@ -181,7 +184,7 @@ fn bound(
     Ok(Some(ReadResult::Bound { floor: Seq(floor), dropped, dropped_bytes, kept, kept_bytes, upto }))
 }
 
-/// Bodies loaded, and what turned out to be damaged.
+/// The messages that were loaded, and the sequences that were damaged.
 #[derive(Default)]
 struct Fetched {
     found: BTreeMap<u64, LogEntry>,
@@ -192,7 +195,7 @@ struct Fetched {
 
 type Readers = Arc<[SessionUid]>;
 
-/// Loads the bodies of what was chosen, in its order. What was trimmed meanwhile is left out.
+/// Loads the selected messages in sequence order. Messages that were trimmed meanwhile are omitted.
 fn fetch(
     shared: &Shared,
     picks: Vec<Pick>,
@@ -203,19 +206,19 @@ fn fetch(
 
 fn fetch_all(shared: &Shared, picks: Vec<Pick>, tenant: Option<TenantId>) -> Result<Fetched, Refusal> {
     let mut fetched = Fetched::default();
-    let mut by_place: Vec<Pick> = Vec::new();
+    let mut on_disk: Vec<Pick> = Vec::new();
     for pick in picks {
         match pick.message {
             Some(message) => {
                 let spilled = pick.place.spilled;
                 fetched.found.insert(pick.seq, LogEntry { seq: Seq(pick.seq), message, spilled });
             }
-            None => by_place.push(pick),
+            None => on_disk.push(pick),
         }
     }
-    add(&shared.counters.read_from_disk, by_place.len() as u64);
-    by_place.sort_unstable_by_key(|p| (p.place.segment, p.place.offset));
-    let mut rest = &by_place[..];
+    add(&shared.counters.read_from_disk, on_disk.len() as u64);
+    on_disk.sort_unstable_by_key(|p| (p.place.segment, p.place.offset));
+    let mut rest = &on_disk[..];
     while !rest.is_empty() {
         let run = run_length(rest);
         fetch_run(shared, &rest[..run], tenant, &mut fetched)?;
@@ -226,15 +229,15 @@ fn fetch_all(shared: &Shared, picks: Vec<Pick>, tenant: Option<TenantId>) -> Res
     Ok(fetched)
 }
 
-/// How many of the picks, sorted by place, lie close enough together to be read at once.
+/// How many of the leading picks, which are sorted by location, are close enough to be read at once.
 fn run_length(picks: &[Pick]) -> usize {
     let first = picks[0].place;
     let mut end = u64::from(first.offset);
     for (i, pick) in picks.iter().enumerate() {
         let at = u64::from(pick.place.offset);
-        let stop = at + u64::from(pick.place.size) + MARGIN as u64;
+        let stop = at + u64::from(pick.place.size) + RECORD_MARGIN_BYTES as u64;
         let near = pick.place.segment == first.segment
-            && at <= end + RUN_GAP
+            && at <= end + RUN_GAP_BYTES
             && stop <= u64::from(first.offset) + RUN_BYTES as u64;
         if i > 0 && !near {
             return i;
@@ -253,16 +256,16 @@ fn fetch_run(
     let segment = run[0].place.segment;
     let start = u64::from(run[0].place.offset);
     let last = run[run.len() - 1].place;
-    let end = u64::from(last.offset) + u64::from(last.size) + MARGIN as u64;
+    let end = u64::from(last.offset) + u64::from(last.size) + RECORD_MARGIN_BYTES as u64;
     let open = shared.index().segments.get(&segment).map(|s| (s.file.clone(), s.salt));
-    let Some((file, salt)) = open else { return again(shared, run, tenant, fetched) };
+    let Some((file, salt)) = open else { return fetch_moved(shared, run, tenant, fetched) };
     let raw = match read_up_to(&*file, start, (end - start) as usize) {
         Ok(raw) => raw,
-        // One bad sector is not to take its neighbours along.
+        // Retry each record separately, so that one bad sector does not lose its neighbours.
         Err(_) if run.len() > 1 => {
             return run.iter().try_for_each(|p| fetch_run(shared, std::slice::from_ref(p), tenant, fetched));
         }
-        Err(error) => return refused(shared, &run[0], &error, fetched),
+        Err(error) => return handle_read_error(shared, &run[0], &error, fetched),
     };
     for pick in run {
         let offset = u64::from(pick.place.offset);
@@ -279,19 +282,19 @@ fn fetch_run(
                 match now {
                     None => {}
                     Some(place) if place.segment != segment => {
-                        again(shared, std::slice::from_ref(pick), tenant, fetched)?;
+                        fetch_moved(shared, std::slice::from_ref(pick), tenant, fetched)?;
                     }
-                    Some(_) => damaged(shared, pick, fetched),
+                    Some(_) => skip_damaged(shared, pick, fetched),
                 }
             }
-            Err(error) => refused(shared, pick, &error, fetched)?,
+            Err(error) => handle_read_error(shared, pick, &error, fetched)?,
         }
     }
     Ok(())
 }
 
-/// Fetches picks whose segment went away meanwhile from where they are now.
-fn again(
+/// Fetches messages from their current location, after their segment was freed during the read.
+fn fetch_moved(
     shared: &Shared,
     run: &[Pick],
     tenant: Option<TenantId>,
@@ -300,7 +303,7 @@ fn again(
     for pick in run {
         let Some(place) = shared.index().blocks.get(pick.seq) else { continue };
         if place.segment == pick.place.segment {
-            damaged(shared, pick, fetched);
+            skip_damaged(shared, pick, fetched);
             continue;
         }
         let moved = Pick { place, ..pick.clone() };
@@ -309,22 +312,32 @@ fn again(
     Ok(())
 }
 
-/// The reader goes on behind it; the index says where the next record begins, whatever this one's length claims.
-fn damaged(shared: &Shared, pick: &Pick, fetched: &mut Fetched) {
-    shared.damaged(pick.place.segment, u64::from(pick.place.offset), "a record does not match its checksum");
+/// Reports a damaged record as lost. Reading continues, because the index locates the next record independently.
+fn skip_damaged(shared: &Shared, pick: &Pick, fetched: &mut Fetched) {
+    shared.report_damage(
+        pick.place.segment,
+        u64::from(pick.place.offset),
+        "a record does not match its checksum",
+    );
     fetched.lost.push(Seq(pick.seq));
 }
 
-/// The file system refused a read: it is tried again, until it counts as damage.
-fn refused(shared: &Shared, pick: &Pick, error: &io::Error, fetched: &mut Fetched) -> Result<(), Refusal> {
-    if !shared.read_refused(pick.place.segment, u64::from(pick.place.offset), error) {
+/// Handles an I/O error. The read fails so that the caller retries, until the location counts as damaged and the
+/// message as lost.
+fn handle_read_error(
+    shared: &Shared,
+    pick: &Pick,
+    error: &io::Error,
+    fetched: &mut Fetched,
+) -> Result<(), Refusal> {
+    if !shared.record_read_failure(pick.place.segment, u64::from(pick.place.offset), error) {
         return Err(Refusal::Unavailable);
     }
     fetched.lost.push(Seq(pick.seq));
     Ok(())
 }
 
-/// Reads `len` bytes, or what the file has.
+/// Reads `len` bytes, or fewer at the end of the file.
 fn read_up_to(file: &dyn File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let len = (file.len()?.saturating_sub(offset) as usize).min(len);
     let mut raw = vec![0u8; len];
@@ -354,14 +367,14 @@ fn read_record(
     };
     let Some(Record::Append(view)) = body_of(raw, salt, offset).and_then(decode) else { return Ok(None) };
     let Some(id) = shared.registry.load().id(view.tenant) else { return Ok(None) };
-    // A message under another tenant's name than the index has it is damage, not data.
+    // If the record's tenant differs from the one in the index, treat it as damaged.
     if tenant.is_some_and(|t| t != id) {
         return Ok(None);
     }
     Ok(Some((view.to_message(id), view.spill.filter(|_| !view.log).map(|_| view.spill_uids().collect()))))
 }
 
-/// The reading thread's life.
+/// Runs the reader thread until shutdown.
 pub fn run(shared: &Shared) {
     let _guard = super::shared::PanicGuard(shared);
     while let Some(request) = shared.reads.wait() {

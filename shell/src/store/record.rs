@@ -1,16 +1,16 @@
-//! The journal's records and commit groups as bytes.
+//! The binary format of the journal's records and commit groups.
 //!
-//! A *group* is one commit: a header and its records. It counts only as a whole. The header begins with
-//! the segment's salt, a random number that never leaves the disk: it marks groups of this segment (the
-//! rest of a recycled file carries another salt) and no client can forge one inside a payload.
+//! A *group* is one commit: a header and its records. It is valid only as a whole. The header starts with the segment's
+//! salt, a random number that is never exposed. The salt distinguishes this segment's groups from the old contents of a
+//! recycled file, and prevents clients from forging a group inside a payload.
 //!
 //! ```text
 //! group   salt u64 | crc u32 of what follows | length u32 of records | first seq u64 | synced seq u64 | wall ms u64 | records | pad to 8
 //! record  crc u32 of what follows | length u32 of body | body
 //! body    1 append | 2 put | 3 delete | 4 moved append (carries its own sequence)
 //! ```
-//! All numbers are little-endian. CRCs start from a value made of the salt and the offset in the file, so
-//! that bytes found at another place or in another segment never pass.
+//! All numbers are little-endian. CRCs are seeded with the salt and the file offset, so bytes from another position or
+//! segment fail the check.
 
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub const GROUP_HEADER: usize = 40;
 /// Bytes of a record's header.
 pub const RECORD_HEADER: usize = 8;
-/// Bytes that an append takes beside names, spill list and body, at most.
+/// The maximum bytes of an append record, excluding its tenant name, spill list and message.
 pub const APPEND_FIXED: usize = RECORD_HEADER + 34;
 
 const APPEND: u8 = 1;
@@ -41,7 +41,7 @@ const QOS_SHIFT: u8 = 5;
 pub struct GroupHeader {
     /// Bytes of its records.
     pub len: u32,
-    /// Sequence of its first part.
+    /// The sequence of its first record.
     pub first: u64,
     /// Everything up to here had been synced when the group was written.
     pub synced: u64,
@@ -49,20 +49,20 @@ pub struct GroupHeader {
     pub wall: Wall,
 }
 
-/// An append as it lies in a record.
+/// A borrowed view of an append record.
 #[derive(Clone, Copy, Debug)]
 pub struct AppendView<'a> {
-    /// Its sequence, if the record is a copy from a segment that was cleaned.
+    /// The original sequence, if compaction copied the record from another segment.
     pub moved: Option<u64>,
-    /// In the log, for cursors.
+    /// Whether the message is in the log that session cursors read.
     pub log: bool,
     /// Replaces the retained message of its topic.
     pub retain: bool,
-    /// Little-endian session uids it was spilled for; `None` if it is nobody's spill.
+    /// The little-endian UIDs of the sessions it was spilled for; `None` if it was not spilled.
     pub spill: Option<&'a [u8]>,
     /// Name of its tenant.
     pub tenant: &'a str,
-    /// The message, with a tenant number that means nothing.
+    /// The message. Its tenant ID is a placeholder.
     pub message: MessageParts<'a>,
     /// Client kind.
     pub kind: u8,
@@ -111,7 +111,7 @@ impl AppendView<'_> {
     }
 }
 
-/// The start value of a CRC for bytes at `offset` of the segment with `salt`.
+/// The initial CRC value for bytes at `offset` of the segment with `salt`.
 fn seed(salt: u64, offset: u64) -> u32 {
     let mixed = (salt ^ offset.wrapping_mul(0x9E37_79B9_7F4A_7C15)).wrapping_mul(0xD6E8_FEB8_6659_FD93);
     (mixed >> 32) as u32
@@ -152,7 +152,7 @@ pub const fn delete_len(key: &[u8]) -> usize {
     RECORD_HEADER + 1 + key.len()
 }
 
-/// Writes groups into a buffer that will land at a known offset of a segment.
+/// Encodes a group into a buffer that will be written at a known offset of a segment.
 pub struct GroupWriter<'a> {
     out: &'a mut Vec<u8>,
     salt: u64,
@@ -162,20 +162,20 @@ pub struct GroupWriter<'a> {
 }
 
 impl<'a> GroupWriter<'a> {
-    /// Begins a group at the end of `out`, whose first byte will lie at `base`.
+    /// Starts a group at the end of `out`. `base` is the file offset of the first byte of `out`.
     pub fn begin(out: &'a mut Vec<u8>, salt: u64, base: u64) -> GroupWriter<'a> {
         let start = out.len();
         out.resize(start + GROUP_HEADER, 0);
         GroupWriter { out, salt, base, start }
     }
 
-    fn open(&mut self) -> usize {
+    fn begin_record(&mut self) -> usize {
         let at = self.out.len();
         self.out.extend_from_slice(&[0; RECORD_HEADER]);
         at
     }
 
-    fn close(&mut self, at: usize) -> u64 {
+    fn end_record(&mut self, at: usize) -> u64 {
         let len = (self.out.len() - at - RECORD_HEADER) as u32;
         self.out[at + 4..at + 8].copy_from_slice(&len.to_le_bytes());
         let offset = self.base + at as u64;
@@ -193,7 +193,7 @@ impl<'a> GroupWriter<'a> {
         retain: bool,
         spill: Option<&[SessionUid]>,
     ) -> u64 {
-        let at = self.open();
+        let at = self.begin_record();
         let mut flags = (message.qos as u8) << QOS_SHIFT;
         for (on, bit) in [
             (log, LOG),
@@ -222,36 +222,36 @@ impl<'a> GroupWriter<'a> {
         out.extend_from_slice(message.topic().as_bytes());
         out.extend_from_slice(message.props());
         out.extend_from_slice(message.payload());
-        self.close(at)
+        self.end_record(at)
     }
 
     /// Adds a copy of an append's body (from [`body_of`]) that keeps sequence `seq`.
     pub fn moved(&mut self, seq: u64, body: &[u8]) -> u64 {
-        let at = self.open();
+        let at = self.begin_record();
         // A body that was moved before already carries its sequence.
         let rest = if body.first() == Some(&MOVED) { body.get(9..) } else { body.get(1..) };
         self.out.push(MOVED);
         self.out.extend_from_slice(&seq.to_le_bytes());
         self.out.extend_from_slice(rest.unwrap_or_default());
-        self.close(at)
+        self.end_record(at)
     }
 
     /// Adds a put.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
-        let at = self.open();
+        let at = self.begin_record();
         self.out.push(PUT);
         self.out.extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.out.extend_from_slice(key);
         self.out.extend_from_slice(value);
-        self.close(at);
+        self.end_record(at);
     }
 
     /// Adds a delete.
     pub fn delete(&mut self, key: &[u8]) {
-        let at = self.open();
+        let at = self.begin_record();
         self.out.push(DELETE);
         self.out.extend_from_slice(key);
-        self.close(at);
+        self.end_record(at);
     }
 
     /// Ends the group.
@@ -265,7 +265,7 @@ impl<'a> GroupWriter<'a> {
         self.out.resize(end, 0);
     }
 
-    /// Drops what was written of the group.
+    /// Removes the unfinished group from the buffer.
     pub fn abandon(self) {
         self.out.truncate(self.start);
     }
@@ -291,7 +291,7 @@ fn u64_at(raw: &[u8], at: usize) -> Option<u64> {
     raw.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// Reads the header of a group at `offset`; `None` if there is none of this segment, or a damaged one.
+/// Reads the header of a group at `offset`; `None` if it is damaged or does not belong to this segment.
 #[must_use]
 pub fn read_header(raw: &[u8], salt: u64, offset: u64) -> Option<GroupHeader> {
     let raw = raw.get(..GROUP_HEADER)?;
@@ -306,7 +306,7 @@ pub fn read_header(raw: &[u8], salt: u64, offset: u64) -> Option<GroupHeader> {
     })
 }
 
-/// The body of the record at the start of `raw`, which lies at `offset`; `None` if it is damaged.
+/// The body of the record at the start of `raw`, whose file offset is `offset`; `None` if it is damaged.
 #[must_use]
 pub fn body_of(raw: &[u8], salt: u64, offset: u64) -> Option<&[u8]> {
     let len = u32_at(raw, 4)? as usize;
@@ -314,7 +314,7 @@ pub fn body_of(raw: &[u8], salt: u64, offset: u64) -> Option<&[u8]> {
     (u32_at(raw, 0)? == crc(salt, offset, covered)).then(|| &covered[4..])
 }
 
-/// Whole length of the record at the start of `raw`, as its header claims.
+/// The total length of the record at the start of `raw`, according to its unverified header.
 #[must_use]
 pub fn claimed_len(raw: &[u8]) -> Option<usize> {
     Some(RECORD_HEADER + u32_at(raw, 4)? as usize)
@@ -382,7 +382,7 @@ fn decode_append(raw: &[u8], moved: Option<u64>) -> Option<AppendView<'_>> {
     })
 }
 
-/// A group found whole.
+/// A complete, verified group.
 #[derive(Clone, Copy, Debug)]
 pub struct Group<'a> {
     /// Its header.
@@ -391,11 +391,11 @@ pub struct Group<'a> {
     pub offset: u64,
     /// Its records, unparsed.
     pub records: &'a [u8],
-    /// How many sequences it uses up.
+    /// How many sequences it consumes.
     pub consumed: u64,
 }
 
-/// Reads the group at `at` of a segment's bytes (`raw[0]` lies at offset 0 of the file) and checks every CRC in it.
+/// Reads the group at offset `at` of a whole segment's bytes, and verifies every CRC in it.
 #[must_use]
 pub fn read_group(raw: &[u8], salt: u64, at: usize) -> Option<Group<'_>> {
     group_at(raw.get(at..)?, salt, at)
@@ -440,8 +440,8 @@ impl<'a> Group<'a> {
         })
     }
 
-    /// Offset in the file, sequence and content of each record of a group that was found whole.
-    /// Moved appends have their own sequence and use up none of the group's.
+    /// The file offset, sequence and content of each record. A moved append keeps its original sequence and does not
+    /// consume one of the group's.
     pub fn parts(&self) -> impl Iterator<Item = (u64, u64, Record<'a>)> + use<'a> {
         let mut next = self.header.first;
         self.bodies().filter_map(move |(offset, body)| {
@@ -457,7 +457,8 @@ impl<'a> Group<'a> {
         })
     }
 
-    /// The group's bytes for another segment, where they will lie at `offset`.
+    /// Re-encodes the group for another segment and appends it to `out`. `base` is the file offset of the first byte of
+    /// `out`.
     pub fn reseal(&self, new_salt: u64, base: u64, synced: u64, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + GROUP_HEADER, 0);

@@ -35,7 +35,7 @@ impl Recent {
         self.lock().push_back((seq, Arc::clone(message)));
     }
 
-    /// A checkpoint covers everything up to `seq`.
+    /// Drops the messages up to `seq`, which a checkpoint now covers.
     pub fn forget(&self, seq: u64) {
         let mut messages = self.lock();
         let covered = messages.partition_point(|entry| entry.0 <= seq);

@@ -1,16 +1,16 @@
-//! A segment file of the journal: its header, and reading it back whole.
+//! A journal segment file: its header format, and scanning its commit groups.
 
 use super::files::File;
 use super::record::{GROUP_HEADER, Group, group_at, read_header};
 use mast_core::time::Wall;
 use std::io;
 
-/// Version of the journal's format. Another number is refused.
+/// The journal's format version. Segments with any other version are rejected.
 pub const FORMAT: u32 = 1;
 /// Bytes before the first group; a page, so that writing groups never rewrites the header's sectors.
 pub const HEADER: u64 = 4096;
 
-/// Where in the header's page the number of the next segment stands, once there is one.
+/// The offset in the header page of the next segment's number, which is written once that segment exists.
 const NEXT_AT: u64 = 512;
 
 /// Where the [`Marks`] are, in a sector of their own.
@@ -24,21 +24,21 @@ const HEADER_USED: usize = 80;
 pub struct SegmentHeader {
     /// Number of the segment, ascending; also in its name.
     pub id: u64,
-    /// Mark of its groups.
+    /// The random number that identifies this segment's commit groups.
     pub salt: u64,
-    /// Sequence of its first part.
+    /// The segment's first sequence.
     pub base: u64,
     /// The segment before it, 0 if none.
     pub prev_id: u64,
-    /// Where the segment before it ends: what lies behind was never acknowledged.
+    /// The offset at which the previous segment ends. Anything after that offset is ignored.
     pub prev_end: u64,
-    /// When it was begun.
+    /// When the segment was started.
     pub wall: Wall,
     /// Sequences may be missing between the segment before and this one (after a salvage).
     pub gap: bool,
 }
 
-/// What a header turned out to be.
+/// Why a header could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderError {
     /// Not a segment, or damaged.
@@ -53,7 +53,7 @@ pub fn name(id: u64) -> String {
     format!("journal-{id:016x}.seg")
 }
 
-/// File name of the index beside segment `id`.
+/// The name of the index file for segment `id`.
 #[must_use]
 pub fn index_name(id: u64) -> String {
     format!("journal-{id:016x}.idx")
@@ -66,7 +66,7 @@ pub fn id_of(name: &str) -> Option<u64> {
 }
 
 impl SegmentHeader {
-    /// As bytes.
+    /// Encodes the header as a full page.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut raw = vec![0u8; HEADER as usize];
@@ -82,10 +82,10 @@ impl SegmentHeader {
         raw
     }
 
-    /// From bytes.
+    /// Decodes a header.
     ///
     /// # Errors
-    /// Tells whether it is damaged or of another format.
+    /// The header is damaged or has another format version.
     pub fn decode(raw: &[u8]) -> Result<SegmentHeader, HeaderError> {
         let raw = raw.get(..HEADER_USED).ok_or(HeaderError::Damaged)?;
         if &raw[..8] != MAGIC {
@@ -93,7 +93,7 @@ impl SegmentHeader {
         }
         let word = |at: usize| raw[at..at + 4].try_into().map_or(0, u32::from_le_bytes);
         let number = |i: usize| raw[16 + 8 * i..24 + 8 * i].try_into().map_or(0, u64::from_le_bytes);
-        // The format is judged first: another version may compute the rest differently.
+        // Check the format first, because another version may compute the checksum differently.
         if word(8) != FORMAT {
             return Err(HeaderError::Format(word(8)));
         }
@@ -115,7 +115,7 @@ impl SegmentHeader {
 /// Reads the header of an open segment.
 ///
 /// # Errors
-/// What the file system says; the inner error tells what is wrong with the header.
+/// The outer error is a file system error; the inner one describes an invalid header.
 pub fn read_segment_header(file: &dyn File) -> io::Result<Result<SegmentHeader, HeaderError>> {
     // The whole header must be there, including the link to the next segment.
     if file.len()? < HEADER {
@@ -126,11 +126,11 @@ pub fn read_segment_header(file: &dyn File) -> io::Result<Result<SegmentHeader, 
     Ok(SegmentHeader::decode(&raw))
 }
 
-/// Notes in a segment that `next` goes on where it ends. It is not synced: it tells of a file that is missing, and a power
-/// cut takes none.
+/// Records in a segment's header that segment `next` follows it. This needs no sync: it only serves to detect a missing
+/// file, and a power failure does not remove files.
 ///
 /// # Errors
-/// What the file system says.
+/// Any file system error.
 pub fn write_next(file: &dyn File, next: u64) -> io::Result<()> {
     let mut raw = [0; 12];
     raw[4..].copy_from_slice(&next.to_le_bytes());
@@ -139,10 +139,10 @@ pub fn write_next(file: &dyn File, next: u64) -> io::Result<()> {
     file.write_at(&raw, NEXT_AT)
 }
 
-/// The segment that goes on where this one ends, if there was one.
+/// The number of the segment that follows this one, if it was recorded.
 ///
 /// # Errors
-/// What the file system says.
+/// Any file system error.
 pub fn read_next(file: &dyn File) -> io::Result<Option<u64>> {
     let mut raw = [0; 12];
     file.read_at(&mut raw, NEXT_AT)?;
@@ -189,7 +189,7 @@ impl Marks {
 pub enum Tail {
     /// At its last group.
     Clean,
-    /// In a group that was not finished, or that later unsynced ones lost: normal after a crash.
+    /// At an incomplete or missing group that is not known to have been synced. This is normal after a crash.
     Torn,
     /// Before a group that is damaged although it had been synced.
     Corrupt,
@@ -210,9 +210,9 @@ pub struct Walked {
 
 /// Walks the groups of `raw` (a segment from offset 0), giving each valid one to `each`.
 ///
-/// `sealed` is the end that the next segment recorded: up to there every group must be valid. Without
-/// it this is the last segment: the walk ends at the first group that is not valid, and looks behind it for
-/// proof that it had been synced. A group that does not continue the sequence is not valid.
+/// `sealed` is the end offset that the next segment recorded; every group before it must be valid. For the last segment
+/// it is `None`: the walk stops at the first invalid group and searches the rest of the file for proof that this group
+/// had been synced. A group that does not continue the sequence is invalid.
 pub fn walk(
     mut raw: &[u8],
     header: &SegmentHeader,
@@ -300,7 +300,7 @@ fn walk_source<S: Source>(
         let Some(group) = group.filter(|g| g.header.first == walked.next) else {
             walked.tail = match sealed {
                 Some(_) => Tail::Corrupt,
-                None => judge_tail(source, header.salt, at, walked.next)?,
+                None => classify_tail(source, header.salt, at, walked.next)?,
             };
             return Ok(walked);
         };
@@ -315,11 +315,11 @@ fn walk_source<S: Source>(
     Ok(walked)
 }
 
-/// Judges a last segment's end at `at`: it is corrupt if a later group says that `next` had been
-/// synced, torn if there are traces of a group, clean otherwise.
-fn judge_tail<S: Source>(source: &mut S, salt: u64, at: usize, next: u64) -> Result<Tail, S::Error> {
+/// Classifies the end of the last segment at `at`: corrupt if a later group shows that `next` had been synced, torn if
+/// there are traces of a group, and otherwise clean.
+fn classify_tail<S: Source>(source: &mut S, salt: u64, at: usize, next: u64) -> Result<Tail, S::Error> {
     let mark = salt.to_le_bytes();
-    // A header whose first sector was lost in part; or the old content of a recycled file.
+    // Non-zero bytes are either a partly written header or old contents of a recycled file.
     let traces =
         source.bytes(at, GROUP_HEADER)?.get(..GROUP_HEADER).is_some_and(|g| g.iter().any(|&b| b != 0));
     let (mut tail, mut pos) = (if traces { Tail::Torn } else { Tail::Clean }, at);
@@ -345,7 +345,7 @@ fn judge_tail<S: Source>(source: &mut S, salt: u64, at: usize, next: u64) -> Res
 /// Reads `file` from its beginning to `end` (or whole).
 ///
 /// # Errors
-/// What the file system says.
+/// Any file system error.
 pub fn read_whole(file: &dyn File, end: Option<u64>) -> io::Result<Vec<u8>> {
     let len = file.len()?;
     let len = end.map_or(len, |end| end.min(len));

@@ -1,6 +1,6 @@
-//! What the store's threads and its clients share: the queues, the index, the sinks, the health.
+//! The state that the store's threads and clients share: queues, index, event sinks and health.
 
-use super::damage::DamageBook;
+use super::damage::DamageTracker;
 use super::files::{File, Files};
 use super::index::Index;
 use super::options::StoreOptions;
@@ -17,70 +17,73 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+// Released path.
+pub use WakeSignal as Bell;
+
 /// The memory of a commit from its request to its acknowledgement, without its bytes.
 const COMMIT_MEMORY: usize = 512;
 
-/// What the store tells a shard.
+/// An event that the store delivers to a shard.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A commit ended.
+    /// A commit completed.
     CommitDone {
         /// The operation, as given with the commit.
         op: OpId,
-        /// How it ended.
+        /// The commit's outcome.
         result: CommitResult,
     },
-    /// A read ended.
+    /// A read completed.
     ReadDone {
         /// The operation, as given with the read.
         op: OpId,
         /// What was read.
         result: ReadResult,
     },
-    /// Messages were committed; every shard is told of all, in sequence order. A shard hears of a
-    /// message before its own commit of that message is reported as done.
+    /// Messages were committed. Every shard receives all announcements, in sequence order, and receives a message's
+    /// announcement before the result of the commit that stored it.
     Committed(Arc<Committed>),
 }
 
-/// Where a shard's events go. Called from the store's threads, never from two at once; must not block
-/// and must not call the store.
+/// Receives a shard's events. It is called from the store's threads, never concurrently, and must not block or call the
+/// store.
 pub trait Sink: Send {
     /// Takes events, in order.
     fn deliver(&mut self, events: Vec<Event>);
 
-    /// Asked by a store that can wait before it tells of commits that others made.
+    /// Lets a store that supports backpressure wait before it announces commits made by others.
     fn room(&self) -> Room {
         Box::pin(std::future::ready(()))
     }
 }
 
-/// Resolves once a shard has caught up so far that it can be told of more commits.
+/// Resolves once a shard has caught up enough to receive more announcements.
 pub type Room = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A shard's sink, and how far the shard has been told of commits.
+/// A shard's sink, and the last sequence announced to it.
 pub struct SinkState {
     pub(super) sink: Box<dyn Sink>,
     pub(super) announced: u64,
 }
 
-/// How the store is.
+/// The store's health.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreHealth {
-    /// Commits are taken.
+    /// Whether the store accepts commits.
     pub writable: bool,
-    /// There is no space: commits with appends are refused, reads go on.
+    /// The store is out of space. Commits with appends are refused, but reads continue.
     pub full: bool,
-    /// What is wrong, for people.
+    /// A human-readable description of the current problem.
     pub reason: Option<String>,
-    /// Damage met while reading, until its segment is freed: file and offset.
+    /// The file and offset of damage found while reading. Cleared when the segment is freed.
     pub damaged: Option<String>,
-    /// Bytes that the file system has free, when last looked.
+    /// Free bytes on the file system at the last check.
     pub free_bytes: u64,
-    /// Tenants whose data is on disk but who are not in the registry, with the number of messages and keys kept.
+    /// Tenants that have data on disk but are not in the registry, each with its number of messages and keys.
     pub unknown_tenants: Vec<(String, u64)>,
 }
 
-/// A commit that waits.
+/// A queued commit.
 pub struct CommitRequest {
     pub(super) shard: ShardIx,
     pub(super) op: OpId,
@@ -89,7 +92,7 @@ pub struct CommitRequest {
     pub(super) bytes: usize,
 }
 
-/// A read that waits.
+/// A queued read.
 pub struct ReadRequest {
     pub(super) shard: ShardIx,
     pub(super) op: OpId,
@@ -99,28 +102,28 @@ pub struct ReadRequest {
 /// A record to be moved: its sequence and body.
 pub type MovedRecord = (u64, Vec<u8>);
 
-/// What the storage thread is asked.
+/// A request to the writer thread.
 pub enum Request {
     /// A commit.
     Commit(CommitRequest),
-    /// Hand over the changes for a checkpoint; answered with `None` if there is nothing new.
+    /// Takes the changes for a checkpoint. The response is `None` if there are none.
     Changes(SyncSender<Option<super::state::Changes>>),
-    /// Write records of a segment under cleaning again; answered with success.
+    /// Copies records out of a segment that is being compacted.
     Move {
-        /// The segment they lie in.
+        /// The segment that holds the records.
         from: u64,
         /// The records.
         records: Vec<MovedRecord>,
-        /// Where the answer goes.
+        /// Receives whether the copy succeeded.
         reply: SyncSender<bool>,
     },
     /// Try to become writable again.
     Recover,
-    /// All keys of a tenant, in order.
+    /// Lists all keys of a tenant, in order.
     KeysOf {
-        /// Its name.
+        /// The tenant's name.
         tenant: String,
-        /// Where the answer goes.
+        /// Receives the keys.
         reply: tokio::sync::oneshot::Sender<Vec<Key>>,
     },
 }
@@ -134,10 +137,10 @@ struct QueueState {
     sleeping: bool,
 }
 
-/// The bounded queue to the storage thread.
+/// The writer thread's bounded request queue.
 pub struct Queue {
     state: Mutex<QueueState>,
-    bell: Condvar,
+    condvar: Condvar,
     max_count: usize,
     max_bytes: usize,
     congestion_bytes: usize,
@@ -146,8 +149,7 @@ pub struct Queue {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A thread of the store that panicked has poisoned nothing that others rely on half-done: the
-    // process reports it through the thread's end; readers may go on.
+    // Poisoning is ignored: a panic leaves nothing half-done that other threads rely on. `PanicGuard` reports it.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -157,7 +159,7 @@ impl Queue {
     pub fn new(max_count: usize, max_bytes: usize) -> Queue {
         Queue {
             state: Mutex::new(QueueState::default()),
-            bell: Condvar::new(),
+            condvar: Condvar::new(),
             max_count,
             max_bytes,
             congestion_bytes: usize::MAX,
@@ -171,32 +173,33 @@ impl Queue {
         Queue { congestion_bytes: bytes, ..self }
     }
 
-    /// True above half of a bound: publishers should be read no further until it is false again.
+    /// Whether the queue is more than half full or over its memory threshold. Reading from publishers should then
+    /// pause.
     #[must_use]
     pub fn is_congested(&self) -> bool {
         self.congested.load(Ordering::Relaxed)
     }
 
-    /// True above three quarters of a bound: nobody should be read any further.
+    /// Whether the queue is more than three quarters full. Reading from all clients should then pause.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.crowded.load(Ordering::Relaxed)
     }
 
-    fn judge(&self, state: &QueueState) {
-        let left = |part: usize| {
+    fn update_pressure(&self, state: &QueueState) {
+        let less_free_than_one_in = |part: usize| {
             self.max_count.saturating_sub(state.commits) < self.max_count / part
                 || self.max_bytes.saturating_sub(state.bytes) < self.max_bytes / part
         };
         let memory = state.bytes + state.commits * COMMIT_MEMORY;
-        self.congested.store(left(2) || memory >= self.congestion_bytes, Ordering::Relaxed);
-        self.crowded.store(left(4), Ordering::Relaxed);
+        self.congested.store(less_free_than_one_in(2) || memory >= self.congestion_bytes, Ordering::Relaxed);
+        self.crowded.store(less_free_than_one_in(4), Ordering::Relaxed);
     }
 
     /// Adds a commit.
     ///
     /// # Errors
-    /// `Full` above a bound (one commit always fits into an empty queue), `Unavailable` after shutdown.
+    /// `Full` if a limit would be exceeded, although an empty queue accepts any commit. `Unavailable` after shutdown.
     pub fn push(&self, commit: CommitRequest) -> Result<(), Refusal> {
         let mut state = lock(&self.state);
         if state.closed {
@@ -208,17 +211,17 @@ impl Queue {
         }
         state.commits += 1;
         state.bytes += commit.bytes;
-        self.judge(&state);
+        self.update_pressure(&state);
         state.requests.push_back(Request::Commit(commit));
         let wake = std::mem::take(&mut state.sleeping);
         drop(state);
         if wake {
-            self.bell.notify_one();
+            self.condvar.notify_one();
         }
         Ok(())
     }
 
-    /// Adds a request of the store's own; false after shutdown.
+    /// Adds an internal request, which does not count towards the limits. Returns false after shutdown.
     pub fn push_own(&self, request: Request) -> bool {
         let mut state = lock(&self.state);
         if state.closed {
@@ -227,24 +230,24 @@ impl Queue {
         state.requests.push_back(request);
         state.sleeping = false;
         drop(state);
-        self.bell.notify_one();
+        self.condvar.notify_one();
         true
     }
 
-    /// Lets no more in.
+    /// Rejects all further requests.
     pub fn close(&self) {
         lock(&self.state).closed = true;
-        self.bell.notify_all();
+        self.condvar.notify_all();
     }
 
     fn drain(&self, state: &mut QueueState, into: &mut VecDeque<Request>) {
         into.append(&mut state.requests);
         state.commits = 0;
         state.bytes = 0;
-        self.judge(state);
+        self.update_pressure(state);
     }
 
-    /// Takes all that waits, without waiting.
+    /// Takes all queued requests without blocking.
     pub fn take(&self, into: &mut VecDeque<Request>) {
         let mut state = lock(&self.state);
         self.drain(&mut state, into);
@@ -258,14 +261,14 @@ impl Queue {
                 return false;
             }
             state.sleeping = true;
-            state = self.bell.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.condvar.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.sleeping = false;
         self.drain(&mut state, into);
         true
     }
 
-    /// Bytes that wait.
+    /// The bytes of the queued commits.
     #[must_use]
     pub fn bytes(&self) -> usize {
         lock(&self.state).bytes
@@ -275,8 +278,9 @@ impl Queue {
 /// The queue of reads. Reads are bounded by their callers: each session has one outstanding.
 #[derive(Default)]
 pub struct ReadQueue {
+    /// The queued reads, and whether the queue is closed.
     state: Mutex<(VecDeque<ReadRequest>, bool)>,
-    bell: Condvar,
+    condvar: Condvar,
 }
 
 impl ReadQueue {
@@ -288,14 +292,14 @@ impl ReadQueue {
         }
         state.0.push_back(request);
         drop(state);
-        self.bell.notify_one();
+        self.condvar.notify_one();
         true
     }
 
-    /// Lets no more in.
+    /// Rejects all further reads.
     pub fn close(&self) {
         lock(&self.state).1 = true;
-        self.bell.notify_all();
+        self.condvar.notify_all();
     }
 
     /// The next read, without waiting.
@@ -313,36 +317,37 @@ impl ReadQueue {
             if state.1 {
                 return None;
             }
-            state = self.bell.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.condvar.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 }
 
-/// Wakes the keeper.
+/// Wakes the maintenance thread.
 #[derive(Default)]
-pub struct Bell {
+pub struct WakeSignal {
+    /// Whether a wakeup is pending, and whether the signal is closed.
     state: Mutex<(bool, bool)>,
-    bell: Condvar,
+    condvar: Condvar,
 }
 
-impl Bell {
-    /// Wakes the keeper.
+impl WakeSignal {
+    /// Wakes the maintenance thread.
     pub fn ring(&self) {
         lock(&self.state).0 = true;
-        self.bell.notify_one();
+        self.condvar.notify_one();
     }
 
-    /// Ends the keeper.
+    /// Tells the maintenance thread to stop.
     pub fn close(&self) {
         lock(&self.state).1 = true;
-        self.bell.notify_one();
+        self.condvar.notify_one();
     }
 
-    /// Waits for a ring, at most `timeout`; false once closed.
+    /// Waits up to `timeout` for a wakeup. Returns false once the signal is closed.
     pub fn wait(&self, timeout: Duration) -> bool {
         let mut state = lock(&self.state);
         if !state.0 && !state.1 {
-            let waited = self.bell.wait_timeout(state, timeout);
+            let waited = self.condvar.wait_timeout(state, timeout);
             state = waited.map_or_else(|e| e.into_inner().0, |w| w.0);
         }
         state.0 = false;
@@ -360,7 +365,7 @@ pub struct Spare {
     pub bytes: u64,
 }
 
-/// Everything shared.
+/// The state shared by the store's threads and clients.
 pub struct Shared {
     pub(super) options: StoreOptions,
     pub(super) files: Arc<dyn Files>,
@@ -368,18 +373,18 @@ pub struct Shared {
     pub(super) registry: ArcSwap<Registry>,
     pub(super) queue: Queue,
     pub(super) reads: ReadQueue,
-    pub(super) bell: Bell,
+    pub(super) maintenance_signal: WakeSignal,
     pub(super) sinks: Vec<Mutex<SinkState>>,
     pub(super) index: Mutex<Index>,
     pub(super) spare: Mutex<Option<Spare>>,
     pub(super) health: Mutex<StoreHealth>,
-    pub(super) damage: DamageBook,
+    pub(super) damage: DamageTracker,
     /// No space for appends.
     pub(super) low_space: AtomicBool,
     /// The journal cannot be written.
     pub(super) broken: AtomicBool,
-    /// Changes wait for a checkpoint beyond what is allowed.
-    pub(super) dirty_full: AtomicBool,
+    /// The changes since the last checkpoint exceed `checkpoint_bytes`.
+    pub(super) checkpoint_overdue: AtomicBool,
     /// The last checkpoint covers the journal up to here.
     pub(super) covers: AtomicU64,
     /// Last sequence that was announced to all shards, or that the store was opened with.
@@ -413,7 +418,7 @@ impl Shared {
         lock(&self.health)
     }
 
-    /// Gives events to one shard.
+    /// Delivers events to one shard.
     pub(super) fn deliver(&self, shard: ShardIx, events: Vec<Event>) {
         if let Some(mut state) = self.sink(shard) {
             state.sink.deliver(events);
@@ -421,7 +426,7 @@ impl Shared {
     }
 
     /// Refreshes the gauges among the counters.
-    pub(super) fn gauge(&self) {
+    pub(super) fn update_gauges(&self) {
         let index = self.index();
         set(&self.counters.segments, index.segments.len() as u64);
         set(&self.counters.log_entries, index.tenants.iter().map(|t| t.count).sum());
@@ -431,8 +436,8 @@ impl Shared {
     }
 }
 
-/// Held by each thread of the store: if it panics, the store takes no more work, and says why. What was
-/// acknowledged is in the journal; a restart is the way out.
+/// Held by each store thread. If the thread panics, the store stops accepting work and reports why. Everything that was
+/// acknowledged is in the journal, so a restart recovers.
 pub struct PanicGuard<'a>(pub &'a Shared);
 
 impl Drop for PanicGuard<'_> {

@@ -1,7 +1,6 @@
-//! The index of a sealed segment, and the file beside it that keeps it: which messages lie where, so that
-//! opening need not read the segment.
+//! A sealed segment's index file, which lists the location of each message so that startup need not read the segment.
 //!
-//! The file is only a cache. It is made by reading the segment, and made again if it is missing or damaged.
+//! The file is only a cache. It is built from the segment, and rebuilt if it is missing or damaged.
 
 use super::files::File;
 use super::record::Record;
@@ -31,18 +30,18 @@ pub struct Logged {
     pub moved: bool,
 }
 
-/// What a segment holds for the log. A slow consumer's overflow is not in it, because its session ends with the process.
+/// The logged messages of a segment. A slow consumer's overflow is excluded, because its session ends with the process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentIndex {
     /// Where its valid part ends.
     pub end: u64,
-    /// The sequence after its last part.
+    /// The sequence after its last record.
     pub next: u64,
     /// Wall time of its last group.
     pub wall: Wall,
     /// Tenant and topic names.
     pub topics: Vec<(Box<str>, Box<str>)>,
-    /// In the order of the file.
+    /// The messages, in file order.
     pub entries: Vec<Logged>,
     /// The sessions of the entries that belong to imported queues, by sequence.
     pub owners: BTreeMap<u64, Vec<SessionUid>>,
@@ -65,7 +64,7 @@ impl hashbrown::Equivalent<(Box<str>, Box<str>)> for NameRef<'_> {
 }
 
 impl Collector {
-    /// An empty one; `seed` keys its hash table.
+    /// Creates an empty collector. `seed` keys its hash table.
     #[must_use]
     pub fn new(seed: u64) -> Collector {
         Collector {
@@ -74,7 +73,7 @@ impl Collector {
         }
     }
 
-    /// Takes in one record.
+    /// Adds one record.
     pub fn add(&mut self, offset: u64, seq: u64, record: &Record<'_>) {
         let Record::Append(view) = record else { return };
         match (view.log, view.spill) {
@@ -103,7 +102,7 @@ impl Collector {
         });
     }
 
-    /// The index, once `walked` tells where the segment ends.
+    /// Completes the index with the end of the segment from `walked`.
     #[must_use]
     pub fn finish(mut self, walked: &Walked) -> SegmentIndex {
         self.index.end = walked.end;
@@ -113,7 +112,7 @@ impl Collector {
     }
 }
 
-/// Indexes the bytes of a sealed segment; the walk tells if it is damaged.
+/// Indexes the bytes of a sealed segment. The returned [`Walked`] shows whether it is damaged.
 #[must_use]
 pub fn index_segment(raw: &[u8], header: &SegmentHeader, end: u64) -> (SegmentIndex, Walked) {
     let mut collector = Collector::new(header.salt);
@@ -165,7 +164,7 @@ const MOVED: u32 = 1 << 31;
 const EXPIRES: u32 = 1 << 30;
 
 impl SegmentIndex {
-    /// As the bytes of the file beside the segment.
+    /// Encodes the index file.
     #[must_use]
     pub fn encode(&self, header: &SegmentHeader) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.entries.len() * 20);
@@ -205,7 +204,7 @@ impl SegmentIndex {
         out
     }
 
-    /// From a file's bytes; `None` unless they are whole and belong to the segment with `header`.
+    /// Decodes an index file; `None` unless it is intact and belongs to the segment with `header`.
     #[must_use]
     pub fn decode(raw: &[u8], header: &SegmentHeader) -> Option<SegmentIndex> {
         let mut r = Reader(raw);

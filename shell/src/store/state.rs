@@ -1,8 +1,8 @@
-//! Keys and retained messages as of a checkpoint, in one redb file. The journal is the point of
-//! durability: this file only makes its beginning superfluous.
+//! The checkpoint: keys and retained messages in one redb file. The journal remains the point of durability; the
+//! checkpoint only allows its older segments to be freed.
 //!
-//! A checkpoint is one transaction that holds all changes and the sequence up to which it covers the
-//! journal. Every value carries a checksum of its own, because redb checks its pages only on repair.
+//! A checkpoint is one transaction with all changes and the last journal sequence that it covers. Every value has its
+//! own checksum, because redb verifies its pages only during repair.
 
 use super::checkpoint::Checkpoint;
 use super::error::StoreError;
@@ -21,19 +21,19 @@ use std::sync::Arc;
 
 /// Version of this file's format.
 pub const FORMAT: u64 = 1;
-/// The file.
+/// The name of the checkpoint file.
 pub const FILE: &str = "state.redb";
-/// Its successor while it is written.
+/// The name of a replacement checkpoint file while it is being written.
 pub const NEW_FILE: &str = "state.new";
 
 pub(super) const KEYS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("keys");
 pub(super) const RETAINED: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("retained");
 pub(super) const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
-/// Segments that must be there, as of the checkpoint that `META["segments_at"]` names.
+/// The segments that must exist, as of the checkpoint identified by `META["segments_at"]`.
 const SEGMENTS: TableDefinition<'_, u64, ()> = TableDefinition::new("segments");
 const TRIMMED: TableDefinition<'_, &str, u64> = TableDefinition::new("trimmed");
 
-/// A map keyed by client data.
+/// A hash map with a secret seed, for keys that clients choose.
 pub type SeededMap<K, V> = HashMap<K, V, FixedState>;
 
 /// Tenant and topic.
@@ -42,7 +42,7 @@ pub type TopicName = (Box<str>, Box<str>);
 /// Changes since the last checkpoint.
 #[derive(Debug)]
 pub struct Changes {
-    /// Everything up to here is in them.
+    /// The last sequence that these changes include.
     pub covers: u64,
     /// Keys, with value and revision; `None` = removed.
     pub keys: SeededMap<Bytes, Option<(Bytes, u64)>>,
@@ -52,12 +52,12 @@ pub struct Changes {
     pub trimmed: Vec<(Box<str>, u64)>,
     /// Numbers of the journal's segments, ascending.
     pub segments: Vec<u64>,
-    /// Memory they take, about.
+    /// Approximate memory use in bytes.
     pub bytes: usize,
 }
 
 impl Changes {
-    /// None yet.
+    /// Creates an empty set of changes.
     #[must_use]
     pub fn new(seed: u64) -> Changes {
         let hasher = FixedState::with_seed(seed);
@@ -85,7 +85,7 @@ pub struct StoredRetained {
     pub expires: Option<Wall>,
 }
 
-/// All that the file holds.
+/// The contents of the checkpoint file.
 #[derive(Debug, Default)]
 pub struct Loaded {
     /// The checkpoint covers the journal up to here.
@@ -96,7 +96,7 @@ pub struct Loaded {
     pub retained: Vec<StoredRetained>,
     /// How far each tenant's log was trimmed.
     pub trimmed: Vec<(Box<str>, u64)>,
-    /// Numbers of the segments that must be there; none in a file of an older version.
+    /// The numbers of the segments that must exist. Empty if an older version wrote the file.
     pub segments: Vec<u64>,
 }
 
@@ -134,14 +134,14 @@ impl redb::StorageBackend for Backend {
     }
 }
 
-/// The open file.
+/// The open checkpoint file.
 pub struct State {
     files: Arc<dyn Files>,
     counters: Arc<Counters>,
     cache: usize,
     db: Checkpoint,
-    /// A write to the file failed: what its pages hold on disk is unknown, so it must be replaced.
-    suspect: bool,
+    /// A write failed, so the file's contents on disk are unknown and it must be replaced.
+    needs_replacement: bool,
 }
 
 /// Readers may keep their handles, but the file must be closed before another store opens it.
@@ -171,7 +171,7 @@ impl State {
         opened.map_err(|e| self.redb_error(name, "open", e.into()))
     }
 
-    /// Tells a refusal by the file system, such as a full disk, from damage.
+    /// Distinguishes a file system error, such as a full disk, from damage.
     fn redb_error(&self, name: &str, what: &'static str, error: redb::Error) -> StoreError {
         let is_damage = |kind| matches!(kind, io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData);
         match error {
@@ -199,19 +199,20 @@ impl State {
         cache: usize,
         fresh: bool,
     ) -> Result<State, StoreError> {
-        let state = State { files, counters, cache, db: Checkpoint::default(), suspect: false };
+        let state = State { files, counters, cache, db: Checkpoint::default(), needs_replacement: false };
         if fresh {
             let db = state.open_file(NEW_FILE, true)?;
             let empty = Changes::new(0);
             write(&db, &empty).map_err(|e| state.redb_error(NEW_FILE, "write", e))?;
             drop(db);
-            state.adopt_new()?;
+            state.install_new_file()?;
         } else {
             let file = state.files.open(FILE).map_err(|e| io_error(&*state.files, FILE, "open", e))?;
             super::pages::verify(&*file).map_err(|e| state.state_error(FILE, e))?;
         }
-        let db = unharmed(|| state.open_file(FILE, false)).map_err(|e| state.state_error(FILE, e))??;
-        let found = unharmed(|| read_format(&db)).map_err(|e| state.state_error(FILE, e))?;
+        let db =
+            catch_redb_panic(|| state.open_file(FILE, false)).map_err(|e| state.state_error(FILE, e))??;
+        let found = catch_redb_panic(|| read_format(&db)).map_err(|e| state.state_error(FILE, e))?;
         let found = found.map_err(|e| state.state_error(FILE, e))?;
         if found != FORMAT {
             return Err(StoreError::Format {
@@ -224,7 +225,7 @@ impl State {
         Ok(state)
     }
 
-    fn adopt_new(&self) -> Result<(), StoreError> {
+    fn install_new_file(&self) -> Result<(), StoreError> {
         let files = &*self.files;
         files.rename(NEW_FILE, FILE).map_err(|e| io_error(files, NEW_FILE, "rename", e))?;
         files.sync_dir().map_err(|e| io_error(files, FILE, "sync the directory of", e))
@@ -259,21 +260,21 @@ impl State {
     /// Writes a checkpoint. After a failure the file is replaced by a copy before anything is written again.
     ///
     /// # Errors
-    /// The checkpoint does not hold; the same changes must be given again, with later ones.
+    /// The checkpoint may not be durable. The caller must submit the same changes again, before or with later ones.
     pub fn commit(&mut self, changes: &Changes) -> Result<(), StoreError> {
-        if self.suspect {
+        if self.needs_replacement {
             self.replace()?;
         }
         let written = self.db.with(|db| Ok(write(db, changes)));
-        self.judge(written)
+        self.check_write(written)
     }
 
-    /// Writes which segments must be there, before some go. The checkpoint stays as it is otherwise.
+    /// Updates only the list of segments that must exist. Call this before removing segments.
     ///
     /// # Errors
-    /// What was there before holds, or this does; nothing may be removed.
+    /// Either the old or the new list is on disk, so no segment may be removed.
     pub fn list_segments(&mut self, segments: &[u64]) -> Result<(), StoreError> {
-        if self.suspect {
+        if self.needs_replacement {
             self.replace()?;
         }
         let write = |db: &Database| -> Result<(), redb::Error> {
@@ -283,23 +284,23 @@ impl State {
             Ok(tx.commit()?)
         };
         let written = self.db.with(|db| Ok(write(db)));
-        self.judge(written)
+        self.check_write(written)
     }
 
-    /// After a write that failed the file is used no more.
-    fn judge(&mut self, written: Result<Result<(), redb::Error>, String>) -> Result<(), StoreError> {
+    /// Converts a write's result. After a failure, closes the file and marks it for replacement.
+    fn check_write(&mut self, written: Result<Result<(), redb::Error>, String>) -> Result<(), StoreError> {
         let error = match written {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => self.redb_error(FILE, "write", error),
             Err(damage) => self.state_error(FILE, damage),
         };
-        self.suspect = true;
+        self.needs_replacement = true;
         self.db.set(None);
         Err(error)
     }
 
-    /// Copies the file's content to a new one, syncs that and takes it instead. The page cache may show pages that
-    /// never reached the disk: so each value's checksum is verified on the way, and the old file never used again.
+    /// Copies the checkpoint to a new file, syncs it and replaces the old file. The page cache may hold pages that
+    /// never reached the disk, so each value's checksum is verified and the old file is never used again.
     fn replace(&mut self) -> Result<(), StoreError> {
         self.db.set(None);
         // Retained messages stay readable while there is no room for the copy.
@@ -311,23 +312,24 @@ impl State {
         // A partial copy would keep the disk full. If it cannot be removed, the next attempt overwrites it.
         copied.inspect_err(|_| self.files.remove(NEW_FILE).unwrap_or_default())?;
         self.db.set(None);
-        self.adopt_new()?;
+        self.install_new_file()?;
         self.db.set(Some(self.open_file(FILE, false)?));
-        self.suspect = false;
+        self.needs_replacement = false;
         Ok(())
     }
 }
 
 fn begin(db: &Database) -> Result<redb::WriteTransaction, redb::Error> {
     let mut tx = db.begin_write()?;
-    // Two-phase: values hold clients' bytes, so checksums alone may not decide which commit is whole.
+    // Values contain bytes from clients, so checksums alone must not decide whether a commit is complete.
     tx.set_two_phase_commit(true);
     // Keeps opening after a crash from reading the whole file.
     tx.set_quick_repair(true);
     Ok(tx)
 }
 
-/// The list, marked with the checkpoint that it belongs to: one that an older version left behind does not count.
+/// Writes the segment list, tagged with its checkpoint. If an older version later writes a checkpoint, the stale list
+/// is ignored.
 fn write_segments(tx: &redb::WriteTransaction, segments: &[u64], covers: u64) -> Result<(), redb::Error> {
     let mut table = tx.open_table(SEGMENTS)?;
     table.retain(|id, ()| segments.binary_search(&id).is_ok())?;
@@ -390,7 +392,7 @@ fn write(db: &Database, changes: &Changes) -> Result<(), redb::Error> {
     Ok(())
 }
 
-/// In key order: a B-tree takes neighbours at a fraction of the cost.
+/// Sorts by key, because a B-tree inserts adjacent keys much faster.
 fn sorted<'a, K: Ord + 'a, V: 'a>(items: impl Iterator<Item = (&'a K, &'a V)>) -> Vec<(&'a K, &'a V)> {
     let mut list: Vec<_> = items.collect();
     list.sort_unstable_by(|a, b| a.0.cmp(b.0));
@@ -424,8 +426,9 @@ fn write_loaded(db: &Database, loaded: &Loaded) -> Result<(), redb::Error> {
     Ok(())
 }
 
-/// redb checks no sums of what it reads, also to write beside it, and panics at a page that cannot be one.
-pub(super) fn unharmed<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+/// Turns a panic in redb into an error. redb does not verify the pages that it reads or updates, and panics on an
+/// invalid one.
+pub(super) fn catch_redb_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
         .map_err(|_| "a page of it is damaged".to_owned())
 }
@@ -435,7 +438,7 @@ fn read_format(db: &Database) -> Result<u64, redb::Error> {
     Ok(meta.get("format")?.map_or(0, |v| v.value()))
 }
 
-/// The outer error is redb's, the inner one tells what is damaged.
+/// The outer error comes from redb; the inner one describes the damage.
 fn read_keys(db: &Database) -> Result<Result<Loaded, String>, redb::Error> {
     let tx = db.begin_read()?;
     let covers = tx.open_table(META)?.get("covers")?.map_or(0, |v| v.value());
@@ -555,7 +558,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_segments_counts_only_for_the_checkpoint_it_was_written_with() {
+    fn segment_list_is_ignored_if_it_belongs_to_an_older_checkpoint() {
         let files: Arc<dyn Files> = Arc::new(FaultFiles::new(64 << 20));
         let mut state = State::open(files, Arc::default(), 1 << 20, true).expect("a new file");
         assert_eq!(state.load().expect("read").segments, Vec::<u64>::new());
@@ -565,7 +568,7 @@ mod tests {
         assert_eq!(state.load().expect("read").segments, [1, 2, 3]);
         state.list_segments(&[2, 4]).expect("written");
         assert_eq!(state.load().expect("read").segments, [2, 4]);
-        // A version that knows no list writes a checkpoint, after which it may free what it likes.
+        // Simulate an older version, which writes a checkpoint without a list and may then free any segment.
         let tx = state.db.with(begin).expect("a transaction");
         tx.open_table(META).and_then(|mut t| Ok(t.insert("covers", 6).map(|_| ())?)).expect("written");
         tx.commit().expect("committed");

@@ -1,4 +1,4 @@
-//! Counters of the store, for metrics, and the one place where it measures durations.
+//! The store's metric counters, and the stopwatch that measures durations for them.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
@@ -16,7 +16,7 @@ macro_rules! counters {
             pub sync_buckets: [AtomicU64; 10],
         }
 
-        /// Values of the counters at one time.
+        /// A snapshot of the counters.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct StoreStats {
             $($(#[$doc])* pub $name: u64,)*
@@ -25,7 +25,7 @@ macro_rules! counters {
         }
 
         impl Counters {
-            /// The values now.
+            /// Takes a snapshot.
             #[must_use]
             pub fn read(&self) -> StoreStats {
                 StoreStats {
@@ -40,9 +40,9 @@ macro_rules! counters {
 counters! {
     /// Commits applied.
     commits,
-    /// Commits refused by a condition.
+    /// Commits refused because a condition failed.
     conflicts,
-    /// Commits refused for want of space.
+    /// Commits refused for lack of space.
     refused_full,
     /// Commits refused because the store could not write.
     refused_unavailable,
@@ -54,27 +54,27 @@ counters! {
     batches,
     /// Bytes written to the journal.
     journal_bytes,
-    /// Bytes written again to free half-empty segments.
+    /// Bytes rewritten by compaction.
     moved_bytes,
     /// Bytes written to the checkpoint's file.
     state_bytes,
     /// Syncs of the journal.
     syncs,
-    /// Time spent in them, in microseconds.
+    /// Time spent syncing the journal, in microseconds.
     sync_micros,
     /// Checkpoints written.
     checkpoints,
     /// Checkpoints that failed.
     checkpoint_failures,
-    /// Time spent writing them, in microseconds.
+    /// Time spent writing checkpoints, in microseconds.
     checkpoint_micros,
     /// Reads answered.
     reads,
     /// Messages given to readers.
     read_entries,
-    /// Messages of these that came from disk.
+    /// Messages for readers that came from disk.
     read_from_disk,
-    /// Places of the journal found damaged.
+    /// Damaged locations found.
     damage,
     /// Segments in use.
     segments,
@@ -84,11 +84,11 @@ counters! {
     log_entries,
     /// Bytes of memory of the log's index.
     index_bytes,
-    /// Keys.
+    /// Stored keys.
     keys,
-    /// Bytes of requests that wait.
+    /// Bytes of queued requests.
     queue_bytes,
-    /// Rounds of housekeeping.
+    /// Maintenance rounds.
     keeper_rounds,
 }
 
@@ -102,12 +102,12 @@ pub fn set(counter: &AtomicU64, n: u64) {
     counter.store(n, Relaxed);
 }
 
-/// Measures one duration. What it yields goes to counters alone and decides nothing.
+/// Measures a duration, for metrics and log rate limiting only.
 #[derive(Debug)]
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// Starts.
+    /// Starts measuring.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "durations for metrics; no behaviour depends on them")]
     pub fn start() -> Stopwatch {

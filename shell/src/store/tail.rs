@@ -77,7 +77,7 @@ pub(crate) struct Discarded {
     place: String,
     offset: u64,
     cause: Cause,
-    /// Of the last valid commit.
+    /// The last sequence of the last valid commit.
     sequence: u64,
     wall_ms: u64,
 }

@@ -1,16 +1,16 @@
-//! A directory in memory that can crash like a disk does: writes that were not synced are lost, kept or
-//! torn by sector, in any combination; space runs out; syncs fail; bits flip.
+//! An in-memory directory with fault injection. After a simulated crash, each unsynced sector is either lost or kept.
+//! Tests can also fill the disk, fail syncs and flip bits.
 //!
-//! It records every operation. [`FaultFiles::crash`] builds, from the first `n` operations and a random
-//! source, one of the directories that a power cut after operation `n` may leave behind. Notes in the
-//! record ([`FaultFiles::note`]) tell which acknowledgements had left by then.
+//! Every operation is recorded. [`FaultFiles::crash`] uses the first `n` operations and a random source to build a
+//! directory that a power failure after operation `n` could leave. Markers in the record ([`FaultFiles::note`]) show
+//! which acknowledgements had been sent by then.
 
 use super::{File, Files, Lock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What a disk writes as one.
+/// The number of bytes that a disk writes atomically.
 pub const SECTOR: usize = 512;
 
 /// One recorded operation.
@@ -32,8 +32,7 @@ enum Op {
     Sync {
         file: usize,
     },
-    /// A sync that reported failure: what it should have written is lost for good, though reads from
-    /// the page cache still show it.
+    /// A failed sync. Its data never reaches the disk, although reads from the page cache still return it.
     FailedSync {
         file: usize,
     },
@@ -51,9 +50,9 @@ enum Op {
 #[derive(Default)]
 struct Disk {
     names: BTreeMap<String, usize>,
-    /// What a reader sees.
+    /// The file contents as a reader sees them.
     files: Vec<Vec<u8>>,
-    /// What survives from before the record began.
+    /// The durable file contents when recording began.
     base: Vec<Vec<u8>>,
     base_names: BTreeMap<String, usize>,
     ops: Vec<Op>,
@@ -92,14 +91,14 @@ impl Disk {
     }
 }
 
-/// The directory.
+/// An in-memory directory with fault injection. Clones share the same disk.
 #[derive(Clone)]
 pub struct FaultFiles {
     disk: Arc<Mutex<Disk>>,
 }
 
 impl FaultFiles {
-    /// An empty directory on a disk of `capacity` bytes, recording.
+    /// Creates an empty directory on a disk of `capacity` bytes, with recording on.
     #[must_use]
     pub fn new(capacity: u64) -> FaultFiles {
         let disk = Disk { record: true, capacity, ..Disk::default() };
@@ -116,7 +115,7 @@ impl FaultFiles {
         self.disk().ops.len()
     }
 
-    /// Records that `id` was acknowledged to somebody.
+    /// Records that `id` has been acknowledged.
     pub fn note(&self, id: u64) {
         self.disk().log(Op::Note(id));
     }
@@ -142,19 +141,19 @@ impl FaultFiles {
         self.disk().capacity = capacity;
     }
 
-    /// Lets the next `count` syncs of files whose name begins with `prefix` fail; 0: none any more.
+    /// Fails the next `count` syncs of files whose names start with `prefix`. A count of 0 clears the fault.
     pub fn fail_syncs(&self, prefix: &str, count: u32) {
         let mut disk = self.disk();
         disk.fail_syncs.retain(|(other, _)| other != prefix);
         disk.fail_syncs.push((prefix.to_owned(), count));
     }
 
-    /// Lets the next `count` writes fail half-way.
+    /// Fails the next `count` writes after half of their data.
     pub fn fail_writes(&self, count: u32) {
         self.disk().fail_writes = count;
     }
 
-    /// Lets the next `count` reads fail.
+    /// Fails the next `count` reads.
     pub fn fail_reads(&self, count: u32) {
         self.disk().fail_reads = count;
     }
@@ -162,7 +161,7 @@ impl FaultFiles {
     /// Flips one bit of a file.
     ///
     /// # Errors
-    /// `NotFound`, or `InvalidInput` behind the file's end.
+    /// `NotFound`, or `InvalidInput` if `offset` is past the end of the file.
     pub fn flip(&self, name: &str, offset: u64, bit: u8) -> io::Result<()> {
         let mut disk = self.disk();
         let file = *disk.names.get(name).ok_or(io::ErrorKind::NotFound)?;
@@ -191,44 +190,45 @@ impl FaultFiles {
         FaultFiles { disk: Arc::new(Mutex::new(disk)) }
     }
 
-    /// What a process that was killed after `ops` operations leaves: everything it wrote.
+    /// The directory after the process is killed following `ops` operations. All writes survive.
     #[must_use]
     pub fn kill(&self, ops: usize) -> FaultFiles {
         let mut keep = |_: &mut Vec<Pending>| BTreeSet::new();
-        self.cut(ops, usize::MAX, &mut keep)
+        self.replay_until(ops, usize::MAX, &mut keep)
     }
 
-    /// What a power cut after `ops` operations may leave. `draw(n)` returns a number below `n`; each
-    /// sector that was not synced stays or goes by it, and so does a suffix of the unsynced changes to
-    /// the directory.
+    /// A possible directory after a power failure following `ops` operations. `draw(n)` returns a random number below
+    /// `n`. It decides which unsynced sectors are lost, and how many of the unsynced directory changes survive, in
+    /// order.
     #[must_use]
     pub fn crash(&self, ops: usize, draw: &mut dyn FnMut(u64) -> u64) -> FaultFiles {
-        // Three moods, so that the extreme cases appear often: all lost, all kept but torn, mixed.
-        let mood = draw(4);
-        let dir_keep = if mood == 0 { 0 } else { draw(6) as usize };
+        // Three modes make the extreme cases frequent: all sectors lost, a few lost, or about half lost.
+        let mode = draw(4);
+        let dir_keep = if mode == 0 { 0 } else { draw(6) as usize };
         let mut drop = |pending: &mut Vec<Pending>| {
             let mut lost = BTreeSet::new();
             for (i, write) in pending.iter().enumerate() {
                 let first = write.offset as usize / SECTOR;
                 let last = (write.offset as usize + write.data.len().max(1) - 1) / SECTOR;
                 for sector in first..=last {
-                    let gone = match mood {
+                    let is_lost = match mode {
                         0 => true,
                         1 => draw(16) == 0,
                         _ => draw(2) == 0,
                     };
-                    if gone {
+                    if is_lost {
                         lost.insert((i, sector));
                     }
                 }
             }
             lost
         };
-        self.cut(ops, dir_keep, &mut drop)
+        self.replay_until(ops, dir_keep, &mut drop)
     }
 
-    /// Replays the record, keeping what is synced and what `lose` leaves of the rest.
-    fn cut(&self, ops: usize, dir_keep: usize, lose: &mut Lose<'_>) -> FaultFiles {
+    /// Replays the first `ops` operations. Synced data survives, as do the unsynced sectors that `lose` does not select
+    /// and the first `dir_keep` unsynced directory changes.
+    fn replay_until(&self, ops: usize, dir_keep: usize, lose: &mut SelectLostSectors<'_>) -> FaultFiles {
         let disk = self.disk();
         let mut replay =
             Replay { files: disk.base.clone(), names: disk.base_names.clone(), ..Replay::default() };
@@ -248,7 +248,8 @@ struct Pending {
     set_len: Option<u64>,
 }
 
-type Lose<'a> = dyn FnMut(&mut Vec<Pending>) -> BTreeSet<(usize, usize)> + 'a;
+/// Selects the lost sectors of a file's unsynced writes, as (write index, sector).
+type SelectLostSectors<'a> = dyn FnMut(&mut Vec<Pending>) -> BTreeSet<(usize, usize)> + 'a;
 
 #[derive(Default)]
 struct Replay {
@@ -278,7 +279,7 @@ impl Replay {
             }
             Op::Sync { file } => {
                 for write in std::mem::take(&mut self.pending[*file]) {
-                    put(&mut self.files[*file], &write, &|_| false);
+                    apply_write(&mut self.files[*file], &write, &|_| false);
                 }
             }
             Op::FailedSync { file } => {
@@ -288,7 +289,7 @@ impl Replay {
                     let size = self.files[*file].len() as u64;
                     write.set_len = write.set_len.or((end > size).then_some(end));
                     write.data.clear();
-                    put(&mut self.files[*file], &write, &|_| false);
+                    apply_write(&mut self.files[*file], &write, &|_| false);
                 }
             }
             Op::Rename { .. } | Op::Remove { .. } => self.dir_pending.push(op.clone()),
@@ -323,12 +324,12 @@ impl Replay {
         }
     }
 
-    fn finish(&mut self, dir_keep: usize, lose: &mut Lose<'_>) {
+    fn finish(&mut self, dir_keep: usize, lose: &mut SelectLostSectors<'_>) {
         for file in 0..self.files.len() {
             let mut pending = std::mem::take(&mut self.pending[file]);
             let lost = lose(&mut pending);
             for (i, write) in pending.iter().enumerate() {
-                put(&mut self.files[file], write, &|sector| lost.contains(&(i, sector)));
+                apply_write(&mut self.files[file], write, &|sector| lost.contains(&(i, sector)));
             }
         }
         for op in std::mem::take(&mut self.dir_pending).into_iter().take(dir_keep) {
@@ -337,7 +338,7 @@ impl Replay {
     }
 }
 
-fn put(file: &mut Vec<u8>, write: &Pending, lost: &dyn Fn(usize) -> bool) {
+fn apply_write(file: &mut Vec<u8>, write: &Pending, lost: &dyn Fn(usize) -> bool) {
     if let Some(len) = write.set_len {
         if lost(0) {
             return;

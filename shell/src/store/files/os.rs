@@ -1,4 +1,4 @@
-//! The real file layer: a directory of the operating system.
+//! The file layer on a real directory.
 
 use super::{File, Files, Lock};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
@@ -19,11 +19,11 @@ pub struct OsFiles {
 }
 
 impl OsFiles {
-    /// Uses `dir`, which is created if it does not exist (readable by the owner alone: it holds
-    /// clients' messages).
+    /// Uses `dir`, and creates it if necessary. A new directory is readable only by its owner, because it holds
+    /// clients' messages.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Any file system error.
     pub fn new(dir: &Path) -> io::Result<OsFiles> {
         use std::os::unix::fs::DirBuilderExt;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;

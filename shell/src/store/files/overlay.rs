@@ -1,4 +1,5 @@
-//! Files that take changes in memory alone, over a directory that stays as it is: for looking at a store by opening it.
+//! A copy-on-write view of a directory. Changes stay in memory, so a store can be opened for inspection without
+//! modifying it.
 
 use super::{File, Files, Lock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Changes are kept in blocks of this many bytes.
 const BLOCK: u64 = 4096;
 
-/// A directory seen through its changes.
+/// A directory with in-memory changes on top.
 pub struct OverlayFiles {
     base: Arc<dyn Files>,
     changed: Mutex<Changed>,
@@ -17,19 +18,19 @@ pub struct OverlayFiles {
 #[derive(Default)]
 struct Changed {
     files: BTreeMap<String, Arc<OverlayFile>>,
-    gone: BTreeSet<String>,
+    removed: BTreeSet<String>,
 }
 
 /// A file with its changes.
 struct OverlayFile {
-    /// `None` = created here.
+    /// The underlying file; `None` if the file was created in the overlay.
     base: Option<Arc<dyn File>>,
     state: Mutex<State>,
 }
 
 struct State {
     len: u64,
-    /// From here on nothing of the base shows.
+    /// Bytes of the underlying file from this offset on are hidden, because the file was truncated.
     base_end: u64,
     blocks: BTreeMap<u64, Vec<u8>>,
 }
@@ -43,7 +44,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl OverlayFiles {
-    /// Over `base`, which the caller has locked.
+    /// Creates an overlay on `base`, which the caller must have locked.
     #[must_use]
     pub fn new(base: Arc<dyn Files>) -> OverlayFiles {
         OverlayFiles { base, changed: Mutex::default() }
@@ -57,16 +58,16 @@ impl OverlayFile {
         Ok(Arc::new(OverlayFile { base, state: Mutex::new(state) }))
     }
 
-    /// One block as it is now.
+    /// Returns a block's current contents.
     fn block(&self, state: &State, number: u64) -> io::Result<Vec<u8>> {
         if let Some(block) = state.blocks.get(&number) {
             return Ok(block.clone());
         }
         let mut block = vec![0; BLOCK as usize];
         let at = number * BLOCK;
-        let there = state.base_end.saturating_sub(at).min(BLOCK) as usize;
-        if let Some(base) = self.base.as_ref().filter(|_| there > 0) {
-            base.read_at(&mut block[..there], at)?;
+        let base_bytes = state.base_end.saturating_sub(at).min(BLOCK) as usize;
+        if let Some(base) = self.base.as_ref().filter(|_| base_bytes > 0) {
+            base.read_at(&mut block[..base_bytes], at)?;
         }
         Ok(block)
     }
@@ -143,7 +144,7 @@ impl Files for OverlayFiles {
         if let Some(file) = changed.files.get(name) {
             return Ok(file.clone());
         }
-        if changed.gone.contains(name) {
+        if changed.removed.contains(name) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let file = OverlayFile::new(Some(self.base.open(name)?))?;
@@ -162,7 +163,7 @@ impl Files for OverlayFiles {
         let mut changed = lock(&self.changed);
         if let Some(file) = changed.files.remove(from) {
             changed.files.insert(to.to_owned(), file);
-            changed.gone.insert(from.to_owned());
+            changed.removed.insert(from.to_owned());
         }
         Ok(())
     }
@@ -170,7 +171,7 @@ impl Files for OverlayFiles {
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut changed = lock(&self.changed);
         changed.files.remove(name);
-        changed.gone.insert(name.to_owned());
+        changed.removed.insert(name.to_owned());
         Ok(())
     }
 
@@ -181,7 +182,7 @@ impl Files for OverlayFiles {
     fn list(&self) -> io::Result<Vec<String>> {
         let base = self.base.list()?;
         let changed = lock(&self.changed);
-        let mut names: BTreeSet<String> = base.into_iter().filter(|n| !changed.gone.contains(n)).collect();
+        let mut names: BTreeSet<String> = base.into_iter().filter(|n| !changed.removed.contains(n)).collect();
         names.extend(changed.files.keys().cloned());
         Ok(names.into_iter().collect())
     }

@@ -1,4 +1,4 @@
-//! Where each logged message lies: per segment a dense table by sequence, in pages.
+//! Maps the sequence of each logged message to its location. Each segment has a dense table, stored in pages.
 
 use super::pages::{PageId, Pages};
 use bytes::{Buf, BufMut};
@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Set in [`Entry::size`]: the entry is a message that is still needed.
 pub const LIVE: u32 = 1 << 31;
-/// Set in [`Entry::size`]: it was spilled, and belongs to the sessions it was spilled for alone.
+/// Set in [`Entry::size`]: the message was spilled, and only the sessions it was spilled for may read it.
 pub const SPILLED: u32 = 1 << 30;
-/// Set in [`Entry::size`]: it expires.
+/// Set in [`Entry::size`]: the message has an expiry time.
 const EXPIRES: u32 = 1 << 29;
 const SIZE: u32 = EXPIRES - 1;
 
-/// One sequence of a segment. Keys written and messages no longer needed leave an entry that is not live.
+/// The table entry for one sequence. It is not live if the sequence was a key write, or if the message is no longer
+/// needed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
     offset: u32,
@@ -49,18 +50,18 @@ impl Entry {
     }
 }
 
-/// What is known of one live message.
+/// The location and metadata of a live message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Segment that holds it.
     pub segment: u64,
-    /// Offset of its record there.
+    /// The record's offset in the segment.
     pub offset: u32,
     /// Bytes of topic, properties and payload.
     pub size: u32,
-    /// Its topic; of no meaning if it was spilled.
+    /// The topic's number. Meaningless if the message was spilled.
     pub topic: u32,
-    /// It was spilled.
+    /// Whether the message was spilled.
     pub spilled: bool,
     /// When it expires.
     pub expires: Option<Wall>,
@@ -111,14 +112,14 @@ impl Block {
 pub struct Blocks {
     /// Ascending and without overlap.
     blocks: VecDeque<Block>,
-    /// Messages that were moved out of a segment under cleaning; few, or cleaning would not pay.
+    /// Messages that compaction moved to a newer segment. There are few, because only sparse segments are compacted.
     moved: BTreeMap<u64, Place>,
     pub(super) pages: EntryPages,
 }
 
 impl Blocks {
-    /// Begins the table of `segment`, whose first sequence is `base`. Entries of an older block from
-    /// `base` on move to it with `shift` added to their offsets: they were copied there.
+    /// Starts the table of `segment`, whose first sequence is `base`. If the previous table has entries from `base` on,
+    /// recovery copied their records into this segment, so they move here with `shift` added to their offsets.
     pub fn begin(&mut self, segment: u64, base: u64, shift: i64) {
         let mut block = Block { base, segment, len: 0, pages: Vec::new() };
         if let Some(last) = self.blocks.back_mut()
@@ -136,21 +137,21 @@ impl Blocks {
         self.blocks.push_back(block);
     }
 
-    /// Frees spare memory of the newest block: its segment is sealed.
+    /// Releases the newest table's spare capacity, once its segment is sealed.
     pub fn seal(&mut self) {
         if let Some(block) = self.blocks.back_mut() {
             block.pages.shrink_to_fit();
         }
     }
 
-    /// Enters a message of the newest segment; its sequence is above all others'.
+    /// Adds a message in the newest segment. Its sequence must be the highest so far.
     pub fn push(&mut self, seq: u64, place: &Place) {
         if let Some(block) = self.blocks.back_mut() {
             block.set(&mut self.pages, seq.saturating_sub(block.base) as usize, &Entry::of(place));
         }
     }
 
-    /// Enters a message that was moved, in place of its old entry; returns that.
+    /// Records a moved message's new location, and returns the previous one.
     pub fn relocate(&mut self, seq: u64, place: Place) -> Option<Place> {
         let old = self.remove(seq);
         self.moved.insert(seq, place);
@@ -174,7 +175,7 @@ impl Blocks {
         if self.moved.is_empty() { None } else { self.moved.get(&seq).copied() }
     }
 
-    /// Forgets a message.
+    /// Removes a message and returns its location.
     pub fn remove(&mut self, seq: u64) -> Option<Place> {
         if let Some(i) = self.block_of(seq) {
             let block = &mut self.blocks[i];
@@ -185,14 +186,14 @@ impl Blocks {
         self.moved.remove(&seq)
     }
 
-    /// Forgets a removed segment's table. Its live messages must have been moved.
+    /// Drops a removed segment's table. Its live messages must have been moved.
     pub fn drop_segment(&mut self, segment: u64) {
         let blocks = self.blocks.iter().filter(|b| b.segment == segment);
         blocks.flat_map(|block| block.pages.iter().flatten()).for_each(|page| self.pages.free(*page));
         self.blocks.retain(|b| b.segment != segment);
     }
 
-    /// Sequences of the live messages that lie in `segment`, ascending.
+    /// The sequences of the live messages in `segment`, ascending.
     #[must_use]
     pub fn live_in(&self, segment: u64) -> Vec<u64> {
         let mut seqs: Vec<u64> =
@@ -205,10 +206,10 @@ impl Blocks {
         seqs
     }
 
-    /// The first live message above `after` and not above `upto`, looking at no more than `budget` entries.
+    /// Finds the first live message in `after + 1..=upto`, examining at most `budget` entries.
     ///
     /// # Errors
-    /// The sequence reached, once the budget is used up.
+    /// The last sequence examined, if the budget runs out.
     pub fn next(&self, after: u64, upto: u64, budget: &mut u32) -> Result<Option<(u64, Place)>, u64> {
         let moved = self.moved.range(after.saturating_add(1)..).next().filter(|m| *m.0 <= upto);
         let limit = moved.map_or(upto, |m| *m.0);
@@ -233,7 +234,7 @@ impl Blocks {
         Ok(moved.map(|(seq, place)| (*seq, *place)))
     }
 
-    /// Bytes of memory in use, about.
+    /// Approximate memory use in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
         let tables: usize =

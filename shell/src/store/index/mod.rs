@@ -1,5 +1,5 @@
-//! The index of the log: logged messages by tenant and topic, where each lies, and which
-//! segments still hold something that is needed.
+//! The log's index: logged messages by tenant and topic, their locations, and the segments that still hold live
+//! messages.
 
 pub mod blocks;
 mod pages;
@@ -20,26 +20,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tenants::Tenants;
 
-/// Bytes that a message takes in a segment beside its body, about: for the accounts of live bytes alone.
+/// Approximate bytes that a message takes in a segment beyond its body. Used only to count a segment's live bytes.
 pub const DISK_OVERHEAD: u64 = 96;
 
 /// A segment file in use.
 pub struct Segment {
     /// The open file.
     pub file: Arc<dyn File>,
-    /// Mark of its groups.
+    /// The random number that identifies this segment's commit groups.
     pub salt: u64,
-    /// Sequence of its first part.
+    /// The segment's first sequence.
     pub base: u64,
-    /// Sequence after its last part; of meaning once it is sealed.
+    /// The sequence after the segment's last record. Valid once it is sealed.
     pub next: u64,
-    /// Bytes that hold groups; of meaning once it is sealed.
+    /// The offset at which the last group ends. Valid once the segment is sealed.
     pub end: u64,
-    /// Wall time of its last group; of meaning once it is sealed.
+    /// The wall time of the last group. Valid once the segment is sealed.
     pub wall: Wall,
     /// No more groups are written to it.
     pub sealed: bool,
-    /// Its index file is written.
+    /// Whether the segment's index file has been written.
     pub indexed: bool,
     /// Bytes of messages that are still needed.
     pub live_bytes: u64,
@@ -47,7 +47,7 @@ pub struct Segment {
     pub live_count: u64,
 }
 
-/// A message to enter.
+/// A message to add to the index.
 pub struct NewMessage<'a> {
     /// Its sequence.
     pub seq: u64,
@@ -59,7 +59,7 @@ pub struct NewMessage<'a> {
     pub spill: Option<&'a [SessionUid]>,
     /// Segment that holds it.
     pub segment: u64,
-    /// Offset of its record there.
+    /// The record's offset in the segment.
     pub offset: u32,
     /// Bytes of topic, properties and payload.
     pub size: u32,
@@ -67,24 +67,25 @@ pub struct NewMessage<'a> {
     pub expires: Option<Wall>,
 }
 
-/// The index.
+/// The index of all logged messages.
 pub struct Index {
     /// Tenants and topics.
     pub tenants: Tenants,
-    /// Where messages lie.
+    /// Message locations by sequence.
     pub blocks: Blocks,
     /// Segments by number.
     pub segments: BTreeMap<u64, Segment>,
     /// The newest messages.
     pub ring: TailRing,
-    /// Samples of (wall time, last sequence then), ascending: for ages.
+    /// Ascending samples of (wall time, last sequence at that time), used to trim by age.
     pub ages: VecDeque<(Wall, u64)>,
-    /// The newest such pair.
+    /// The most recent such pair, even if it was not sampled.
     latest: (Wall, u64),
 }
 
 impl Index {
-    /// An empty index for `shards` shards; `seed` keys its hash tables, `ring` bytes of messages stay in memory.
+    /// Creates an empty index for `shards` shards. `seed` keys its hash tables, and `ring` bytes of recent messages are
+    /// cached.
     #[must_use]
     pub fn new(seed: u64, shards: usize, ring: usize) -> Index {
         Index {
@@ -114,7 +115,7 @@ impl Index {
         self.blocks.pages.has_failed() || self.tenants.pages.has_failed()
     }
 
-    /// Enters a message that has just been written.
+    /// Adds a message that has just been written.
     pub fn insert(&mut self, new: &NewMessage<'_>) {
         let mut place = Place {
             segment: new.segment,
@@ -133,21 +134,21 @@ impl Index {
         self.account(new.segment, i64::from(new.size), 1);
     }
 
-    /// Keeps a message in memory for readers near the live edge.
+    /// Caches a message for readers near the head of the log.
     pub fn remember(&mut self, seq: u64, message: Arc<Message>) {
         self.ring.push(seq, message);
     }
 
-    /// Notes that `seq` was reached at `wall`; keeps one sample a second.
+    /// Records that the log reached `seq` at `wall`. Keeps at most one sample per second.
     pub fn note_age(&mut self, wall: Wall, seq: u64) {
         self.latest = (self.latest.0.max(wall), seq);
         match self.ages.back() {
             Some((last, _)) if wall.millis_since(*last) < 1000 => {}
-            // A clock that stepped back: samples stay ascending, ages are judged late rather than early.
+            // The clock stepped back. Skipping the sample keeps the list ascending, and trims late rather than early.
             Some((last, _)) if *last > wall => {}
             Some(_) | None => self.ages.push_back((wall, seq)),
         }
-        // A week of samples a second would be 600,000: old ones are thinned.
+        // One sample per second would be 600,000 in a week, so drop every other sample in the older half.
         if self.ages.len() > 8192 {
             let mut i = 0;
             let len = self.ages.len();
@@ -158,7 +159,7 @@ impl Index {
         }
     }
 
-    /// The last sequence that is surely older than `wall`.
+    /// The last sequence that is known to have been written by `wall`.
     #[must_use]
     pub fn seq_at(&self, wall: Wall) -> u64 {
         if self.latest.0 <= wall {
@@ -176,7 +177,7 @@ impl Index {
         }
     }
 
-    /// Forgets one message that nobody needs; its topic's list has let it go already.
+    /// Removes a message that is no longer needed. The caller has already removed it from its topic's list.
     fn forget(&mut self, tenant: u32, seq: u64) {
         if let Some(place) = self.blocks.remove(seq) {
             self.tenants.account(tenant, -i64::from(place.size), -1);
@@ -184,8 +185,8 @@ impl Index {
         }
     }
 
-    /// Enters what a sealed segment holds, at opening. Segments come in ascending order; a message that was
-    /// moved replaces its older copy. [`Index::settle`] must follow once all are in.
+    /// Adds a sealed segment's messages at startup. Segments must be loaded in ascending order, so that a moved message
+    /// replaces its older copy. Call [`Index::settle`] after the last one.
     pub fn load(&mut self, segment: u64, base: u64, sealed: &SegmentIndex) {
         self.blocks.begin(segment, base, 0);
         let slots: Vec<u32> = sealed.topics.iter().map(|(tenant, _)| self.tenants.slot(tenant)).collect();
@@ -231,12 +232,12 @@ impl Index {
         }
     }
 
-    /// Ends loading.
+    /// Finishes loading.
     pub fn settle(&mut self) {
         self.tenants.settle();
     }
 
-    /// Moves a message's place to a newer segment; false if it is not needed any more.
+    /// Points a message at its copy in a newer segment. Returns false if it is no longer live in segment `from`.
     pub fn relocate(&mut self, seq: u64, from: u64, segment: u64, offset: u32) -> bool {
         let Some(old) = self.blocks.get(seq).filter(|p| p.segment == from) else { return false };
         self.blocks.relocate(seq, Place { segment, offset, ..old });
@@ -245,7 +246,8 @@ impl Index {
         true
     }
 
-    /// Copies in `to` of the messages above `base` of `from` count there (after a failed sync).
+    /// Recomputes the live totals of two segments, after recovery from a failed sync copied messages from `from` to
+    /// `to`.
     pub fn recount(&mut self, from: u64, to: u64) {
         let mut counts = [(from, 0u64, 0u64), (to, 0, 0)];
         for (segment, bytes, count) in &mut counts {

@@ -15,7 +15,7 @@ pub(super) struct PageId(u32);
 struct Slot {
     /// Where the page is in memory, or [`NO_FRAME`].
     frame: u32,
-    /// Of its copy in the file.
+    /// The checksum of the page's copy in the scratch file.
     checksum: u32,
 }
 

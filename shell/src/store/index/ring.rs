@@ -1,10 +1,10 @@
-//! The newest messages, kept in memory: whoever reads near the live edge costs no disk.
+//! A cache of the newest messages, so that reads near the head of the log do not touch the disk.
 
 use mast_core::message::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Memory that a message takes beside its body, about: the two allocations and the entry here.
+/// Approximate memory overhead of a cached message in bytes: its two allocations and its ring entry.
 const OVERHEAD: usize = 144;
 
 /// A bounded ring of messages in sequence order.
@@ -22,7 +22,7 @@ impl TailRing {
         TailRing { entries: VecDeque::new(), bytes: 0, limit }
     }
 
-    /// Adds the newest message; the oldest go as needed.
+    /// Adds the newest message, and evicts the oldest ones beyond the limit.
     pub fn push(&mut self, seq: u64, message: Arc<Message>) {
         self.bytes += message.size() + OVERHEAD;
         self.entries.push_back((seq, message));

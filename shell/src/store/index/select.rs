@@ -1,6 +1,6 @@
-//! Choosing what a reader gets: merges the lists of the topics that its filters match, in sequence order.
+//! Selects the messages for a read by merging, in sequence order, the lists of the topics that its filters match.
 //!
-//! All of it runs under the index's lock, so every call has a budget and tells how far it came.
+//! This runs under the index lock, so each call has a work budget and returns how far it got.
 
 use super::Index;
 use super::blocks::Place;
@@ -17,92 +17,98 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 
-/// A filter with wildcards is resolved to topics if at most this many names share its literal beginning;
-/// else the log itself is walked. One look at a name costs about as much as walking ten entries.
+/// A wildcard filter is resolved to a list of topics if at most this many topics share its literal prefix. Otherwise
+/// the log is scanned. Matching one topic costs about as much as scanning ten log entries.
 const RESOLVE_LIMIT: usize = 4096;
 
-/// What a read wants, resolved against the topics that have messages.
+/// A read's filters, resolved against the topics that have messages.
 #[derive(Debug)]
 pub struct Wanted {
     slot: u32,
-    /// Topic, generation of its slot, and the start below which it is not wanted.
-    narrow: Vec<(u32, u32, u64)>,
-    /// Filters that match too many topics to list.
-    wide: Vec<(Box<str>, u64)>,
+    /// The matching topics, as (topic number, slot generation, sequence after which to read).
+    topics: Vec<(u32, u32, u64)>,
+    /// Filters that match too many topics to list, each with the sequence after which to read.
+    broad_filters: Vec<(Box<str>, u64)>,
     spill_of: Option<SessionUid>,
-    /// The spilled messages of all sessions.
+    /// Whether to include the spilled messages of all sessions.
     all_spills: bool,
-    /// Start by topic while walking the log; `None` = not wanted.
-    memo: HashMap<u32, (u32, Option<u64>), FixedState>,
+    /// Caches each topic's generation and start sequence during a log scan. The start is `None` if no filter matches.
+    start_cache: HashMap<u32, (u32, Option<u64>), FixedState>,
 }
 
-/// A message chosen for a reader.
+/// A message selected for a read.
 #[derive(Clone, Debug)]
 pub struct Pick {
     /// Its sequence.
     pub seq: u64,
-    /// Where it lies.
+    /// Its location on disk.
     pub place: Place,
     /// The message, if it is in memory.
     pub message: Option<Arc<Message>>,
 }
 
-/// How a slice of choosing ended.
+/// Why a call to [`Wanted::slice`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slice {
-    /// Nothing more up to the bound.
+    /// There are no more messages up to the bound.
     Exhausted,
-    /// The taker has enough; this was the last sequence taken.
+    /// The callback asked to stop after taking this sequence.
     Enough(u64),
-    /// The budget is used up; everything up to here was looked at.
+    /// The budget ran out. Everything up to this sequence was examined.
     Budget(u64),
 }
 
-fn is_wild(filter: &str) -> bool {
+fn has_wildcard(filter: &str) -> bool {
     filter.bytes().any(|b| b == b'+' || b == b'#')
 }
 
-/// The literal beginning of a filter with wildcards.
+/// The part of a filter before its first wildcard.
 fn literal_prefix(filter: &str) -> &str {
     let end = filter.find(['+', '#']).unwrap_or(filter.len());
     &filter[..end]
 }
 
 impl Wanted {
-    /// Nothing yet, of the tenant in `slot`.
+    /// Creates an empty selection for the tenant in `slot`. Call [`Wanted::resolve`] next.
     #[must_use]
     pub fn new(slot: u32, read: &LogRead) -> Wanted {
         Wanted {
             slot,
-            narrow: Vec::new(),
-            wide: Vec::new(),
+            topics: Vec::new(),
+            broad_filters: Vec::new(),
             spill_of: read.spill_of,
             all_spills: false,
-            memo: HashMap::with_hasher(FixedState::default()),
+            start_cache: HashMap::with_hasher(FixedState::default()),
         }
     }
 
     /// All messages of the tenant in `slot`.
     pub(crate) fn everything(index: &Index, slot: u32) -> Wanted {
-        let memo = HashMap::with_hasher(FixedState::default());
-        let mut wanted =
-            Wanted { slot, narrow: Vec::new(), wide: Vec::new(), spill_of: None, all_spills: true, memo };
+        let start_cache = HashMap::with_hasher(FixedState::default());
+        let mut wanted = Wanted {
+            slot,
+            topics: Vec::new(),
+            broad_filters: Vec::new(),
+            spill_of: None,
+            all_spills: true,
+            start_cache,
+        };
         index.tenants.with_prefix(slot, "").take(RESOLVE_LIMIT).for_each(|(_, ix)| wanted.add(index, ix, 0));
-        if wanted.narrow.len() == RESOLVE_LIMIT {
-            wanted.narrow.clear();
-            wanted.wide.push((ALL_TOPICS.into(), 0));
+        if wanted.topics.len() == RESOLVE_LIMIT {
+            wanted.topics.clear();
+            wanted.broad_filters.push((ALL_TOPICS.into(), 0));
         }
         wanted
     }
 
-    /// Resolves filters from number `from` on, until about `budget` steps are done; returns the number
-    /// to go on with.
+    /// Resolves the filters from index `from` on, for about `budget` steps. Returns the index to resume at, or `None`
+    /// when done.
     pub fn resolve(&mut self, index: &Index, read: &LogRead, from: usize, budget: usize) -> Option<usize> {
         let mut left = budget;
         for (i, filter) in read.filters.iter().enumerate().skip(from) {
             let start = filter.start.get(read.partition).0;
-            if is_wild(&filter.filter) {
-                left = left.saturating_sub(self.resolve_wild(index, &filter.filter, start));
+            if has_wildcard(&filter.filter) {
+                left = left.saturating_sub(self.resolve_wildcard(index, &filter.filter, start));
             } else if let Some(ix) = index.tenants.find(self.slot, &filter.filter) {
                 self.add(index, ix, start);
             }
@@ -117,65 +123,65 @@ impl Wanted {
 
     fn add(&mut self, index: &Index, ix: u32, start: u64) {
         if let Some(topic) = index.tenants.topic_at(ix) {
-            self.narrow.push((ix, topic.generation, start));
+            self.topics.push((ix, topic.generation, start));
         }
     }
 
-    fn resolve_wild(&mut self, index: &Index, filter: &str, start: u64) -> usize {
+    fn resolve_wildcard(&mut self, index: &Index, filter: &str, start: u64) -> usize {
         let prefix = literal_prefix(filter);
-        let mark = self.narrow.len();
+        let mark = self.topics.len();
         // `a/#` matches its parent `a` as well (MQTT 5, 4.7.1.2), which the prefix `a/` does not.
         if let Some(parent) = filter.strip_suffix("/#")
-            && !is_wild(parent)
+            && !has_wildcard(parent)
             && let Some(ix) = index.tenants.find(self.slot, parent)
         {
             self.add(index, ix, start);
         }
         for (steps, (name, ix)) in index.tenants.with_prefix(self.slot, prefix).enumerate() {
             if steps >= RESOLVE_LIMIT {
-                self.narrow.truncate(mark);
-                self.wide.push((filter.into(), start));
+                self.topics.truncate(mark);
+                self.broad_filters.push((filter.into(), start));
                 return steps;
             }
             if matches(filter, name) {
                 self.add(index, ix, start);
             }
         }
-        self.narrow.len() - mark
+        self.topics.len() - mark
     }
 
-    /// One entry per topic, with the lowest start: overlapping filters give one copy.
+    /// Keeps one entry per topic, with the lowest start, so that overlapping filters yield one copy.
     fn dedup(&mut self) {
-        self.narrow.sort_unstable();
-        self.narrow.dedup_by_key(|n| n.0);
+        self.topics.sort_unstable();
+        self.topics.dedup_by_key(|n| n.0);
     }
 
-    /// The start below which a topic is not wanted, for walking the log.
+    /// During a log scan, returns the sequence after which a topic is read, or `None` if no filter matches it.
     fn start_of(&mut self, index: &Index, ix: u32) -> Option<u64> {
         let topic = index.tenants.topic_at(ix)?;
         if topic.tenant != self.slot {
             return None;
         }
-        if let Some((generation, start)) = self.memo.get(&ix)
+        if let Some((generation, start)) = self.start_cache.get(&ix)
             && *generation == topic.generation
         {
             return *start;
         }
-        let mut start = match self.narrow.binary_search_by_key(&ix, |n| n.0) {
-            Ok(i) if self.narrow[i].1 == topic.generation => Some(self.narrow[i].2),
+        let mut start = match self.topics.binary_search_by_key(&ix, |n| n.0) {
+            Ok(i) if self.topics[i].1 == topic.generation => Some(self.topics[i].2),
             Ok(_) | Err(_) => None,
         };
-        for (filter, from) in &self.wide {
+        for (filter, from) in &self.broad_filters {
             if start.is_none_or(|s| *from < s) && (**filter == *ALL_TOPICS || matches(filter, &topic.name)) {
                 start = Some(*from);
             }
         }
-        self.memo.insert(ix, (topic.generation, start));
+        self.start_cache.insert(ix, (topic.generation, start));
         start
     }
 
-    /// Gives messages above `after` and not above `upto` to `take` in ascending order, until it says
-    /// that it has enough. Messages expired at `now` are passed over.
+    /// Passes the selected messages in `after + 1..=upto` to `take` in ascending order, until it returns false. Skips
+    /// messages that have expired at `now`.
     pub fn slice(
         &mut self,
         index: &Index,
@@ -189,10 +195,10 @@ impl Wanted {
         if after >= upto {
             return Slice::Exhausted;
         }
-        if self.wide.is_empty() {
-            self.merge(index, after, upto, now, budget, take)
+        if self.broad_filters.is_empty() {
+            self.merge_topic_lists(index, after, upto, now, budget, take)
         } else {
-            self.walk(index, after, upto, now, budget, take)
+            self.scan_log(index, after, upto, now, budget, take)
         }
     }
 
@@ -201,7 +207,7 @@ impl Wanted {
         if self.all_spills { Some(&tenant.spilled) } else { tenant.spills.get(&self.spill_of?) }
     }
 
-    fn merge(
+    fn merge_topic_lists(
         &self,
         index: &Index,
         after: u64,
@@ -210,7 +216,7 @@ impl Wanted {
         budget: u32,
         take: &mut dyn FnMut(u64, &Place) -> bool,
     ) -> Slice {
-        let lists = self.narrow.iter().filter_map(|&(ix, generation, start)| {
+        let lists = self.topics.iter().filter_map(|&(ix, generation, start)| {
             let topic = index.tenants.topic_at(ix).filter(|t| t.generation == generation)?;
             Some((index.tenants.seqs(topic), start.max(after)))
         });
@@ -243,7 +249,7 @@ impl Wanted {
         Slice::Exhausted
     }
 
-    fn walk(
+    fn scan_log(
         &mut self,
         index: &Index,
         after: u64,

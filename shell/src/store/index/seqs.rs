@@ -14,11 +14,11 @@ fn seq_at(bytes: &[u8], at: usize) -> u64 {
 /// Ascending sequences in whole pages, of which the first may be partly removed.
 #[derive(Debug, Default)]
 pub(super) struct Older {
-    /// Each with its last sequence.
+    /// The pages, each with its last sequence.
     pages: VecDeque<(u64, PageId)>,
     /// Sequences that were removed from the first page.
     removed: usize,
-    /// No sequence is below this, so that trimming rarely has to read a page in vain.
+    /// A lower bound on the sequences, which usually saves trimming from reading a page.
     least: u64,
 }
 

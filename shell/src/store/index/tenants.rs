@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// How far a shard still needs a tenant's log.
+/// A shard's low-water mark: which part of a tenant's log the shard still needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Floor {
-    /// It has not told yet, since the store was opened: everything counts as needed.
+    /// The shard has not reported since the store was opened, so the whole log counts as needed.
     Unknown,
     /// Nothing is needed.
     Nothing,
-    /// What lies above is needed.
+    /// Messages after this sequence are needed.
     Above(u64),
 }
 
@@ -28,7 +28,7 @@ pub struct Topic {
     pub tenant: u32,
     /// Its name.
     pub name: Arc<str>,
-    /// Grows each time the slot is reused.
+    /// Increases each time the topic's slot is reused.
     pub generation: u32,
     /// Sequences of its newest messages, ascending. Not empty while it has any.
     pub seqs: VecDeque<u64>,
@@ -41,30 +41,30 @@ pub struct Topic {
 pub struct Tenant {
     /// Its name.
     pub name: Box<str>,
-    /// Its number in this process; `None` if it is on disk but not in the registry.
+    /// The tenant's ID in this process; `None` if it has data on disk but is not in the registry.
     pub id: Option<TenantId>,
     by_name: HashMap<Arc<str>, u32, FixedState>,
-    /// The same, in order, for filters with a literal beginning.
+    /// The same topics sorted by name, for looking up a filter's literal prefix.
     in_order: BTreeMap<Arc<str>, u32>,
     /// Spilled messages of each session.
     pub spills: BTreeMap<SessionUid, VecDeque<u64>>,
     /// All spilled messages.
     pub spilled: VecDeque<u64>,
-    /// What each shard needs.
+    /// Each shard's low-water mark.
     pub floors: Vec<Floor>,
-    /// Everything up to here is gone from the log.
+    /// The tenant's messages up to this sequence have been trimmed.
     pub trimmed: u64,
-    /// It was deleted: nothing of its log is needed.
+    /// The tenant was deleted, so its whole log can be trimmed.
     pub ended: bool,
     /// Bytes of its messages.
     pub bytes: u64,
     /// Number of its messages.
     pub count: u64,
-    /// Most bytes that it may have, if that is not what holds for all.
+    /// The tenant's own log size limit, if it has one.
     pub limit: Option<Limit>,
-    /// How often its limit was met: messages went, or would have.
+    /// How often the limit was exceeded, as (enforced, only observed).
     pub hits: (u64, u64),
-    /// It is over a limit that only counts.
+    /// Whether the tenant was over its limit at the last trim.
     pub over: bool,
 }
 
@@ -78,13 +78,13 @@ pub struct Tenants {
     by_id: Vec<u32>,
     topics: Vec<Topic>,
     free: Vec<u32>,
-    /// Sequences that all lists of topics have room for.
-    room: usize,
+    /// The total capacity of all topics' sequence lists.
+    capacity: usize,
     pub(super) pages: SeqPages,
 }
 
 impl Tenants {
-    /// None yet.
+    /// Creates an empty table.
     #[must_use]
     pub fn new(seed: u64, shards: usize) -> Tenants {
         Tenants {
@@ -95,12 +95,12 @@ impl Tenants {
             by_id: Vec::new(),
             topics: Vec::new(),
             free: Vec::new(),
-            room: 0,
+            capacity: 0,
             pages: SeqPages::default(),
         }
     }
 
-    /// Takes in the node's tenants; those that are not among them are unknown from now on.
+    /// Replaces the set of registered tenants. Tenants missing from `registry` keep their data but lose their ID.
     pub fn register(&mut self, registry: &Registry) {
         for tenant in &mut self.tenants {
             tenant.id = tenant.id.filter(|id| registry.name(*id) == Some(&*tenant.name));
@@ -122,7 +122,7 @@ impl Tenants {
         }
     }
 
-    /// The slot of the tenant called `name`, made if needed.
+    /// Returns the slot of the tenant called `name`, creating it if necessary.
     pub fn slot(&mut self, name: &str) -> u32 {
         if let Some(&slot) = self.slots.get(name) {
             return slot;
@@ -160,7 +160,7 @@ impl Tenants {
         &self.tenants[slot as usize]
     }
 
-    /// The same, to change.
+    /// Like [`Tenants::get`], but mutable.
     pub fn get_mut(&mut self, slot: u32) -> &mut Tenant {
         &mut self.tenants[slot as usize]
     }
@@ -182,7 +182,7 @@ impl Tenants {
         self.tenants.is_empty()
     }
 
-    /// Everything up to here is gone from a tenant's log.
+    /// The sequence up to which a tenant's log has been trimmed.
     #[must_use]
     pub fn trimmed(&self, slot: u32) -> u64 {
         self.tenants[slot as usize].trimmed
@@ -195,7 +195,7 @@ impl Tenants {
         tenant.count = tenant.count.saturating_add_signed(count);
     }
 
-    /// The number of a topic, made if needed.
+    /// Returns a topic's number, creating the topic if necessary.
     pub fn topic(&mut self, slot: u32, name: &str) -> u32 {
         let tenant = &mut self.tenants[slot as usize];
         if let Some(&topic) = tenant.by_name.get(name) {
@@ -227,7 +227,7 @@ impl Tenants {
         ix
     }
 
-    /// Enters a message above all others.
+    /// Adds a message whose sequence is the highest so far, and returns its topic's number.
     pub fn push(&mut self, slot: u32, name: &str, seq: u64) -> u32 {
         let ix = self.topic(slot, name);
         self.push_to(ix, seq);
@@ -239,7 +239,7 @@ impl Tenants {
         if topic.seqs.len() >= PER_PAGE {
             topic.older.get_or_insert_default().take_page(&mut self.pages, &mut topic.seqs);
         }
-        self.room += push_lean(&mut topic.seqs, seq);
+        self.capacity += push_with_small_growth(&mut topic.seqs, seq);
     }
 
     /// All sequences of a topic.
@@ -247,14 +247,14 @@ impl Tenants {
         Seqs { older: topic.older.as_deref().map(|older| (older, &self.pages)), newer: &topic.seqs }
     }
 
-    /// Enters a message while loading, in any order.
+    /// Adds a message at startup, in any order.
     pub fn load(&mut self, ix: u32, seq: u64) {
         let topic = &mut self.topics[ix as usize];
         topic.unsorted |= topic.seqs.back().is_some_and(|&last| last > seq);
         self.push_to(ix, seq);
     }
 
-    /// Ends loading.
+    /// Finishes loading: sorts the lists and frees the topics without messages.
     pub fn settle(&mut self) {
         for ix in 0..self.topics.len() as u32 {
             if std::mem::take(&mut self.topics[ix as usize].unsorted) {
@@ -273,14 +273,14 @@ impl Tenants {
         }
     }
 
-    /// Enters a spilled message.
+    /// Adds a spilled message.
     pub fn spill(&mut self, slot: u32, seq: u64, uids: &[SessionUid]) {
         let tenant = &mut self.tenants[slot as usize];
         tenant.spilled.push_back(seq);
         for &uid in uids {
             let list = tenant.spills.entry(uid).or_default();
             if list.back() != Some(&seq) {
-                push_lean(list, seq);
+                push_with_small_growth(list, seq);
             }
         }
     }
@@ -321,14 +321,14 @@ impl Tenants {
         if seqs.front().is_some_and(|&s| s <= floor) { seqs.pop_front() } else { None }
     }
 
-    /// Frees a topic without messages, and the spare memory of one that shrank.
+    /// Frees a topic that has no messages, or releases the spare capacity of one that has shrunk.
     pub fn release_if_empty(&mut self, ix: u32) {
         let topic = &mut self.topics[ix as usize];
         if !topic.seqs.is_empty() {
-            let room = topic.seqs.capacity();
-            if room > 64 && topic.seqs.len() < room / 4 {
+            let capacity = topic.seqs.capacity();
+            if capacity > 64 && topic.seqs.len() < capacity / 4 {
                 topic.seqs.shrink_to(topic.seqs.len() * 2);
-                self.room -= room - topic.seqs.capacity();
+                self.capacity -= capacity - topic.seqs.capacity();
             }
             return;
         }
@@ -339,7 +339,7 @@ impl Tenants {
         tenant.by_name.remove(&*topic.name);
         tenant.in_order.remove(&*topic.name);
         topic.generation = topic.generation.wrapping_add(1);
-        self.room -= topic.seqs.capacity();
+        self.capacity -= topic.seqs.capacity();
         topic.seqs = VecDeque::new();
         topic.name = Arc::from("");
         self.free.push(ix);
@@ -348,17 +348,17 @@ impl Tenants {
     /// Bytes of memory that the lists of sequences take.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.room * size_of::<u64>() + self.pages.memory()
+        self.capacity * size_of::<u64>() + self.pages.memory()
     }
 }
 
-/// Pushes with growth by a quarter instead of doubling, which keeps the memory per message low. Returns by how
-/// many sequences the list's room grew.
-fn push_lean(list: &mut VecDeque<u64>, seq: u64) -> usize {
-    let room = list.capacity();
-    if list.len() == room && list.len() >= 64 {
+/// Pushes a sequence, growing the list by a quarter instead of doubling it, which keeps the memory per message low.
+/// Returns the increase in capacity.
+fn push_with_small_growth(list: &mut VecDeque<u64>, seq: u64) -> usize {
+    let capacity = list.capacity();
+    if list.len() == capacity && list.len() >= 64 {
         list.reserve_exact(list.len() / 4);
     }
     list.push_back(seq);
-    list.capacity() - room
+    list.capacity() - capacity
 }

@@ -1,35 +1,36 @@
-//! Trim by need: what no session needs any more leaves the index, in slices, so that the lock is never held long.
+//! Trims the log: removes messages that no session needs, or that exceed a limit, from the index. The work is done in
+//! small steps, so that the lock is held only briefly.
 
 use super::Index;
 use super::tenants::Floor;
 use mast_core::time::Wall;
 use std::time::Duration;
 
-/// When the log is cut whoever may still need it, and when not although nobody does.
+/// The retention rules of the log.
 #[derive(Clone, Debug)]
 pub struct TrimRules {
     /// Messages stay at least this long.
     pub min_retention: Duration,
-    /// `min_retention` holds only as long as the journal is smaller than this.
+    /// `min_retention` applies only while the journal is smaller than this.
     pub retention_bytes: u64,
-    /// Messages go after this, also if a session still needs them.
+    /// Messages older than this are deleted, even if a session still needs them.
     pub max_age: Duration,
-    /// A tenant's oldest messages go beyond this many bytes of messages.
+    /// The default limit on a tenant's logged bytes. Beyond it, the oldest messages are deleted.
     pub tenant_bytes: u64,
 }
 
-/// The time `age` before `now`; `None` before the clock's beginning.
+/// The time `age` before `now`; `None` if that is before the Unix epoch.
 fn before(now: Wall, age: Duration) -> Option<Wall> {
     now.0.checked_sub(age.as_millis() as u64).map(Wall)
 }
 
 impl super::tenants::Tenant {
-    /// Counts that the tenant is over its own limit.
+    /// Updates the counters of how often the tenant exceeded its own limit.
     fn count_limit(&mut self) {
         let Some(limit) = self.limit else { return };
         let over = self.bytes > limit.value;
         if limit.observe {
-            // Once for each time that it grows beyond: nothing brings it back at once.
+            // An observed limit deletes nothing, so count only the moment at which it is crossed.
             self.hits.1 += u64::from(over && !self.over);
         } else {
             self.hits.0 += u64::from(over);
@@ -39,8 +40,8 @@ impl super::tenants::Tenant {
 }
 
 impl Index {
-    /// The sequence up to which the log of the tenant in `slot` may go now. With `hurry` the
-    /// minimum retention does not count.
+    /// The sequence up to which the log of the tenant in `slot` may be trimmed now. `hurry` ignores the minimum
+    /// retention.
     #[must_use]
     pub fn trim_target(&self, slot: u32, rules: &TrimRules, now: Wall, head: u64, hurry: bool) -> u64 {
         let tenant = self.tenants.get(slot);
@@ -66,12 +67,12 @@ impl Index {
         target.min(head)
     }
 
-    /// The last sequence that is surely older than `age`.
+    /// The last sequence that is known to be older than `age`.
     fn older_than(&self, now: Wall, age: Duration) -> u64 {
         before(now, age).map_or(0, |wall| self.seq_at(wall))
     }
 
-    /// The sequence up to which a tenant must be cut to fall a twentieth below `limit`.
+    /// The sequence up to which a tenant's log must be trimmed to be 5% below `limit`.
     fn over_limit(&self, slot: u32, limit: u64) -> u64 {
         let tenant = self.tenants.get(slot);
         let mut excess = tenant.bytes - (limit - limit / 20);
@@ -94,7 +95,7 @@ impl Index {
         at
     }
 
-    /// Raises the trim marks of all tenants; true if any rose.
+    /// Advances every tenant's trim mark. Returns true if there may be messages to sweep.
     pub fn raise_marks(&mut self, rules: &TrimRules, now: Wall, head: u64, hurry: bool) -> bool {
         let mut rose = false;
         for slot in 0..self.tenants.len() as u32 {
@@ -109,8 +110,8 @@ impl Index {
         rose
     }
 
-    /// Lets go of what lies below the marks, topics from number `from` on, until about `budget` steps are
-    /// done. Returns where to go on.
+    /// Removes the messages up to the trim marks, starting at topic number `from`, for about `budget` steps. Returns
+    /// the topic to resume at, or `None` when done.
     pub fn sweep(&mut self, from: u32, budget: u32) -> Option<u32> {
         let mut left = budget;
         let mut ix = from;
@@ -140,7 +141,7 @@ impl Index {
         None
     }
 
-    /// Lets go of spilled messages. They are few: only what slow sessions could not take.
+    /// Removes the spilled messages up to the trim marks. This needs no budget, because only slow sessions spill.
     fn sweep_spills(&mut self) {
         for slot in 0..self.tenants.len() as u32 {
             let floor = self.tenants.trimmed(slot);

@@ -1,6 +1,7 @@
 //! Keeps the loss of admin objects from granting access.
 //!
-//! Clients are closed out with a ban. Rules that deny everything would also discard the queue of each session that resumes.
+//! Clients are locked out with a ban. Rules that deny everything would also discard the queue of each session that
+//! resumes.
 
 use super::checkpoint::Keys;
 use super::losses::{Findings, LostKeys, Range};
@@ -48,7 +49,7 @@ fn admin_parts(key: &[u8]) -> Option<(String, Vec<String>)> {
     parts_of(&key).map(|(kind, name)| (kind.to_owned(), name))
 }
 
-/// The tenant whose users enclose a range.
+/// The tenant, if the keys on both sides of a range are users of the same tenant.
 fn tenant_of_users(range: &Range) -> Option<String> {
     let tenant = |key: &Option<Vec<u8>>| {
         admin_parts(key.as_ref()?).filter(|(kind, _)| kind == UserObject::KIND)?.1.into_iter().next()

@@ -21,7 +21,7 @@ const BATCH_BYTES: usize = 16 << 20;
 /// Values and revisions by key.
 pub(super) type Keys = BTreeMap<Bytes, (Bytes, u64)>;
 
-/// The damage in one table.
+/// The damaged parts of one checkpoint table.
 #[derive(Default)]
 struct Holes {
     /// In key order, each with whether all of its entries are in `named`.
@@ -70,8 +70,8 @@ impl Holes {
     }
 }
 
-/// Whether a damaged record's key can be believed. An admin object's name decides whose access is closed, so its value must
-/// confirm it.
+/// Whether a damaged record's key can be trusted. An admin object's name decides whose access is closed, so its value
+/// must confirm it.
 pub(super) fn is_plausible_key((key, value): Entry<'_>) -> bool {
     let admin = Key::from_bytes(Bytes::copy_from_slice(key)).filter(|key| key.space() == Some(Space::Admin));
     let is_in_value = |part: &String| {
@@ -83,7 +83,7 @@ pub(super) fn is_plausible_key((key, value): Entry<'_>) -> bool {
     identify(key).is_some() && admin.as_ref().and_then(parts_of).is_none_or(confirmed)
 }
 
-/// Passes a table's intact entries to `take`, and returns the rest.
+/// Passes a table's intact entries to `take`. Returns the damaged parts and the number of unreadable entries.
 fn read_table(
     pages: &mut Pages<'_>,
     tree: &Tree,
@@ -132,7 +132,7 @@ pub(super) struct Rebuild {
     keys: Keys,
     key_holes: Holes,
     retained_holes: Holes,
-    /// Of the old checkpoint.
+    /// The last sequence that the old checkpoint covers.
     covers: u64,
     segments: Vec<u64>,
     trimmed: BTreeMap<Box<str>, u64>,
@@ -244,7 +244,7 @@ impl Rebuild {
         &mut self.keys
     }
 
-    /// Notes a record of a commit that is left out.
+    /// Records the loss of a record whose commit is not copied.
     pub fn lose(&mut self, seq: u64, record: &Record<'_>) {
         let (holes, key, value) = match *record {
             _ if seq <= self.covers => return,
@@ -292,7 +292,7 @@ impl Rebuild {
         }
     }
 
-    /// Reports what the journal did not replace.
+    /// Reports the damaged entries that the journal did not restore.
     pub fn losses(&mut self, copied: &Copied<'_>, findings: &mut Findings) -> LostKeys {
         let complete =
             if findings.report.state_lost { copied.is_complete() } else { copied.unbroken_from() == 1 };

@@ -112,7 +112,8 @@ struct Copier<'a, 'b> {
     copied: Copied<'a>,
     rebuild: &'b mut Rebuild,
     findings: &'b mut Findings,
-    /// Of the sequences missing since the last copied commit and beyond the checkpoint, how many were identified.
+    /// The number of records identified in damaged commits since the last copied commit, counting only those after the
+    /// checkpoint.
     identified: u64,
     /// The last access change in the segments read since the last copied commit; `u64::MAX` if that is unknown.
     access_change: u64,
@@ -150,7 +151,7 @@ pub(super) fn copy<'a>(
     // An index file is removed before its segment, so it also proves that the segment should exist.
     let indexed = names.iter().filter_map(|name| segment::id_of(&name.replace(".idx", ".seg")));
     let mut ids = BTreeSet::from_iter(indexed.chain(rebuild.segments().iter().copied()));
-    // Only a segment with a successor gets one.
+    // Only a segment with a successor has an index file.
     ids.extend(present.last().filter(|id| names.contains(&index_name(**id))).map(|id| id + 1));
     let last = present.last().and_then(|id| from.open(&name(*id)).ok());
     ids.extend(last.and_then(|file| segment::read_next(&*file).ok().flatten()));
@@ -288,7 +289,7 @@ impl<'a> Copier<'a, '_> {
         }
         let access_change = Marks::read(&*file).ok().flatten().map_or(u64::MAX, |marks| marks.access_change);
         self.access_change = self.access_change.max(access_change);
-        // What follows the recorded end was cut off on purpose.
+        // Data after the recorded end was discarded deliberately.
         let raw = &raw[..sealed.map_or(raw.len(), |(end, _)| end.min(raw.len()))];
         let at = self.groups(id, raw, salt, access_change)?;
         if let Some((end, next)) = sealed {

@@ -1,4 +1,4 @@
-//! What a salvage could not recover, and its report.
+//! Tracks what a salvage could not recover, and formats the report.
 
 use super::SalvageReport;
 use crate::model::records::{key_of, parts_of};
@@ -120,7 +120,7 @@ pub(super) fn identify_retained(key: &[u8]) -> Option<String> {
 pub(crate) struct Findings {
     pub(super) report: SalvageReport,
     pub(super) repaired: Vec<String>,
-    /// What was closed, and how to reopen it.
+    /// Each access restriction that the salvage added, and how to lift it.
     pub(super) closed: Vec<String>,
     lost: BTreeMap<&'static str, Vec<String>>,
 }

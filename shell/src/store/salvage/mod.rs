@@ -1,4 +1,4 @@
-//! Copies what is intact of a damaged store into a new directory, where it can be opened.
+//! Copies the intact parts of a damaged store into a new directory, where it can be opened.
 //!
 //! A commit is copied whole or not at all, and a checkpoint entry by entry. The new checkpoint covers the whole journal, so
 //! that what [`access`] adds or removes is final.
@@ -24,7 +24,7 @@ pub(super) const UNFINISHED: &str = "salvage-unfinished";
 pub struct SalvageReport {
     /// Commits copied.
     pub commits: u64,
-    /// Places where something was left out, for people.
+    /// Human-readable descriptions of the damaged locations that were skipped.
     pub damaged: Vec<String>,
     /// Ranges of sequences (first, last) that are missing.
     pub missing: Vec<(u64, u64)>,
@@ -54,7 +54,7 @@ fn locked(files: &dyn Files) -> Result<Box<dyn Lock>, StoreError> {
 /// in [`super::StoreOptions::entropy`]. If access control records are lost, the copy bans the affected clients.
 ///
 /// # Errors
-/// The directories cannot be used; damage alone is no error.
+/// A directory cannot be used. Damage alone is not an error.
 pub fn salvage(
     from: &Arc<dyn Files>,
     to: &Arc<dyn Files>,
@@ -76,7 +76,7 @@ pub(crate) fn salvage_with_findings(
     let mut copied = journal::copy(&**from, &**to, entropy, &mut rebuild, &mut findings)?;
     rebuild.replay(&**to, &copied)?;
     let lost = rebuild.losses(&copied, &mut findings);
-    // The changes take a sequence, as their revision.
+    // The access changes consume one sequence, which becomes their revision.
     if access::close(rebuild.keys(), &lost, (copied.next(), copied.wall()), &mut findings)? {
         copied.skip_sequence();
     }

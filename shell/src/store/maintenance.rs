@@ -1,5 +1,5 @@
-//! The keeper's work, beside the path of commits: checkpoints, index files of sealed segments, spare segments,
-//! trimming, and freeing or cleaning segments.
+//! The maintenance thread, which works outside the commit path. It writes checkpoints and the index files of sealed
+//! segments, prepares spare segments, trims the log, and frees or compacts segments.
 
 use super::files::is_full;
 use super::index::trim::TrimRules;
@@ -17,36 +17,39 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-/// Steps of trimming per hold of the lock: under a millisecond.
-const SWEEP: u32 = 2048;
-/// Cleaning moves records in groups of this many bytes, about.
+// Released path.
+pub use self::{Maintenance as Keeper, QueuedWriter as QueueDesk, WriterRequests as Desk};
+
+/// Trim steps per acquisition of the index lock, which take under a millisecond.
+const SWEEP_STEPS: u32 = 2048;
+/// Compaction moves records in groups of about this many bytes.
 const MOVE_BYTES: usize = 256 << 10;
 
-/// How the keeper asks the storage thread.
-pub trait Desk {
-    /// Changes for a checkpoint.
+/// The requests that maintenance makes to the writer thread.
+pub trait WriterRequests {
+    /// Takes the changes for a checkpoint.
     fn changes(&mut self) -> Option<Changes>;
-    /// Writes records again.
+    /// Copies records of segment `from` to the end of the journal. Returns false on failure.
     fn move_records(&mut self, from: u64, records: Vec<MovedRecord>) -> bool;
-    /// Asks it to become writable again.
+    /// Asks the writer to recover from a journal failure.
     fn recover(&mut self);
 }
 
-/// Asks the storage thread through its queue.
-pub struct QueueDesk(pub Arc<Shared>);
+/// Sends requests to the writer thread through its queue.
+pub struct QueuedWriter(pub Arc<Shared>);
 
-impl Desk for QueueDesk {
+impl WriterRequests for QueuedWriter {
     fn changes(&mut self) -> Option<Changes> {
-        let (reply, answer) = sync_channel(1);
+        let (reply, response) = sync_channel(1);
         if !self.0.queue.push_own(Request::Changes(reply)) {
             return None;
         }
-        answer.recv().ok().flatten()
+        response.recv().ok().flatten()
     }
 
     fn move_records(&mut self, from: u64, records: Vec<MovedRecord>) -> bool {
-        let (reply, answer) = sync_channel(1);
-        self.0.queue.push_own(Request::Move { from, records, reply }) && answer.recv().unwrap_or(false)
+        let (reply, response) = sync_channel(1);
+        self.0.queue.push_own(Request::Move { from, records, reply }) && response.recv().unwrap_or(false)
     }
 
     fn recover(&mut self) {
@@ -55,19 +58,20 @@ impl Desk for QueueDesk {
     }
 }
 
-/// The keeper.
-pub struct Keeper {
+/// The maintenance thread's state.
+pub struct Maintenance {
     shared: Arc<Shared>,
     state: State,
-    /// Changes whose checkpoint failed.
-    held: Option<Changes>,
-    /// Why it did.
-    failure: String,
+    /// Changes whose checkpoint failed, to be retried.
+    unwritten: Option<Changes>,
+    /// Why that checkpoint failed.
+    checkpoint_error: String,
     last_checkpoint: Wall,
     last_trim: Wall,
-    last_clean: Wall,
-    clean_tokens: u64,
-    spares: u64,
+    last_compaction: Wall,
+    /// Bytes that compaction may still read and write under its rate limit.
+    compaction_budget_bytes: u64,
+    spare_counter: u64,
 }
 
 /// True once `interval` has passed since `last`, or the clock was set back.
@@ -75,52 +79,53 @@ fn due(now: Wall, last: Wall, interval: Duration) -> bool {
     now < last || now.millis_since(last) >= interval.as_millis() as u64
 }
 
-impl Keeper {
-    /// A keeper that writes checkpoints to `state`.
+impl Maintenance {
+    /// Creates the maintenance state. Checkpoints are written to `state`.
     #[must_use]
-    pub fn new(shared: Arc<Shared>, state: State) -> Keeper {
+    pub fn new(shared: Arc<Shared>, state: State) -> Maintenance {
         let now = (shared.options.clock)();
-        Keeper {
+        Maintenance {
             shared,
             state,
-            held: None,
-            failure: String::new(),
+            unwritten: None,
+            checkpoint_error: String::new(),
             last_checkpoint: now,
             last_trim: now,
-            last_clean: now,
-            clean_tokens: 0,
-            spares: 0,
+            last_compaction: now,
+            compaction_budget_bytes: 0,
+            spare_counter: 0,
         }
     }
 
-    /// The keeping thread's life.
+    /// Runs the maintenance loop until shutdown.
     #[must_use]
-    pub fn run(mut self) -> Keeper {
+    pub fn run(mut self) -> Maintenance {
         let shared = self.shared.clone();
         let _guard = super::shared::PanicGuard(&shared);
-        let mut desk = QueueDesk(shared.clone());
-        let beat = self.shared.options.checkpoint_interval.min(self.shared.options.trim_interval);
-        while self.shared.bell.wait(beat) {
-            self.tick(&mut desk);
+        let mut writer = QueuedWriter(shared.clone());
+        let interval = self.shared.options.checkpoint_interval.min(self.shared.options.trim_interval);
+        while self.shared.maintenance_signal.wait(interval) {
+            self.tick(&mut writer);
         }
         self
     }
 
-    /// Does what is due.
-    pub fn tick(&mut self, desk: &mut dyn Desk) {
+    /// Runs the work that is due.
+    pub fn tick(&mut self, writer: &mut dyn WriterRequests) {
         let now = (self.shared.options.clock)();
         if self.shared.broken.load(Ordering::Relaxed) {
-            desk.recover();
+            writer.recover();
         }
-        self.keep_spare();
-        let pressed = self.shared.dirty_full.load(Ordering::Relaxed) || self.held.is_some();
+        self.prepare_spare();
+        let urgent = self.shared.checkpoint_overdue.load(Ordering::Relaxed) || self.unwritten.is_some();
         let request = self.shared.checkpoints_requested.load(Ordering::Acquire);
         let requested = request > self.shared.checkpoints_served.load(Ordering::Relaxed);
-        if pressed || requested || due(now, self.last_checkpoint, self.shared.options.checkpoint_interval) {
+        if urgent || requested || due(now, self.last_checkpoint, self.shared.options.checkpoint_interval) {
             self.last_checkpoint = now;
-            // Changes that were held back are older than the request, and a broken journal hands over none.
-            let current = self.held.is_none();
-            if self.checkpoint(desk) && current && !self.shared.broken.load(Ordering::Relaxed) {
+            // A retried checkpoint is older than the request, and a broken journal yields no changes, so neither serves
+            // it.
+            let current = self.unwritten.is_none();
+            if self.checkpoint(writer) && current && !self.shared.broken.load(Ordering::Relaxed) {
                 self.shared.checkpoints_served.store(request, Ordering::Release);
             }
         }
@@ -132,14 +137,14 @@ impl Keeper {
             self.last_trim = now;
             self.trim(now);
             self.free_segments();
-            self.clean(now, desk);
-            self.shared.gauge();
+            self.compact(now, writer);
+            self.shared.update_gauges();
         }
         add(&self.shared.counters.keeper_rounds, 1);
     }
 
-    /// Sees that a spare segment lies ready, and judges the space.
-    fn keep_spare(&mut self) {
+    /// Prepares a spare segment if there is none, and updates the low-space state.
+    fn prepare_spare(&mut self) {
         let shared = self.shared.clone();
         let free = shared.files.free_bytes();
         let mut low = matches!(free, Ok(free) if free < shared.options.min_free_bytes);
@@ -149,9 +154,12 @@ impl Keeper {
             reason = Some("the journal has reached its maximum size".to_owned());
         }
         if shared.spare().is_none() && !low {
-            self.spares += 1;
-            let made =
-                make_spare(&*shared.files, &format!("spare-{}", self.spares), shared.options.segment_bytes);
+            self.spare_counter += 1;
+            let made = make_spare(
+                &*shared.files,
+                &format!("spare-{}", self.spare_counter),
+                shared.options.segment_bytes,
+            );
             match made {
                 Ok(spare) => *shared.spare() = Some(spare),
                 Err(error) => {
@@ -160,10 +168,10 @@ impl Keeper {
                 }
             }
         }
-        if self.held.is_some() && shared.dirty_full.load(Ordering::Relaxed) {
-            // What the journal has and no checkpoint can take has reached its bound: nobody is read any more.
+        if self.unwritten.is_some() && shared.checkpoint_overdue.load(Ordering::Relaxed) {
+            // Checkpoints are failing and the pending changes have reached their limit, so the store counts as full.
             low = true;
-            reason = Some(self.failure.clone());
+            reason = Some(self.checkpoint_error.clone());
         }
         let was = shared.low_space.swap(low, Ordering::Relaxed);
         let mut health = shared.health();
@@ -176,9 +184,9 @@ impl Keeper {
         }
     }
 
-    /// Writes a checkpoint; true if it holds, or there was nothing to write.
-    pub fn checkpoint(&mut self, desk: &mut dyn Desk) -> bool {
-        let Some(mut changes) = self.held.take().or_else(|| desk.changes()) else { return true };
+    /// Writes a checkpoint. Returns true on success, or if there was nothing to write.
+    pub fn checkpoint(&mut self, writer: &mut dyn WriterRequests) -> bool {
+        let Some(mut changes) = self.unwritten.take().or_else(|| writer.changes()) else { return true };
         changes.segments = self.shared.index().segments.keys().copied().collect();
         let watch = Stopwatch::start();
         match self.state.commit(&changes) {
@@ -190,11 +198,11 @@ impl Keeper {
                 true
             }
             Err(error) => {
-                self.failure = format!("checkpoint: {error}");
-                self.shared.health().reason = Some(self.failure.clone());
+                self.checkpoint_error = format!("checkpoint: {error}");
+                self.shared.health().reason = Some(self.checkpoint_error.clone());
                 self.shared.checkpoint_failure.store(Arc::new(error.to_string()));
                 add(&self.shared.counters.checkpoint_failures, 1);
-                self.held = Some(changes);
+                self.unwritten = Some(changes);
                 false
             }
         }
@@ -209,7 +217,7 @@ impl Keeper {
         };
         for (id, end) in todo {
             if let Err(error) = self.write_index(id, end) {
-                // Only a cache: without it the next opening reads the segment.
+                // The index file is only a cache. Without it, the next startup reads the segment.
                 self.shared.health().reason = Some(format!("index of {}: {error}", name(id)));
                 return;
             }
@@ -227,7 +235,7 @@ impl Keeper {
         };
         let (index, walked) = index_file(&*file, &header, end)?;
         if walked.end != end {
-            self.shared.damaged(id, walked.end, "a group does not match its checksum");
+            self.shared.report_damage(id, walked.end, "a group does not match its checksum");
             return Ok(());
         }
         let raw = index.encode(&header);
@@ -241,7 +249,7 @@ impl Keeper {
         self.shared.index().segments.len() as u64 * self.shared.options.segment_bytes
     }
 
-    /// Lets go of what nobody needs.
+    /// Advances the trim marks and removes the trimmed messages from the index.
     fn trim(&self, now: Wall) {
         let rules: &TrimRules = &self.shared.options.trim;
         let spilled = self.shared.index().has_spilled();
@@ -254,11 +262,12 @@ impl Keeper {
         }
         let mut from = Some(0);
         while let Some(at) = from {
-            from = self.shared.index().sweep(at, SWEEP);
+            from = self.shared.index().sweep(at, SWEEP_STEPS);
         }
     }
 
-    /// Frees sealed segments that hold nothing that is needed: one becomes the spare, others are removed.
+    /// Frees the sealed segments that the checkpoint covers and that hold no live messages. One may become the spare,
+    /// and the others are deleted.
     fn free_segments(&mut self) {
         let shared = self.shared.clone();
         let covers = shared.covers.load(Ordering::Acquire);
@@ -270,11 +279,11 @@ impl Keeper {
         if free.is_empty() {
             return;
         }
-        // The list first: what it names and is not there was lost, so nothing that it names may go.
+        // Update the segment list first: startup treats a listed segment that is missing as lost.
         let kept: Vec<u64> =
             shared.index().segments.keys().copied().filter(|id| free.binary_search(id).is_err()).collect();
         if let Err(error) = self.state.list_segments(&kept) {
-            // They are freed with the next trimming.
+            // The next trim tries again.
             shared.health().reason = Some(format!("freeing segments: {error}"));
             return;
         }
@@ -287,14 +296,14 @@ impl Keeper {
             shared.forget_damage(id);
             let Some(segment) = removed else { continue };
             add(&shared.counters.segments_freed, 1);
-            // The index file goes first, for good: one without its segment means that the segment was lost.
+            // Durably remove the index file first: startup treats an index file without its segment as a lost segment.
             let unlisted = match shared.files.remove(&index_name(id)) {
                 Ok(()) => shared.files.sync_dir(),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 Err(error) => Err(error),
             };
             if let Err(error) = unlisted {
-                // The segment is left over; the next opening takes it in again, and it is freed then.
+                // The segment file stays. The next startup loads it, and it is freed again then.
                 shared.health().reason = Some(format!("freeing {}: {error}", name(id)));
                 continue;
             }
@@ -304,48 +313,50 @@ impl Keeper {
         }
     }
 
+    /// Recycles a freed segment's file as the spare, or deletes it.
     fn release(&self, id: u64, file: Arc<dyn super::files::File>) -> io::Result<()> {
         let shared = &*self.shared;
         let bytes = shared.options.segment_bytes;
         let mut spare = shared.spare();
-        // A reader that still holds the file must not see it change under it.
+        // Do not reuse a file that a reader still has open.
         if spare.is_none() && Arc::strong_count(&file) == 1 && file.len()? == bytes {
-            let name_now = format!("spare-of-{id}");
-            shared.files.rename(&name(id), &name_now)?;
-            // Before its header is overwritten its old name must be gone for good.
+            let spare_name = format!("spare-of-{id}");
+            shared.files.rename(&name(id), &spare_name)?;
+            // The rename must be durable before the header is overwritten.
             shared.files.sync_dir()?;
-            *spare = Some(super::shared::Spare { name: name_now, file, bytes });
+            *spare = Some(super::shared::Spare { name: spare_name, file, bytes });
             return Ok(());
         }
         drop(spare);
         shared.files.remove(&name(id))
     }
 
-    /// Moves what is needed out of the oldest segments that hold little of it.
-    fn clean(&mut self, now: Wall, desk: &mut dyn Desk) {
+    /// Compacts sparse segments, oldest first, by moving their live messages to the end of the journal.
+    fn compact(&mut self, now: Wall, writer: &mut dyn WriterRequests) {
         let options = &self.shared.options;
         let rate = options.clean_bytes_per_second;
-        let earned = now.millis_since(self.last_clean).saturating_mul(rate) / 1000;
-        self.clean_tokens = (self.clean_tokens + earned).min(rate.max(MOVE_BYTES as u64 * 2));
-        self.last_clean = now;
+        let earned = now.millis_since(self.last_compaction).saturating_mul(rate) / 1000;
+        self.compaction_budget_bytes =
+            (self.compaction_budget_bytes + earned).min(rate.max(MOVE_BYTES as u64 * 2));
+        self.last_compaction = now;
         let covers = self.shared.covers.load(Ordering::Acquire);
         let percent = options.clean_percent;
         let candidates: Vec<u64> = {
             let index = self.shared.index();
-            let poor = |s: &super::index::Segment| {
+            let is_sparse = |s: &super::index::Segment| {
                 s.sealed && s.live_count > 0 && s.next <= covers + 1 && s.live_bytes * 100 < s.end * percent
             };
-            index.segments.iter().filter(|(_, s)| poor(s)).map(|(&id, _)| id).collect()
+            index.segments.iter().filter(|(_, s)| is_sparse(s)).map(|(&id, _)| id).collect()
         };
         for id in candidates {
-            if self.clean_tokens < MOVE_BYTES as u64 || !self.clean_segment(id, desk) {
+            if self.compaction_budget_bytes < MOVE_BYTES as u64 || !self.compact_segment(id, writer) {
                 return;
             }
         }
     }
 
-    /// Moves all of a segment's live records; false if the rate is used up or something failed.
-    fn clean_segment(&mut self, id: u64, desk: &mut dyn Desk) -> bool {
+    /// Moves all of a segment's live records. Returns false if the rate limit is reached or a step fails.
+    fn compact_segment(&mut self, id: u64, writer: &mut dyn WriterRequests) -> bool {
         let live = self.shared.index().blocks.live_in(id);
         let mut batch: Vec<MovedRecord> = Vec::new();
         let mut bytes = 0;
@@ -362,22 +373,22 @@ impl Keeper {
                 }
             }
             if bytes >= MOVE_BYTES {
-                self.clean_tokens = self.clean_tokens.saturating_sub(2 * bytes as u64);
-                if !desk.move_records(id, std::mem::take(&mut batch)) {
+                self.compaction_budget_bytes = self.compaction_budget_bytes.saturating_sub(2 * bytes as u64);
+                if !writer.move_records(id, std::mem::take(&mut batch)) {
                     return false;
                 }
                 bytes = 0;
-                if self.clean_tokens < MOVE_BYTES as u64 {
+                if self.compaction_budget_bytes < MOVE_BYTES as u64 {
                     return false;
                 }
             }
         }
-        self.clean_tokens = self.clean_tokens.saturating_sub(2 * bytes as u64);
-        batch.is_empty() || desk.move_records(id, batch)
+        self.compaction_budget_bytes = self.compaction_budget_bytes.saturating_sub(2 * bytes as u64);
+        batch.is_empty() || writer.move_records(id, batch)
     }
 
-    /// The body of a live message's record in segment `id`; `None` if it went meanwhile, or is damaged: then it
-    /// stays where it is, so that whoever reads it is told.
+    /// Reads the body of a live record in segment `id`. Returns `None` if it was trimmed meanwhile, or if it is
+    /// damaged. A damaged record stays in place, so that its readers learn of the loss.
     fn read_live(&self, id: u64, seq: u64) -> io::Result<Option<Vec<u8>>> {
         let found = {
             let index = self.shared.index();
@@ -395,7 +406,7 @@ impl Keeper {
         file.read_at(&mut raw, offset)?;
         let body = body_of(&raw, salt, offset).filter(|b| matches!(decode(b), Some(Record::Append(_))));
         if body.is_none() {
-            self.shared.damaged(id, offset, "a record does not match its checksum");
+            self.shared.report_damage(id, offset, "a record does not match its checksum");
         }
         Ok(body.map(<[u8]>::to_vec))
     }
