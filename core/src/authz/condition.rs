@@ -1,19 +1,19 @@
-//! Whether a rule is for a client at all.
+//! Evaluates the conditions that decide whether a rule applies to a client.
 
 use super::ordered::Conditions;
 use super::policy::Who;
 use super::template::Template;
 
 impl Conditions {
-    /// Whether all conditions hold. `denies`: of a rule that denies, for which a value that cannot be put in may
-    /// be anything.
+    /// Whether all conditions hold. `denies` is set for a deny rule, in which a placeholder without a usable value
+    /// matches anything.
     pub(super) fn hold(&self, who: &Who<'_>, denies: bool) -> bool {
         let any = |patterns: &[Template], text: &str| {
-            patterns.is_empty() || patterns.iter().any(|p| p.fits(who, denies, text))
+            patterns.is_empty() || patterns.iter().any(|p| p.matches_glob(who, denies, text))
         };
         let claims = who.claims;
         any(&self.tenants, who.tenant)
-            && self.user_fits(who, denies)
+            && self.user_matches(who, denies)
             && any(&self.client_ids, who.client_id)
             && (self.groups.is_empty()
                 || claims.groups.iter().flat_map(|g| g.iter()).any(|group| any(&self.groups, group)))
@@ -25,13 +25,13 @@ impl Conditions {
                 .all(|(name, want)| claims.attribute(name).is_some_and(|v| want.equals(who, denies, v)))
     }
 
-    /// The empty pattern stands for clients without a user name, and no other pattern does.
-    fn user_fits(&self, who: &Who<'_>, denies: bool) -> bool {
-        let one = |pattern: &Template| match (who.user, pattern.plain()) {
+    /// The empty pattern, and no other, matches clients without a user name.
+    fn user_matches(&self, who: &Who<'_>, denies: bool) -> bool {
+        let matches_user = |pattern: &Template| match (who.user, pattern.plain()) {
             (None, Some("")) => true,
             (None, _) | (Some(_), Some("")) => false,
-            (Some(user), _) => pattern.fits(who, denies, user),
+            (Some(user), _) => pattern.matches_glob(who, denies, user),
         };
-        self.users.is_empty() || self.users.iter().any(one)
+        self.users.is_empty() || self.users.iter().any(matches_user)
     }
 }

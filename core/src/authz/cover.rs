@@ -1,6 +1,6 @@
-//! How two filters lie to each other: whether one covers the other, whether they have a topic in common.
+//! Relations between two topic filters: whether one covers the other, and whether they overlap.
 
-/// Wildcards at the first level do not reach topics that begin with `$` [MQTT-4.7.2-1].
+/// A wildcard at the first level does not match topics that begin with `$` [MQTT-4.7.2-1].
 fn wildcard_misses_dollar(wild: &str, other: &str) -> bool {
     (wild.starts_with('#') || wild == "+" || wild.starts_with("+/")) && other.starts_with('$')
 }
@@ -10,7 +10,7 @@ pub(super) fn covers(outer: &str, inner: &str) -> bool {
     if wildcard_misses_dollar(outer, inner) {
         return false;
     }
-    // Every topic has a first level, so "+/#" is another name for "#".
+    // Every topic has a first level, so "+/#" is equivalent to "#".
     let outer = if outer == "+/#" { "#" } else { outer };
     let (mut outer, mut inner) = (outer.split('/'), inner.split('/'));
     loop {
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn covering_and_overlapping_agree_with_matching_each_topic() {
+    fn covers_and_overlap_agree_with_matching_every_topic() {
         let mut filters = vec![];
         let levels = ["a", "$s", "+", "#"];
         for x in levels {

@@ -1,5 +1,5 @@
-//! What clients of a tenant were denied: counted by client, action and topic, in bounded memory. Who is denied the
-//! same thing a million times is one entry.
+//! Counts a tenant's authorization denials by client, action and topic, in bounded memory. Repeats of the same denial
+//! share one entry.
 
 use super::principal::{Access, Verdict};
 use crate::recent_events::{RecentEvents, beginning};
@@ -7,37 +7,37 @@ use crate::time::Wall;
 use alloc::boxed::Box;
 use alloc::string::String;
 
-/// One kind of denied attempt.
+/// A denied operation and how often it was attempted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denied {
-    /// The client id; its beginning, if it is long.
+    /// The client ID, truncated if it is long.
     pub client_id: Box<str>,
     /// What was attempted.
     pub access: Access,
-    /// The topic or filter; its beginning, if it is long.
+    /// The topic or filter, truncated if it is long.
     pub topic: Box<str>,
-    /// How often.
+    /// The number of attempts.
     pub count: u64,
-    /// First time since the entry is there.
+    /// The time of the first attempt since this entry was created.
     pub first: Wall,
-    /// Last time.
+    /// The time of the latest attempt.
     pub last: Wall,
-    /// The verdict of the last time.
+    /// The verdict on the latest attempt.
     pub verdict: Verdict,
-    /// The rule of the last time, in words.
+    /// A description of the rule that denied the latest attempt.
     pub why: Box<str>,
 }
 
 #[derive(Clone, Debug)]
 struct Entry {
-    /// Rules that `why` was made from.
+    /// The version of the rules that `why` describes.
     rules: u64,
     denied: Denied,
 }
 
 crate::field::fields! { Entry { rules, denied } }
 
-/// The record of one tenant on one shard.
+/// The recent denials of one tenant on one shard.
 #[derive(Clone, Debug)]
 pub struct Denials(RecentEvents<Entry>);
 
@@ -57,14 +57,14 @@ pub struct Attempt<'a> {
 }
 
 impl Denials {
-    /// Empty; `seed` places the entries.
+    /// Creates an empty table. `seed` keys its hash function.
     #[must_use]
     pub fn new(seed: u64) -> Denials {
         Denials(RecentEvents::new(seed))
     }
 
-    /// Counts an attempt. `most` = entries that may be kept; `rules` = which rules are in use; `why` is asked
-    /// where the reason is not known yet.
+    /// Counts an attempt, keeping at most `most` entries. `rules` is the version of the active rules. `why` is called
+    /// only if the entry is new, or if the rules or the verdict have changed.
     pub fn note(
         &mut self,
         most: usize,
@@ -100,12 +100,12 @@ impl Denials {
         self.0.add(most, mark, Entry { rules, denied });
     }
 
-    /// All entries, in no order that means anything.
+    /// All entries, in unspecified order.
     pub fn iter(&self) -> impl Iterator<Item = &Denied> {
         self.0.iter().map(|e| &e.denied)
     }
 
-    /// How many entries gave way to others.
+    /// How many entries were evicted.
     #[must_use]
     pub const fn forgotten(&self) -> u64 {
         self.0.forgotten()
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_attempts_are_one_entry_with_its_count_and_times() {
+    fn repeated_denials_share_one_entry_with_a_count_and_times() {
         let mut denials = Denials::new(1);
         for n in 0..1000 {
             denials.note(8, Wall(n), &attempt("a", "t"), 1, || "one".into());
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_what_is_tried_again_and_again_stays() {
+    fn denial_table_is_bounded_and_keeps_frequent_entries() {
         let mut denials = Denials::new(1);
         let long = "x".repeat(100_000);
         for n in 0..10_000 {
@@ -151,7 +151,7 @@ mod tests {
         }
         assert_eq!(denials.iter().count(), 16);
         assert!(denials.iter().all(|d| d.client_id.len() + d.topic.len() <= 512));
-        assert!(denials.iter().any(|d| d.count == 10_000), "it was touched all the time");
+        assert!(denials.iter().any(|d| d.count == 10_000), "the frequent denial was never evicted");
         assert_eq!(denials.forgotten(), 10_001 - 16);
         denials.note(0, Wall(0), &attempt("off", "t"), 1, String::new);
         assert!(denials.iter().all(|d| &*d.client_id != "off"));

@@ -1,19 +1,20 @@
-//! Patterns in which `*` stands for any text, also for none.
+//! Glob patterns in which `*` matches any text, including the empty string.
 
 use alloc::string::String;
 
-/// Whether `text` fits a pattern that was cut at its stars: `["a", "b", ""]` is `a*b*`, `["a"]` is `a` alone.
-pub(super) fn fits<S: AsRef<str>>(pieces: &[S], text: &str) -> bool {
-    fits_pieces(pieces.iter().map(AsRef::as_ref), text)
+/// Whether `text` matches a pattern that has been split at its stars: `["a", "b", ""]` is `a*b*`, and `["a"]` is just
+/// `a`.
+pub(super) fn matches_split<S: AsRef<str>>(pieces: &[S], text: &str) -> bool {
+    matches_pieces(pieces.iter().map(AsRef::as_ref), text)
 }
 
 /// Whether `text` matches a pattern in which `*` is the only special character.
 #[must_use]
 pub fn glob_matches(pattern: &str, text: &str) -> bool {
-    fits_pieces(pattern.split('*'), text)
+    matches_pieces(pattern.split('*'), text)
 }
 
-fn fits_pieces<'a>(mut pieces: impl DoubleEndedIterator<Item = &'a str>, text: &str) -> bool {
+fn matches_pieces<'a>(mut pieces: impl DoubleEndedIterator<Item = &'a str>, text: &str) -> bool {
     let Some(mut left) = pieces.next().and_then(|first| text.strip_prefix(first)) else { return false };
     let Some(last) = pieces.next_back() else { return left.is_empty() };
     for piece in pieces {
@@ -24,7 +25,7 @@ fn fits_pieces<'a>(mut pieces: impl DoubleEndedIterator<Item = &'a str>, text: &
     left.ends_with(last)
 }
 
-/// Puts literal text at the end of the pattern's last piece.
+/// Appends literal text to the pattern's last piece.
 pub(super) fn extend(pieces: &mut [String], text: &str) {
     if let Some(last) = pieces.last_mut() {
         last.push_str(text);
@@ -33,14 +34,14 @@ pub(super) fn extend(pieces: &mut [String], text: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::fits;
+    use super::matches_split;
     use alloc::vec::Vec;
 
     fn pattern(pattern: &str, text: &str) -> bool {
-        fits(&pattern.split('*').collect::<Vec<_>>(), text)
+        matches_split(&pattern.split('*').collect::<Vec<_>>(), text)
     }
 
-    /// By trying every length for every star.
+    /// A reference matcher that tries every length for every star.
     fn naive(pattern: &[u8], text: &[u8]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),
@@ -50,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn stars_stand_for_any_text_and_nothing_else_does() {
+    fn star_is_the_only_wildcard_and_matches_any_text() {
         for (p, yes, no) in [
             ("", "", "a"),
             ("*", "", "\0"),
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn fitting_agrees_with_trying_everything() {
+    fn glob_matching_agrees_with_a_backtracking_matcher() {
         let words = |letters: &[u8]| {
             let mut all = alloc::vec![Vec::new()];
             let mut last: Vec<Vec<u8>> = all.clone();

@@ -1,13 +1,13 @@
-//! Who may publish, receive and subscribe to what, and which rule says so.
+//! Authorization: decides whether a client may publish, subscribe or receive, and reports the deciding rule.
 //!
-//! Three lists stand one behind another, and the first rule that matches decides: the ordered rules of the
-//! node's operator ([`ordered`]), those of the tenant, and the tenant's list in mosquitto's form
-//! ([`mosquitto`]). [`Policy`] is what of this stands for one tenant. [`Policy::resolve`] picks a client's rules
-//! once for its session and puts its names into them; [`Principal::check`] is the hot path and allocates nothing.
+//! Three lists are evaluated in order, and the first matching rule decides: the node's ordered rules ([`ordered`]), the
+//! tenant's ordered rules, and the tenant's Mosquitto-style ACL ([`mosquitto`]). A [`Policy`] holds the lists for one
+//! tenant. [`Policy::resolve`] selects a client's rules and fills in their placeholders, once per session.
+//! [`Principal::check`] is the hot path and does not allocate.
 //!
-//! Subscribing is judged more gently than receiving. A filter is refused when nothing could ever be delivered
-//! through it: a denial covers it whole, or no rule that allows it has a topic in common with it. Any other
-//! filter is accepted, and each delivery is checked with [`Access::Receive`] on its concrete topic.
+//! Subscribing is checked less strictly than receiving. A filter is refused only if it could never deliver a message: a
+//! deny rule covers it entirely, or no allow rule overlaps it. Any other filter is accepted, and each delivery is
+//! checked against its topic with [`Access::Receive`].
 
 mod condition;
 mod cover;

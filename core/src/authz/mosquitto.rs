@@ -1,9 +1,9 @@
-//! Access control lists with mosquitto's meaning.
+//! Access control lists with Mosquitto's semantics.
 //!
-//! The rules of a client are, in this order: its user's denials, its user's grants, the denials of patterns, the
-//! grants of patterns; the first one that matches decides, and without one the answer is no. A client without a
-//! user name has the rules that stand before the first user. Mosquitto accepts every filter and checks each
-//! delivery; what we make of filters says [`crate::authz`].
+//! A client's rules are evaluated in this order: its user's denials, its user's grants, pattern denials and pattern
+//! grants. The first match decides, and the default is to deny. An anonymous client gets the rules that precede the
+//! first `user` line. Mosquitto accepts every filter and checks each delivery; [`crate::authz`] describes how mast
+//! treats filters.
 
 use alloc::{
     borrow::ToOwned,
@@ -19,16 +19,16 @@ use super::principal::{Access, Layer, Principal, Request, ResolvedRule, Verdict}
 use crate::identity::Claims;
 use crate::message::QoS;
 
-/// What a rule says about the topics that it matches.
+/// The access that a rule gives to the topics that it matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grant {
     /// May receive.
     Read,
     /// May publish.
     Write,
-    /// Both.
+    /// May receive and publish.
     ReadWrite,
-    /// Neither.
+    /// May neither receive nor publish.
     Deny,
 }
 
@@ -42,7 +42,7 @@ impl Grant {
     }
 }
 
-/// Whom a rule is for.
+/// The clients that a rule applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// Clients without a user name.
@@ -56,13 +56,13 @@ pub enum Subject {
 /// One rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// Whom it is for.
+    /// The clients that the rule applies to.
     pub subject: Subject,
-    /// What it says.
+    /// The access that it gives.
     pub grant: Grant,
-    /// The topics it is about.
+    /// The topic filter.
     pub filter: String,
-    /// The line it came from, for explanations; 0 if from nowhere.
+    /// The rule's line number in its file, for explanations; 0 if it has none.
     pub line: u32,
 }
 
@@ -84,7 +84,7 @@ impl Acl {
         Acl { open: true, ..Acl::default() }
     }
 
-    /// A list of these rules. An empty one refuses everything.
+    /// Creates a list from `rules`. An empty list denies everything.
     pub fn new(rules: Vec<Rule>) -> Acl {
         let mut acl = Acl { rules, ..Acl::default() };
         for denials in [true, false] {
@@ -102,7 +102,7 @@ impl Acl {
         acl
     }
 
-    /// All rules, in their own order; a verdict's index points here.
+    /// All rules in their original order. [`Verdict::rule`] indexes this slice.
     pub fn rules(&self) -> &[Rule] {
         &self.rules
     }
@@ -112,7 +112,7 @@ impl Acl {
         self.open
     }
 
-    /// Puts the rules of one client behind those that are there; returns what holds where none matches.
+    /// Appends a client's rules to `out`, and returns the verdict that applies if no rule matches.
     pub(super) fn resolve_into(&self, who: &Who<'_>, out: &mut Vec<ResolvedRule>) -> Verdict {
         let (user, client_id) = (who.user, who.client_id);
         let layer = if who.claims.listener().is_some() { Layer::Listener } else { Layer::List };
@@ -144,7 +144,7 @@ impl Acl {
         Verdict { allowed: false, layer, rule: unsafe_pattern }
     }
 
-    /// The rules of one client of a tenant that has no others.
+    /// Resolves a client's rules, for a tenant that has only this list.
     #[must_use]
     pub fn resolve(&self, user: Option<&str>, client_id: &str) -> Principal {
         let claims = Claims::default();
@@ -152,7 +152,7 @@ impl Acl {
         policy.resolve(&Who { tenant: "", user, client_id, claims: &claims })
     }
 
-    /// Whether this client may do this; for one question. Ask a [`Principal`] where there are many.
+    /// Checks a single operation. For repeated checks, resolve a [`Principal`] once instead.
     #[must_use]
     pub fn check(&self, user: Option<&str>, client_id: &str, access: Access, topic: &str) -> Verdict {
         let request = Request { access, topic, qos: QoS::AtMostOnce, retain: false };
@@ -173,12 +173,12 @@ fn resolved(rule: &Rule, filter: Box<str>, layer: Layer, index: u32) -> Resolved
     }
 }
 
-/// Whether a name contains what must not get into a filter.
+/// Whether a name contains a character that must not be substituted into a filter.
 fn is_unsafe(name: &str) -> bool {
     name.contains(['+', '#', '\0'])
 }
 
-/// The filter with the names put in as they are; `None` where it asks for a user name that the client lacks.
+/// Replaces `%c` and `%u` in a filter. Returns `None` if it has `%u` and the client has no user name.
 fn substitute(filter: &str, user: Option<&str>, client_id: &str) -> Option<String> {
     if !filter.contains('%') {
         return Some(filter.to_owned());
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_list_everything_is_allowed_and_with_an_empty_one_nothing() {
+    fn no_acl_allows_everything_and_an_empty_acl_denies_everything() {
         assert!(allowed(&Acl::allow_all(), None, Access::Publish, "a"));
         assert!(Acl::allow_all().resolve(None, "c").reads_everything());
         assert!(!allowed(&Acl::new(vec![]), None, Access::Publish, "a"));
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denial_wins_over_a_grant_wherever_it_stands() {
+    fn a_denial_overrides_a_grant_regardless_of_order() {
         let acl = Acl::new(vec![
             rule(user("ann"), Grant::ReadWrite, "#"),
             rule(user("ann"), Grant::Deny, "secret/#"),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_is_refused_only_if_nothing_could_come_through_it() {
+    fn a_subscription_is_refused_only_if_it_matches_no_readable_topic() {
         let acl = Acl::new(vec![
             rule(user("ann"), Grant::Read, "a/+/c"),
             rule(user("ann"), Grant::Write, "w/#"),
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_take_names_literally_within_one_level() {
+    fn patterns_substitute_names_literally_and_reject_unsafe_ones() {
         let acl = Acl::new(vec![
             rule(Subject::Pattern, Grant::ReadWrite, "dev/%c/u-%u/#"),
             rule(Subject::Pattern, Grant::Write, "log/%c/100%"),
@@ -282,7 +282,7 @@ mod tests {
         let check = |user, id: &str, topic: &str| acl.check(user, id, Access::Publish, topic).allowed;
         assert!(check(Some("ann"), "d1", "dev/d1/u-ann/x"));
         assert!(!check(Some("ann"), "d1", "dev/d2/u-ann/x"));
-        assert!(check(None, "d1", "log/d1/100%"), "no user name is needed where none is named");
+        assert!(check(None, "d1", "log/d1/100%"), "a pattern without %u needs no user name");
         assert!(!check(None, "d1", "dev/d1/u-/x"));
         for id in ["+", "#", "d+"] {
             assert!(!check(Some("ann"), id, &format!("log/{id}/100%")), "{id}");
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_users_own_grant_stands_before_a_patterns_denial() {
+    fn a_user_grant_overrides_a_pattern_denial() {
         let acl = Acl::new(vec![
             rule(Subject::Pattern, Grant::Deny, "x/#"),
             rule(Subject::Pattern, Grant::ReadWrite, "#"),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_do_not_reach_dollar_topics() {
+    fn acl_wildcards_do_not_match_dollar_topics() {
         let acl = Acl::new(vec![rule(Subject::Anonymous, Grant::ReadWrite, "#")]);
         assert!(!allowed(&acl, None, Access::Receive, "$SYS/x"));
         assert!(!acl.resolve(None, "c").reads_everything());

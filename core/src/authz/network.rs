@@ -1,22 +1,22 @@
-//! Networks of addresses, such as `10.0.0.0/8`.
+//! IP networks in CIDR notation, such as `10.0.0.0/8`.
 
 use alloc::string::String;
 use core::fmt;
 use core::net::IpAddr;
 use ipnet::IpNet;
 
-/// A network. IPv4 addresses that are written as IPv6 (`::ffff:10.0.0.1`) are IPv4 addresses.
+/// An IP network. IPv4-mapped IPv6 addresses (`::ffff:10.0.0.1`) are treated as IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network(IpNet);
 
-/// Why a text is no network.
+/// Why a string is not a valid network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NetworkError {
-    /// The part before `/` is no address.
+    /// The part before `/` is not an IP address.
     Address,
-    /// The part behind `/` is no number of bits, or more than the address has.
+    /// The prefix length is not a number, or is too large for the address.
     Bits,
-    /// The address has bits behind those that count; the network that may be meant.
+    /// The address has bits set after the prefix. Holds the network that was probably intended.
     HostBits(String),
 }
 
@@ -39,10 +39,10 @@ impl fmt::Display for NetworkError {
 impl core::error::Error for NetworkError {}
 
 impl Network {
-    /// Reads `address/bits`, or an address alone, which is a network of itself.
+    /// Parses `address/bits`, or a single address.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// See [`NetworkError`].
     pub fn parse(text: &str) -> Result<Network, NetworkError> {
         let (address, bits) = text.split_once('/').map_or((text, None), |(a, b)| (a, Some(b)));
         let base: IpAddr = address.parse().map_err(|_| NetworkError::Address)?;
@@ -61,7 +61,7 @@ impl Network {
         }
     }
 
-    /// Whether an address is in it.
+    /// Whether the network contains `address`.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
@@ -79,7 +79,7 @@ mod tests {
     use super::{Network, NetworkError};
 
     #[test]
-    fn an_address_is_in_the_networks_whose_bits_it_has() {
+    fn a_network_contains_the_addresses_with_its_prefix() {
         let has = |network: &str, address: &str| {
             Network::parse(network).unwrap().contains(address.parse().unwrap())
         };
@@ -88,11 +88,11 @@ mod tests {
         assert!(has("::/0", "2001:db8::1") && !has("::/0", "192.0.2.1"));
         assert!(has("192.0.2.7", "192.0.2.7") && !has("192.0.2.7/32", "192.0.2.8"));
         assert!(has("2001:db8::/33", "2001:db8:7fff::1") && !has("2001:db8::/33", "2001:db8:8000::1"));
-        assert!(has("10.0.0.0/8", "::ffff:10.1.2.3"), "IPv4 within IPv6 is IPv4");
+        assert!(has("10.0.0.0/8", "::ffff:10.1.2.3"), "an IPv4-mapped address counts as IPv4");
     }
 
     #[test]
-    fn what_is_no_network_is_refused_with_its_problem() {
+    fn an_invalid_network_is_rejected_with_the_specific_error() {
         let bad = |text| Network::parse(text).err();
         assert_eq!(bad("ten/8"), Some(NetworkError::Address));
         assert_eq!(bad(""), Some(NetworkError::Address));

@@ -10,25 +10,25 @@ use crate::message::QoS;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// What a rule says.
+/// A rule's decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It may be done.
+    /// The operation is allowed.
     Allow,
-    /// It may not be done.
+    /// The operation is denied.
     Deny,
 }
 
-/// What a rule is about.
+/// The operations that a rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Publishing, also as a will.
+    /// Publishing, including wills.
     Publish,
-    /// Subscribing, and receiving what comes of it.
+    /// Subscribing, and receiving the resulting messages.
     Subscribe,
-    /// Receiving alone.
+    /// Receiving only.
     Receive,
-    /// All of them.
+    /// Every operation.
     All,
     /// Subscribing to a filter that lies within the rule's. It does not cover receiving.
     SubscribePattern,
@@ -37,7 +37,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Whether an access is of this kind.
+    /// Whether this action includes `access`.
     #[must_use]
     pub const fn includes(self, access: Access) -> bool {
         match self {
@@ -49,14 +49,14 @@ impl Action {
         }
     }
 
-    /// Whether everything that `other` is about is of this kind.
+    /// Whether this action includes every operation that `other` does.
     fn contains(self, other: Action) -> bool {
         let all = [Access::Publish, Access::Receive, Access::Subscribe];
         self != Action::SubscribeLiteral
             && all.into_iter().all(|access| self.includes(access) || !other.includes(access))
     }
 
-    /// Its word in rules.
+    /// The action's keyword in rule definitions.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -78,32 +78,32 @@ impl QosSet {
     /// All levels.
     pub const ANY: QosSet = QosSet(0b111);
 
-    /// These levels.
+    /// The set of the given levels.
     #[must_use]
     pub fn of(levels: &[QoS]) -> QosSet {
         QosSet(levels.iter().fold(0, |set, qos| set | 1 << *qos as u8))
     }
 
-    /// Whether a level is in it.
+    /// Whether the set contains `qos`.
     #[must_use]
     pub const fn has(self, qos: QoS) -> bool {
         self.0 & (1 << qos as u8) != 0
     }
 }
 
-/// Whom a rule is for. A condition that is empty holds for everybody; of several entries, one must hold, but of
-/// attributes all.
+/// The clients that a rule applies to. An empty list matches every client. Otherwise one entry of the list must match,
+/// except for `attributes`, where all must.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
-    /// Patterns of tenants; for rules of the node.
+    /// Tenant name patterns, for node rules.
     pub tenants: Vec<Template>,
-    /// Patterns of user names; the empty one is for clients without.
+    /// User name patterns. The empty pattern matches anonymous clients.
     pub users: Vec<Template>,
     /// Patterns of client ids.
     pub client_ids: Vec<Template>,
-    /// Patterns of groups, of which the client must be in one.
+    /// Group patterns. The client must be in a matching group.
     pub groups: Vec<Template>,
-    /// Networks, in one of which the client's address must be.
+    /// Networks, one of which must contain the client's address.
     pub sources: Vec<Network>,
     /// Attributes and their values.
     pub attributes: Vec<(Box<str>, Template)>,
@@ -112,38 +112,38 @@ pub struct Conditions {
 /// One rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderedRule {
-    /// Its name, for those who may know.
+    /// The rule's name, used in explanations of a verdict.
     pub name: Box<str>,
-    /// Where it stands, for the operator.
+    /// Where the rule is defined, for the operator.
     pub origin: Box<str>,
-    /// What it says.
+    /// Whether the rule allows or denies.
     pub effect: Effect,
-    /// About what.
+    /// The operations that it applies to.
     pub action: Action,
-    /// Topic filters, one of which must match; none = every topic, `$`-topics as well.
+    /// Topic filters, one of which must match. An empty list matches every topic, including `$` topics.
     pub topics: Vec<Template>,
-    /// Whom it is for.
+    /// The clients that it applies to.
     pub conditions: Conditions,
-    /// QoS of a publish, or QoS that a SUBSCRIBE asks for. Of a delivery nothing is asked: a rule that denies
-    /// some QoS alone does not concern it.
+    /// The QoS levels of a publish, or those requested in a SUBSCRIBE. A delivery's QoS is not checked, so a rule that
+    /// denies only some levels does not apply to deliveries.
     pub qos: QosSet,
-    /// RETAIN of a publish. A rule with it concerns nothing but publishes.
+    /// The RETAIN flag to match. If set, the rule applies only to publishes.
     pub retain: Option<bool>,
 }
 
 impl OrderedRule {
-    /// Whether it is for every client and every QoS.
-    fn is_for_all(&self) -> bool {
+    /// Whether the rule applies to every client, QoS and RETAIN flag.
+    fn is_unconditional(&self) -> bool {
         self.conditions == Conditions::default() && self.qos == QosSet::ANY && self.retain.is_none()
     }
 
-    /// Whether it decides about whatever `later`, behind it, is about.
-    fn hides(&self, later: &OrderedRule) -> bool {
+    /// Whether this rule matches everything that `later` does, which makes `later` unreachable.
+    fn shadows(&self, later: &OrderedRule) -> bool {
         let covered = |filter: &Template| {
             let inner = filter.widest();
             self.topics.iter().any(|outer| outer.plain().is_some_and(|outer| covers(outer, &inner)))
         };
-        self.is_for_all()
+        self.is_unconditional()
             && self.action.contains(later.action)
             && (self.topics.is_empty()
                 || !later.topics.is_empty() && later.topics.iter().all(covered)
@@ -158,41 +158,41 @@ pub struct RuleList {
 }
 
 impl RuleList {
-    /// A list of these rules. An empty one refuses everything.
+    /// Creates a list from `rules`.
     #[must_use]
     pub fn new(rules: Vec<OrderedRule>) -> RuleList {
         RuleList { rules }
     }
 
-    /// All rules in their order; a verdict's index points here.
+    /// All rules in order. [`Verdict::rule`] indexes this slice.
     #[must_use]
     pub fn rules(&self) -> &[OrderedRule] {
         &self.rules
     }
 
-    /// Rules that are never asked, each with the one before them that decides in their place.
+    /// The indexes of unreachable rules, each paired with the earlier rule that shadows it.
     #[must_use]
     pub fn hidden(&self) -> Vec<(u32, u32)> {
         let mut hidden = Vec::new();
         for (n, later) in (0u32..).zip(&self.rules) {
-            let by = (0..n).zip(&self.rules).find(|(_, earlier)| earlier.hides(later));
+            let by = (0..n).zip(&self.rules).find(|(_, earlier)| earlier.shadows(later));
             hidden.extend(by.map(|(by, _)| (n, by)));
         }
         hidden
     }
 
-    /// The first rule that decides everything for every client, so that nothing behind the list is asked.
+    /// The first rule that matches every operation of every client, which makes later lists unreachable.
     #[must_use]
     pub fn decides_all(&self) -> Option<u32> {
         let all = |r: &OrderedRule| {
-            r.is_for_all()
+            r.is_unconditional()
                 && r.action == Action::All
                 && (r.topics.is_empty() || r.topics.iter().any(|t| t.plain() == Some("#")))
         };
         (0u32..).zip(&self.rules).find(|(_, r)| all(r)).map(|(n, _)| n)
     }
 
-    /// Puts a client's rules behind those that are there.
+    /// Appends the rules that apply to a client to `out`.
     pub(super) fn resolve(&self, layer: Layer, who: &Who<'_>, out: &mut Vec<ResolvedRule>) {
         for (index, rule) in (0u32..).zip(&self.rules) {
             let denies = rule.effect == Effect::Deny;

@@ -1,4 +1,4 @@
-//! What of all rules stands for one tenant, in the order in which it is asked.
+//! Combines the rule lists that apply to one tenant, in evaluation order.
 
 use super::mosquitto::Acl;
 use super::ordered::RuleList;
@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write as _;
 
-/// A client, as rules see it.
+/// The client properties that rules can match.
 #[derive(Clone, Copy, Debug)]
 pub struct Who<'a> {
     /// Its tenant's name.
@@ -17,20 +17,20 @@ pub struct Who<'a> {
     pub user: Option<&'a str>,
     /// Its client id.
     pub client_id: &'a str,
-    /// What its proof says besides.
+    /// The other claims from authentication, such as groups and attributes.
     pub claims: &'a Claims,
 }
 
-/// The rules of a tenant: first the node's, then its own, then its list in mosquitto's form; then the default.
+/// A tenant's rules in evaluation order: the node's, the tenant's, the Mosquitto-style ACL, then the default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policy<'a> {
-    /// Rules of the node's operator, which nobody overrides.
+    /// The node operator's rules, which cannot be overridden.
     pub node: Option<&'a RuleList>,
     /// The tenant's ordered rules.
     pub tenant: Option<&'a RuleList>,
-    /// The list that stands behind them. It knows its own default, which is no.
+    /// The Mosquitto-style ACL, evaluated last. It has its own default, which is to deny.
     pub list: Option<&'a Acl>,
-    /// What no rule decides is allowed, where no list stands.
+    /// Whether to allow an operation that no rule matches, if there is no ACL.
     pub allow_otherwise: bool,
 }
 
@@ -41,7 +41,7 @@ impl Policy<'_> {
         self.node.is_none() && self.tenant.is_none() && self.list.is_none_or(Acl::is_open)
     }
 
-    /// The rules of one client. To be kept with its session until rules change.
+    /// Resolves a client's rules. The session keeps the result until the rules change.
     #[must_use]
     pub fn resolve(&self, who: &Who<'_>) -> Principal {
         if self.is_open() && !who.claims.has_rules() {
@@ -52,7 +52,7 @@ impl Policy<'_> {
             node.resolve(Layer::Node, who, &mut rules);
         }
         if who.claims.superuser {
-            // What a rule of the node denies stays denied.
+            // The node's deny rules apply to superusers too.
             return Principal::new(rules, Verdict { allowed: true, layer: Layer::Superuser, rule: None });
         }
         super::credential::resolve(who, &mut rules);
@@ -66,7 +66,7 @@ impl Policy<'_> {
         Principal::new(rules, otherwise)
     }
 
-    /// What decided, in words for the client.
+    /// Describes what decided a verdict, for the client.
     #[must_use]
     pub fn reason(&self, verdict: Verdict) -> String {
         let mut out = String::new();

@@ -1,4 +1,4 @@
-//! The rules of one session, with its names put in: what every publish, filter and delivery is checked with.
+//! A session's resolved rules, against which every publish, subscription and delivery is checked.
 
 use super::cover::{covers, overlap};
 use super::ordered::{Action, QosSet};
@@ -10,16 +10,16 @@ use alloc::vec::Vec;
 /// What a client wants to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Access {
-    /// Send a message to a topic (also as its will).
+    /// Publish to a topic, directly or with a will.
     Publish,
-    /// Get a message of a topic.
+    /// Receive a message on a topic.
     Receive,
-    /// Subscribe to a filter; of a shared subscription, the filter behind the group's name.
+    /// Subscribe to a filter. For a shared subscription, this is the filter after the group name.
     Subscribe,
 }
 
 impl Access {
-    /// Its word.
+    /// The operation's name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -30,14 +30,14 @@ impl Access {
     }
 }
 
-/// A question.
+/// An operation to authorize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// What is to be done.
+    /// The kind of operation.
     pub access: Access,
     /// The topic, or the filter of [`Access::Subscribe`].
     pub topic: &'a str,
-    /// QoS of the publish, or that SUBSCRIBE asks for. Of a delivery it is not looked at.
+    /// The QoS of the publish, or the QoS requested in SUBSCRIBE. Ignored for a delivery.
     pub qos: QoS,
     /// RETAIN of the publish.
     pub retain: bool,
@@ -68,15 +68,15 @@ impl<'a> Request<'a> {
 pub enum Layer {
     /// There are no rules.
     Open,
-    /// Topics that are the broker's own.
+    /// The topic is reserved for the broker.
     Reserved,
     /// The node's ordered rules.
     Node,
     /// The tenant's ordered rules.
     Tenant,
-    /// The list in mosquitto's form.
+    /// The Mosquitto-style ACL.
     List,
-    /// No rule of the node speaks against a superuser.
+    /// The client is a superuser, and no node rule matched.
     Superuser,
     /// There are rules, and none matches.
     NoRule,
@@ -86,28 +86,28 @@ pub enum Layer {
     Listener,
 }
 
-/// An answer and its reason.
+/// An authorization decision and its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
-    /// The answer.
+    /// Whether the operation is allowed.
     pub allowed: bool,
     /// The list that decided.
     pub layer: Layer,
-    /// Index of the rule there that decided, if one did.
+    /// The index of the deciding rule in that list, if a rule decided.
     pub rule: Option<u32>,
 }
 
 impl Verdict {
-    /// What is decided before any rule is asked.
+    /// The verdict for a request that is decided regardless of the rules: a publish to `$SYS`.
     #[must_use]
     pub fn before_rules(request: &Request<'_>) -> Option<Verdict> {
         let reserved = request.access == Access::Publish && request.topic.starts_with("$SYS");
         reserved.then_some(Verdict::RESERVED)
     }
 
-    /// Where there are no rules.
+    /// The verdict when there are no rules.
     pub const OPEN: Verdict = Verdict { allowed: true, layer: Layer::Open, rule: None };
-    /// A topic that no client may publish to, whatever rules say.
+    /// The verdict for a topic that no client may publish to, regardless of the rules.
     pub const RESERVED: Verdict = Verdict { allowed: false, layer: Layer::Reserved, rule: None };
 }
 
@@ -116,15 +116,15 @@ impl Verdict {
 pub struct Principal {
     rules: Box<[ResolvedRule]>,
     reads_all: bool,
-    /// Some rule asks for the QoS or RETAIN of a publish.
+    /// Whether any rule depends on QoS or RETAIN.
     by_quality: bool,
-    /// What decides where nothing matches.
+    /// The verdict if no rule matches.
     otherwise: Verdict,
 }
 
 crate::field::fields! { Principal { rules, reads_all, by_quality, otherwise } }
 
-/// A rule whose conditions hold for the client, with its names put in.
+/// A rule whose conditions hold for the client, with its placeholders filled in.
 #[derive(Debug, Clone)]
 pub(super) struct ResolvedRule {
     /// `None` = every topic.
@@ -143,7 +143,7 @@ crate::field::fields! { ResolvedRule { filter, exact, allow, action, qos, retain
 
 impl ResolvedRule {
     fn matches(&self, request: &Request<'_>) -> bool {
-        if !self.action.includes(request.access) || !self.fits_quality(request) {
+        if !self.action.includes(request.access) || !self.matches_qos_and_retain(request) {
             return false;
         }
         let Some(filter) = &self.filter else { return true };
@@ -161,13 +161,13 @@ impl ResolvedRule {
         }
     }
 
-    fn fits_quality(&self, request: &Request<'_>) -> bool {
+    fn matches_qos_and_retain(&self, request: &Request<'_>) -> bool {
         match request.access {
             Access::Publish => {
                 self.qos.has(request.qos) && self.retain.is_none_or(|retain| retain == request.retain)
             }
             Access::Subscribe => self.qos.has(request.qos) && self.retain.is_none(),
-            // Its QoS was asked when its subscription was made.
+            // The QoS was already checked when the client subscribed.
             Access::Receive => (self.allow || self.qos == QosSet::ANY) && self.retain.is_none(),
         }
     }
@@ -197,7 +197,7 @@ impl Principal {
         self.reads_all
     }
 
-    /// Whether it depends on QoS or RETAIN what may be published to a topic.
+    /// Whether permission to publish to a topic can depend on QoS or RETAIN.
     #[must_use]
     pub fn asks_quality(&self) -> bool {
         self.by_quality
@@ -210,8 +210,8 @@ impl Principal {
     }
 }
 
-/// Only plain cases are recognised: nothing denies receiving, and what is not granted by `#` (`$`-topics) is
-/// granted by `$SYS/#`; other `$`-topics are never published. A false answer costs a check, nothing else.
+/// Recognizes only the simple cases: no rule denies receiving, and either the default allows it or both `#` and
+/// `$SYS/#` are granted. Other `$` topics are never published. A false negative only costs a check per delivery.
 fn reads_all(rules: &[ResolvedRule], otherwise: Verdict) -> bool {
     let reads = |r: &ResolvedRule| r.action.includes(Access::Receive);
     let granted = |filter: &str| {

@@ -1,8 +1,8 @@
-//! Texts of rules in which placeholders stand for what is known of a client: `%c` its client id, `%u` its user,
-//! `%t` its tenant, `${name}` an attribute; `%%` is a percent sign.
+//! Rule strings with placeholders: `%c` is the client ID, `%u` the user name, `%t` the tenant and `${name}` an
+//! attribute. `%%` is a literal percent sign.
 //!
-//! A value that is missing, empty, too long, or contains `/`, `+`, `#` or NUL must not get into a filter. A rule
-//! that allows then matches nothing; one that denies matches whatever the value could have been.
+//! A value is unusable if it is missing, empty or too long, or contains `/`, `+`, `#` or NUL. An allow rule with an
+//! unusable value matches nothing. A deny rule matches as if the value could be anything.
 
 use super::glob;
 use super::policy::Who;
@@ -12,12 +12,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Longest value that is put in, bytes: each session keeps its rules with its values.
-const MAX_VALUE: usize = 1024;
-/// Stands in an unfinished filter for a value that cannot be put in. No filter and no value contains it.
-const HOLE: char = '\0';
+/// The longest value that is substituted. This bounds the resolved rules that each session keeps.
+const MAX_VALUE_BYTES: usize = 1024;
+/// Marks an unusable value while a filter is built. No valid filter or value contains this character.
+const UNUSABLE: char = '\0';
 
-/// A text with placeholders.
+/// A string with placeholders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template {
     parts: Vec<Part>,
@@ -32,16 +32,16 @@ enum Part {
     Attribute(Box<str>),
 }
 
-/// Why a text is no template.
+/// Why a string is not a valid template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TemplateError {
-    /// `%` and another character than c, u, t or %.
+    /// `%` is followed by a character other than `c`, `u`, `t` or `%`.
     Unknown(char),
     /// `%` at the end.
     Ends,
     /// `${` without `}`, or with nothing in between.
     Attribute,
-    /// NUL.
+    /// The string contains NUL.
     Nul,
 }
 
@@ -63,10 +63,10 @@ impl fmt::Display for TemplateError {
 impl core::error::Error for TemplateError {}
 
 impl Template {
-    /// Reads a text.
+    /// Parses a template.
     ///
     /// # Errors
-    /// A placeholder that does not exist or does not end.
+    /// A placeholder is unknown or incomplete, or the string contains NUL.
     pub fn parse(text: &str) -> Result<Template, TemplateError> {
         if text.contains('\0') {
             return Err(TemplateError::Nul);
@@ -80,9 +80,9 @@ impl Template {
             let (part, used) = if let Some(name) = tail.strip_prefix("${") {
                 let end = name.find('}').filter(|n| *n > 0).ok_or(TemplateError::Attribute)?;
                 (Part::Attribute(Box::from(&name[..end])), end + 3)
-            } else if let Some(behind) = tail.strip_prefix('$') {
+            } else if let Some(after) = tail.strip_prefix('$') {
                 plain.push('$');
-                rest = behind;
+                rest = after;
                 continue;
             } else {
                 match tail[1..].chars().next() {
@@ -121,23 +121,23 @@ impl Template {
         }
     }
 
-    /// The text with `x` in the place of every value: what must be right about the rest of it can be checked so.
+    /// The text with each placeholder replaced by `x`, so that the rest of it can be validated.
     #[must_use]
     pub fn sample(&self) -> String {
         self.parts.iter().map(|p| if let Part::Text(t) = p { t } else { "x" }).collect()
     }
 
-    /// The filter for a client; `None` where a rule that allows may not match. In a rule that denies, a level whose
-    /// value cannot be put in becomes `+`.
+    /// Builds the filter for a client. If a value is unusable, an allow rule yields `None`, and in a deny rule that
+    /// level becomes `+`.
     pub(super) fn filter(&self, who: &Who<'_>, denies: bool) -> Option<Box<str>> {
         if let Some(plain) = self.plain() {
             return Some(Box::from(plain));
         }
         let mut out = String::new();
-        let mut holes = false;
+        let mut has_unusable = false;
         for part in &self.parts {
             match part.value(who) {
-                // A name must not lead to $-topics, which wildcards do not reach either.
+                // A substituted value must not grant access to `$` topics, just as a wildcard does not.
                 Some(value)
                     if !denies && out.is_empty() && part.is_placeholder() && value.starts_with('$') =>
                 {
@@ -145,24 +145,26 @@ impl Template {
                 }
                 Some(value) => out.push_str(value),
                 None if denies => {
-                    holes = true;
-                    out.push(HOLE);
+                    has_unusable = true;
+                    out.push(UNUSABLE);
                 }
                 None => return None,
             }
         }
-        Some(if holes { filled(&out) } else { out }.into_boxed_str())
+        Some(if has_unusable { widen_unusable_levels(&out) } else { out }.into_boxed_str())
     }
 
     /// A filter that matches whatever this one can match with any values.
     pub(super) fn widest(&self) -> String {
-        let hole = String::from(HOLE);
-        filled(&self.parts.iter().map(|p| if let Part::Text(t) = p { t } else { &*hole }).collect::<String>())
+        let marker = String::from(UNUSABLE);
+        widen_unusable_levels(
+            &self.parts.iter().map(|p| if let Part::Text(t) = p { t } else { &*marker }).collect::<String>(),
+        )
     }
 
-    /// Whether `text` fits this pattern, in which `*` stands for any text; a star in a value is a
-    /// star and nothing else. In a rule that denies, a value that cannot be put in may be any text.
-    pub(super) fn fits(&self, who: &Who<'_>, denies: bool, text: &str) -> bool {
+    /// Whether `text` matches this template as a glob pattern. A `*` in a substituted value is literal. In a deny rule,
+    /// an unusable value matches any text.
+    pub(super) fn matches_glob(&self, who: &Who<'_>, denies: bool, text: &str) -> bool {
         let mut pieces = alloc::vec![String::new()];
         for part in &self.parts {
             match (part, part.value(who)) {
@@ -179,10 +181,10 @@ impl Template {
                 (_, None) => return false,
             }
         }
-        glob::fits(&pieces, text)
+        glob::matches_split(&pieces, text)
     }
 
-    /// Whether `text` is exactly this, with its values. As for [`Template::fits`] otherwise.
+    /// Like [`Template::matches_glob`], but every `*` is literal.
     pub(super) fn equals(&self, who: &Who<'_>, denies: bool, text: &str) -> bool {
         let mut pieces = alloc::vec![String::new()];
         for part in &self.parts {
@@ -192,7 +194,7 @@ impl Template {
                 None => return false,
             }
         }
-        glob::fits(&pieces, text)
+        glob::matches_split(&pieces, text)
     }
 }
 
@@ -208,9 +210,9 @@ impl fmt::Display for Template {
     }
 }
 
-/// The filter with `+` for each level that has a hole.
-fn filled(filter: &str) -> String {
-    let levels: Vec<&str> = filter.split('/').map(|l| if l.contains(HOLE) { "+" } else { l }).collect();
+/// Replaces each level that contains an unusable value with `+`.
+fn widen_unusable_levels(filter: &str) -> String {
+    let levels: Vec<&str> = filter.split('/').map(|l| if l.contains(UNUSABLE) { "+" } else { l }).collect();
     levels.join("/")
 }
 
@@ -223,7 +225,7 @@ impl Part {
         !matches!(self, Part::Text(_))
     }
 
-    /// What stands for it; `None` if that cannot be put in.
+    /// The part's text for a client; `None` if the value is unusable.
     fn value<'a>(&'a self, who: &Who<'a>) -> Option<&'a str> {
         let value = match self {
             Part::Text(text) => return Some(text),
@@ -232,6 +234,6 @@ impl Part {
             Part::Tenant => Some(who.tenant),
             Part::Attribute(name) => who.claims.attribute(name),
         };
-        value.filter(|v| !v.is_empty() && v.len() <= MAX_VALUE && !v.contains(['/', '+', '#', '\0']))
+        value.filter(|v| !v.is_empty() && v.len() <= MAX_VALUE_BYTES && !v.contains(['/', '+', '#', '\0']))
     }
 }

@@ -1,4 +1,5 @@
-//! The evaluator against one that takes every rule by its word; and the meanings that are easy to get wrong.
+//! Compares the rule evaluator with a naive reference implementation, and tests the semantics that are easy to get
+//! wrong.
 
 use super::*;
 use crate::identity::Claims;
@@ -66,7 +67,7 @@ fn may_publish(rules: &[OrderedRule], who: &Who<'_>, topic: &str) -> bool {
 }
 
 #[test]
-fn the_first_rule_that_matches_decides_and_without_one_the_answer_is_no() {
+fn the_first_matching_rule_decides_and_the_default_is_deny() {
     let none = Claims::default();
     let ann = who(Some("ann"), "c", &none);
     let rules = [deny(Action::Publish, &["a/b"]), allow(Action::All, &["a/#", "b"]), deny(Action::All, &[])];
@@ -81,28 +82,31 @@ fn the_first_rule_that_matches_decides_and_without_one_the_answer_is_no() {
 }
 
 #[test]
-fn the_nodes_rules_come_first_and_bind_superusers_whom_a_tenants_do_not() {
+fn node_rules_come_first_and_apply_to_superusers_but_tenant_rules_do_not() {
     let node = RuleList::new(vec![deny(Action::Publish, &["node/#"]), allow(Action::Publish, &["open/#"])]);
     let tenant = RuleList::new(vec![deny(Action::All, &["open/#", "t/#"]), allow(Action::All, &["#"])]);
     let policy = Policy { node: Some(&node), tenant: Some(&tenant), ..Policy::default() };
     let plain = Claims::default();
     let root = Claims { superuser: true, ..Claims::default() };
-    let ask = |claims, topic| {
+    let check_publish = |claims, topic| {
         let request = Request::publish(topic, QoS::AtMostOnce, false);
         policy.resolve(&who(None, "c", claims)).check(&request)
     };
-    assert_eq!(ask(&plain, "node/x"), Verdict { allowed: false, layer: Layer::Node, rule: Some(0) });
-    assert_eq!(ask(&plain, "open/x"), Verdict { allowed: true, layer: Layer::Node, rule: Some(1) });
-    assert_eq!(ask(&plain, "t/x"), Verdict { allowed: false, layer: Layer::Tenant, rule: Some(0) });
-    assert_eq!(ask(&root, "node/x"), Verdict { allowed: false, layer: Layer::Node, rule: Some(0) });
-    assert_eq!(ask(&root, "t/x"), Verdict { allowed: true, layer: Layer::Superuser, rule: None });
-    // Without any rule of the node, a superuser has nothing to be checked for.
+    assert_eq!(
+        check_publish(&plain, "node/x"),
+        Verdict { allowed: false, layer: Layer::Node, rule: Some(0) }
+    );
+    assert_eq!(check_publish(&plain, "open/x"), Verdict { allowed: true, layer: Layer::Node, rule: Some(1) });
+    assert_eq!(check_publish(&plain, "t/x"), Verdict { allowed: false, layer: Layer::Tenant, rule: Some(0) });
+    assert_eq!(check_publish(&root, "node/x"), Verdict { allowed: false, layer: Layer::Node, rule: Some(0) });
+    assert_eq!(check_publish(&root, "t/x"), Verdict { allowed: true, layer: Layer::Superuser, rule: None });
+    // Without node rules, a superuser needs no checks.
     let policy = Policy { tenant: Some(&tenant), ..Policy::default() };
     assert!(policy.resolve(&who(None, "c", &root)).is_open());
 }
 
 #[test]
-fn the_list_stands_behind_the_rules_and_the_default_behind_all() {
+fn ordered_rules_are_evaluated_before_the_acl_and_the_default_last() {
     let tenant = RuleList::new(vec![deny(Action::All, &["x"])]);
     let list = Acl::new(vec![Rule {
         subject: Subject::Anonymous,
@@ -111,21 +115,21 @@ fn the_list_stands_behind_the_rules_and_the_default_behind_all() {
         line: 1,
     }]);
     let none = Claims::default();
-    let ask = |policy: &Policy<'_>, topic| {
+    let check_publish = |policy: &Policy<'_>, topic| {
         policy.resolve(&who(None, "c", &none)).check(&Request::publish(topic, QoS::AtMostOnce, false))
     };
     let both =
         Policy { tenant: Some(&tenant), list: Some(&list), allow_otherwise: true, ..Policy::default() };
-    assert_eq!(ask(&both, "x").layer, Layer::Tenant);
-    assert_eq!(ask(&both, "y"), Verdict { allowed: true, layer: Layer::List, rule: Some(0) });
-    assert!(!ask(&both, "$x").allowed, "the list's own default is no");
+    assert_eq!(check_publish(&both, "x").layer, Layer::Tenant);
+    assert_eq!(check_publish(&both, "y"), Verdict { allowed: true, layer: Layer::List, rule: Some(0) });
+    assert!(!check_publish(&both, "$x").allowed, "the ACL denies by default");
     let alone = Policy { tenant: Some(&tenant), allow_otherwise: true, ..Policy::default() };
-    assert_eq!(ask(&alone, "y"), Verdict { allowed: true, layer: Layer::NoRule, rule: None });
-    assert_eq!(ask(&Policy::default(), "y"), Verdict::OPEN);
+    assert_eq!(check_publish(&alone, "y"), Verdict { allowed: true, layer: Layer::NoRule, rule: None });
+    assert_eq!(check_publish(&Policy::default(), "y"), Verdict::OPEN);
 }
 
 #[test]
-fn conditions_hold_for_whom_they_name() {
+fn each_condition_matches_only_the_specified_clients() {
     let conditions = |make: fn(&mut Conditions)| {
         let mut rule = allow(Action::All, &[]);
         make(&mut rule.conditions);
@@ -145,8 +149,8 @@ fn conditions_hold_for_whom_they_name() {
     assert!(holds(nameless, None, "c", &none) && !holds(nameless, Some("ann"), "c", &none));
     let ids: fn(&mut Conditions) = |c| c.client_ids = templates(&["%u-*"]);
     assert!(holds(ids, Some("ann"), "ann-1", &none) && !holds(ids, Some("ann"), "bob-1", &none));
-    assert!(!holds(ids, None, "-1", &none), "a name that is missing allows nothing");
-    assert!(!holds(ids, Some("*"), "bob-1", &none), "a star in a name is no pattern");
+    assert!(!holds(ids, None, "-1", &none), "a missing user name allows nothing");
+    assert!(!holds(ids, Some("*"), "bob-1", &none), "a star in a name is not a wildcard");
     let groups: fn(&mut Conditions) = |c| c.groups = templates(&["day", "night-*"]);
     assert!(holds(groups, None, "c", &some) && !holds(groups, None, "c", &none));
     let sources: fn(&mut Conditions) =
@@ -162,7 +166,7 @@ fn conditions_hold_for_whom_they_name() {
 }
 
 #[test]
-fn a_value_that_cannot_be_put_in_allows_nothing_and_denies_all_it_could_be() {
+fn an_unusable_placeholder_value_matches_nothing_in_allow_rules_and_anything_in_deny_rules() {
     let bad = ["", "+", "#", "a/b", "a\0b", &"x".repeat(1025)];
     let allows = [allow(Action::All, &["dev/${id}/x", "dev/v-${id}/x"])];
     let denies = [deny(Action::All, &["dev/${id}/x", "dev/v-${id}/y"]), allow(Action::All, &["#"])];
@@ -181,7 +185,7 @@ fn a_value_that_cannot_be_put_in_allows_nothing_and_denies_all_it_could_be() {
         for topic in ["dev/7/x", "dev/8/x", "dev//x", "dev/other/y"] {
             assert!(!may_publish(&denies, &who, topic), "{topic} {claims:?}");
         }
-        assert!(may_publish(&denies, &who, "dev/7/z"), "only where the value stands");
+        assert!(may_publish(&denies, &who, "dev/7/z"), "only the placeholder's level is widened");
         let mut rule = deny(Action::All, &[]);
         rule.conditions.client_ids = templates(&["c-${id}-x"]);
         let rules = [rule, allow(Action::All, &["#"])];
@@ -191,7 +195,7 @@ fn a_value_that_cannot_be_put_in_allows_nothing_and_denies_all_it_could_be() {
 }
 
 #[test]
-fn a_name_does_not_lead_to_dollar_topics() {
+fn a_placeholder_cannot_grant_access_to_dollar_topics() {
     let none = Claims::default();
     let rules = [allow(Action::All, &["%c/#", "x/%c/#"])];
     let who = who(None, "$SYS", &none);
@@ -202,14 +206,14 @@ fn a_name_does_not_lead_to_dollar_topics() {
 }
 
 #[test]
-fn qos_and_retain_are_asked_of_what_a_client_sends() {
+fn qos_and_retain_conditions_apply_to_requests_but_not_to_deliveries() {
     let none = Claims::default();
     let who = who(None, "c", &none);
     let mut low = allow(Action::All, &["a/#"]);
     low.qos = QosSet::of(&[QoS::AtMostOnce]);
-    let mut kept = deny(Action::All, &["a/#"]);
-    kept.retain = Some(true);
-    let rules = [kept, low];
+    let mut no_retain = deny(Action::All, &["a/#"]);
+    no_retain.retain = Some(true);
+    let rules = [no_retain, low];
     let publish = |qos, retain| decide(&rules, &who, &Request::publish("a/b", qos, retain)).allowed;
     assert!(publish(QoS::AtMostOnce, false) && !publish(QoS::AtMostOnce, true));
     assert!(!publish(QoS::AtLeastOnce, false));
@@ -220,11 +224,14 @@ fn qos_and_retain_are_asked_of_what_a_client_sends() {
     high.qos = QosSet::of(&[QoS::ExactlyOnce]);
     let rules = [high, allow(Action::All, &["#"])];
     assert!(!decide(&rules, &who, &Request::subscribe("a/b", QoS::ExactlyOnce)).allowed);
-    assert!(decide(&rules, &who, &Request::receive("a/b")).allowed, "some QoS alone is denied");
+    assert!(
+        decide(&rules, &who, &Request::receive("a/b")).allowed,
+        "denying one QoS level does not block deliveries"
+    );
 }
 
 #[test]
-fn rules_that_are_never_asked_are_found() {
+fn unreachable_rules_are_detected() {
     let mut named = deny(Action::All, &[]);
     named.conditions.users = templates(&["bob"]);
     let list = RuleList::new(vec![
@@ -245,7 +252,7 @@ fn rules_that_are_never_asked_are_found() {
 }
 
 #[test]
-fn unknown_placeholders_are_refused_and_templates_are_printed_as_they_were_read() {
+fn invalid_placeholders_are_rejected_and_templates_round_trip_through_display() {
     assert_eq!(Template::parse("a/%x"), Err(TemplateError::Unknown('x')));
     assert_eq!(Template::parse("a/%"), Err(TemplateError::Ends));
     assert_eq!(Template::parse("${"), Err(TemplateError::Attribute));
@@ -259,7 +266,7 @@ fn unknown_placeholders_are_refused_and_templates_are_printed_as_they_were_read(
     assert!(may_publish(&rules, &who(None, "c", &none), "100%/acme/%c"));
 }
 
-/// The words that topics are made of here.
+/// The levels from which the test topics are built.
 const LEVELS: [&str; 3] = ["a", "b", "$s"];
 
 fn topics() -> Vec<String> {
@@ -282,7 +289,7 @@ fn filter(rng: &mut Rng) -> String {
     levels.join("/")
 }
 
-/// A rule taken by its word, with all topics that there are.
+/// Evaluates one rule by brute force over all test topics.
 fn naive_match(rule: &OrderedRule, client: &str, user: Option<&str>, request: &Request<'_>) -> bool {
     let denies = rule.effect == Effect::Deny;
     let users: Vec<String> = rule.conditions.users.iter().map(ToString::to_string).collect();
@@ -290,7 +297,7 @@ fn naive_match(rule: &OrderedRule, client: &str, user: Option<&str>, request: &R
         return false;
     }
     let in_qos = QOS.iter().any(|q| *q == request.qos && rule.qos.has(*q));
-    let (about, quality) = match request.access {
+    let (action_matches, qos_and_retain_match) = match request.access {
         Access::Publish => (
             matches!(rule.action, Action::All | Action::Publish),
             in_qos && (rule.retain.is_none() || rule.retain == Some(request.retain)),
@@ -303,7 +310,7 @@ fn naive_match(rule: &OrderedRule, client: &str, user: Option<&str>, request: &R
             rule.retain.is_none() && (!denies || QOS.iter().all(|q| rule.qos.has(*q))),
         ),
     };
-    // An id that is no level.
+    // A client ID with a wildcard cannot be substituted.
     let usable = !client.contains('+');
     let filters: Vec<String> = rule
         .topics
@@ -318,8 +325,8 @@ fn naive_match(rule: &OrderedRule, client: &str, user: Option<&str>, request: &R
         let mut asked = all.iter().filter(|t| naive_matches(request.topic, t));
         if denies { asked.all(|t| naive_matches(f, t)) } else { asked.any(|t| naive_matches(f, t)) }
     };
-    about
-        && quality
+    action_matches
+        && qos_and_retain_match
         && match request.access {
             Access::Publish | Access::Receive => by_rule(request.topic),
             Access::Subscribe => rule.topics.is_empty() || filters.iter().any(each),
@@ -327,7 +334,7 @@ fn naive_match(rule: &OrderedRule, client: &str, user: Option<&str>, request: &R
 }
 
 #[test]
-fn random_rules_decide_as_a_naive_evaluator_does() {
+fn random_rules_give_the_same_verdicts_as_a_naive_evaluator() {
     let mut rng = Rng::new(7);
     let all = topics();
     let none = Claims::default();
