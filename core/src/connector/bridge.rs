@@ -92,7 +92,7 @@ impl fmt::Display for BridgeError {
     }
 }
 
-/// What became of a pending message on this connection.
+/// The state of a pending message on this connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Sent {
     Awaiting(u16),
@@ -104,7 +104,7 @@ enum Sent {
     Rejected(String),
 }
 
-/// The limits of CONNACK.
+/// The limits that the remote broker announced in CONNACK.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     window: usize,
@@ -131,7 +131,7 @@ pub struct Bridge {
     subscribing: Vec<(u16, String)>,
     /// Bytes of an oversized packet that have yet to be discarded.
     discarding: usize,
-    last_heard: Mono,
+    last_received: Mono,
     last_ping: Mono,
 }
 
@@ -175,7 +175,7 @@ impl Bridge {
             state_id: None,
             subscribing: Vec::new(),
             discarding: 0,
-            last_heard: now,
+            last_received: now,
             last_ping: now,
         }
     }
@@ -194,9 +194,9 @@ impl Bridge {
         core::mem::take(&mut self.output)
     }
 
-    /// A blocked transfer has made progress, so a slow link is not a dead one.
+    /// Reports that a blocked transfer has made progress, so that a slow link does not time out.
     pub const fn progress(&mut self, now: Mono) {
-        self.last_heard = now;
+        self.last_received = now;
     }
 
     /// Consumes CONNACK, if `input` starts with a whole one.
@@ -289,7 +289,7 @@ impl Bridge {
         self.settle(session);
         received?;
         let Some(limits) = self.limits else {
-            let late = now > self.last_heard.after_millis(self.options.timeout_ms);
+            let late = now > self.last_received.after_millis(self.options.timeout_ms);
             return if late { Err(BridgeError::TimedOut) } else { Ok(()) };
         };
         while let Some(outcome) = session.take_outcome() {
@@ -305,7 +305,7 @@ impl Bridge {
             self.last_ping = now;
             Packet::PingReq.encode(self.options.version, &mut self.output).unwrap_or_default();
         }
-        let late = now > self.last_heard.after_millis(limits.keep_alive_ms + self.options.timeout_ms);
+        let late = now > self.last_received.after_millis(limits.keep_alive_ms + self.options.timeout_ms);
         if late { Err(BridgeError::TimedOut) } else { Ok(()) }
     }
 
@@ -318,7 +318,7 @@ impl Bridge {
             if !self.receive_connack(input)? {
                 return Ok(());
             }
-            self.last_heard = now;
+            self.last_received = now;
             session.forget_outcomes();
         }
         let invalid = |violation: codec::Violation| BridgeError::Protocol(violation.why);
@@ -335,15 +335,15 @@ impl Bridge {
             }
             let Some(frame) = codec::cut(input, u32::MAX).map_err(invalid)? else { break };
             let total = frame.total;
-            self.last_heard = now;
+            self.last_received = now;
             self.handle(codec::decode(&frame, self.options.version).map_err(invalid)?, session)?;
             input.advance(total);
         }
         Ok(())
     }
 
-    /// Starts to discard a PUBLISH that this broker would refuse. Closing would only get it sent again. False if its
-    /// packet ID has not arrived yet.
+    /// Starts to discard a PUBLISH that this broker would refuse, because closing the connection would only cause it to
+    /// be resent. Returns false if its packet ID has not arrived yet.
     fn discard(
         &mut self,
         header: codec::Header,
@@ -440,7 +440,7 @@ impl Bridge {
         }
     }
 
-    /// Returns the packet ID.
+    /// Encodes a PUBLISH and returns its packet ID, which is 0 at QoS 0.
     fn send(&mut self, publish: Publish<'_>, qos: QoS, limits: Limits) -> Result<u16, &'static str> {
         let any = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: 0 };
         topic::check_name(publish.topic, &any).map_err(|error| error.why())?;

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_are_exchanged_in_the_direction_of_the_route() {
+    fn routes_swap_topic_prefixes_only_in_their_direction() {
         let texts =
             ["up/# out 1 \"\" sites/4/", "# in 0 cloud/ down/", "\"\" both 2 \"a b\" c", "# out 1 x/ y/"];
         let routes: Routes = texts.iter().map(|text| parse(text).expect("a route")).collect();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_routes_name_their_problem() {
+    fn invalid_routes_are_rejected_with_the_specific_error() {
         for (text, error) in [
             ("", RouteError::Syntax),
             ("\"a out", RouteError::Syntax),

@@ -91,7 +91,8 @@ impl Delivery {
         }
     }
 
-    /// The same for every delivery of a message, on any node. `None` for QoS 0 messages that are not stored.
+    /// The message's ID, which is the same for every delivery on any node. `None` for QoS 0 messages that are not
+    /// stored.
     #[must_use]
     pub fn id(&self) -> Option<u128> {
         message_id::decode(self.publish().props.subscription_ids())
@@ -317,7 +318,7 @@ impl Session {
         Ok(())
     }
 
-    /// The broker acknowledges publishes in order.
+    /// Handles a PUBACK. It belongs to the oldest awaited publish, because the broker acknowledges in order.
     fn acknowledged(&mut self, reason: Reason) -> Result<(), SessionError> {
         let retry = reason.is_error() && !is_permanent(reason);
         let awaited = self.awaited.pop_front().ok_or(SessionError::Protocol)?;
@@ -416,19 +417,19 @@ impl Session {
     pub fn reject(&mut self, why: &str) {
         let Some(delivery) = self.pop() else { return };
         let original = delivery.publish();
-        let why_here = format!("a message on {} was rejected: {why}", original.topic);
+        let warning = format!("a message on {} was rejected: {why}", original.topic);
         if let Some(topic) = self.options.dead_letter_topic.clone() {
             let mut props = forwarded(original.props, None);
             for (name, value) in [("mast-topic", original.topic), ("mast-error", why)] {
                 props.push(&Property::UserProperty(name, value)).unwrap_or_default();
             }
-            let letter = Publish { topic: &topic, retain: false, props: props.as_props(), ..original };
-            if self.send(letter, QoS::AtLeastOnce, Awaited::DeadLetter(delivery.packet_id)).is_ok() {
-                self.warning = Some(why_here);
+            let dead_letter = Publish { topic: &topic, retain: false, props: props.as_props(), ..original };
+            if self.send(dead_letter, QoS::AtLeastOnce, Awaited::DeadLetter(delivery.packet_id)).is_ok() {
+                self.warning = Some(warning);
                 return;
             }
         }
-        self.count_drop(why_here);
+        self.count_drop(warning);
         self.acknowledge(delivery.packet_id);
     }
 
