@@ -216,18 +216,18 @@ pub(crate) trait Field: Sized + 'static {
 /// first function receives the whole struct.
 macro_rules! fields {
     ($($name:ty $(where $($any:ident),+)? {
-        $($field:ident),* $(,)? $(; $($odd:ident($put:ident, $take:ident)),+ $(,)?)?
+        $($field:ident),* $(,)? $(; $($custom:ident($put:ident, $take:ident)),+ $(,)?)?
     })*) => { $(
         impl$(<$($any: $crate::field::Field),+>)? $crate::field::Field for $name {
             fn put(&self, out: &mut $crate::field::Sink) {
-                let Self { $($field,)* $($($odd: _),+)? } = self;
+                let Self { $($field,)* $($($custom: _),+)? } = self;
                 $($crate::field::Field::put($field, out);)*
                 $($($put(self, out);)+)?
             }
             fn take(from: &mut $crate::field::Source<'_>) -> Option<Self> {
                 Some(Self {
                     $($field: $crate::field::Field::take(from)?,)*
-                    $($($odd: $take(from)?),+)?
+                    $($($custom: $take(from)?),+)?
                 })
             }
         }
@@ -569,7 +569,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_differences_come_back() {
+    fn varints_and_signed_differences_round_trip() {
         for v in [0, 1, 0x7F, 0x80, 300, u64::from(u32::MAX), u64::MAX - 1, u64::MAX] {
             for from in [0, 5, u64::MAX] {
                 let mut out = Sink::default();
@@ -584,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shared_is_written_once_and_shared_again() {
+    fn a_snapshot_writes_shared_values_once_and_restores_the_sharing() {
         let (text, many): (Arc<str>, Arc<[u64]>) = (Arc::from("a text"), Arc::from([1, 2]));
         let nested = Arc::new((Arc::clone(&text), Arc::clone(&many)));
         let all = (alloc::vec![Arc::clone(&nested), Arc::clone(&nested)], text, many);
@@ -592,8 +592,9 @@ mod tests {
         out.moment(&all);
         assert_eq!(out.bytes.iter().filter(|b| **b == b'x').count(), 1);
         let mut from = Source::new(&out.bytes);
-        let back =
-            from.moment::<(Vec<Arc<(Arc<str>, Arc<[u64]>)>>, Arc<str>, Arc<[u64]>)>().expect("it reads");
+        let back = from
+            .moment::<(Vec<Arc<(Arc<str>, Arc<[u64]>)>>, Arc<str>, Arc<[u64]>)>()
+            .expect("the snapshot decodes");
         assert!(from.rest.is_empty() && back == all);
         assert!(Arc::ptr_eq(&back.0[0], &back.0[1]));
         assert!(Arc::ptr_eq(&back.0[0].0, &back.1) && Arc::ptr_eq(&back.0[0].1, &back.2));
@@ -604,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_comes_back_in_its_length() {
+    fn omitted_payloads_and_secrets_decode_as_filler_of_the_same_length() {
         let mut out = Sink::default();
         out.payload(None, b"secret");
         assert!(out.bytes.len() < 6);

@@ -9,7 +9,7 @@ use hashbrown::HashMap;
 
 /// Maximum stored bytes of a client ID or topic. Longer ones that differ only after that are still separate
 /// entries.
-const KEPT: usize = 256;
+const MAX_TEXT_BYTES: usize = 256;
 /// Once the table is full, a client or topic with 1/8 of all entries in one class evicts its own.
 const SHARES: usize = 8;
 /// Number of distinct event classes.
@@ -18,50 +18,50 @@ const CLASSES: usize = 32;
 /// The key of an event. Events with the same key share an entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mark {
-    whole: u64,
+    hash: u64,
     class: u8,
     client: u64,
     topic: u64,
 }
 
-crate::field::fields! { Mark { whole, class, client, topic } }
+crate::field::fields! { Mark { hash, class, client, topic } }
 
 #[derive(Clone, Debug)]
-struct Place<T> {
+struct Entry<T> {
     mark: Mark,
-    /// The value of `turn` at this entry's latest event.
-    touched: u64,
+    /// The value of `clock` at this entry's latest event.
+    updated_at: u64,
     value: T,
 }
 
-crate::field::fields! { Place<T> where T { mark, touched, value } }
+crate::field::fields! { Entry<T> where T { mark, updated_at, value } }
 
 /// A bounded table of recent events, with one entry per key.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentEvents<T> {
     seed: u64,
     hasher: FixedState,
-    places: Vec<Place<T>>,
-    by_mark: HashMap<u64, usize, FixedState>,
+    entries: Vec<Entry<T>>,
+    by_key: HashMap<u64, usize, FixedState>,
     /// An event counter, used to find the least recently updated entry.
-    turn: u64,
+    clock: u64,
     /// Number of evicted entries.
     forgotten: u64,
 }
 
 impl<T: Field> Field for RecentEvents<T> {
     fn put(&self, out: &mut Sink) {
-        let RecentEvents { seed, hasher: _, places, by_mark: _, turn, forgotten } = self;
+        let RecentEvents { seed, hasher: _, entries, by_key: _, clock, forgotten } = self;
         seed.put(out);
-        places.put(out);
-        turn.put(out);
+        entries.put(out);
+        clock.put(out);
         forgotten.put(out);
     }
     fn take(from: &mut Source<'_>) -> Option<RecentEvents<T>> {
-        let mut kinds = RecentEvents::new(from.number()?);
-        (kinds.places, kinds.turn, kinds.forgotten) = Field::take(from)?;
-        kinds.by_mark.extend(kinds.places.iter().enumerate().map(|(at, place)| (place.mark.whole, at)));
-        Some(kinds)
+        let mut events = RecentEvents::new(from.number()?);
+        (events.entries, events.clock, events.forgotten) = Field::take(from)?;
+        events.by_key.extend(events.entries.iter().enumerate().map(|(at, entry)| (entry.mark.hash, at)));
+        Some(events)
     }
 }
 
@@ -69,48 +69,48 @@ impl<T> RecentEvents<T> {
     /// Creates an empty table. `seed` keys its hash.
     pub fn new(seed: u64) -> RecentEvents<T> {
         let hasher = FixedState::with_seed(seed);
-        let by_mark = HashMap::with_hasher(hasher.clone());
-        RecentEvents { seed, hasher, places: Vec::new(), by_mark, turn: 0, forgotten: 0 }
+        let by_key = HashMap::with_hasher(hasher.clone());
+        RecentEvents { seed, hasher, entries: Vec::new(), by_key, clock: 0, forgotten: 0 }
     }
 
     /// The key of an event. `class` must be below [`CLASSES`].
     pub fn mark(&self, class: u8, client: impl Hash, topic: impl Hash) -> Mark {
         let (client, topic) = (self.hasher.hash_one(client), self.hasher.hash_one(topic));
-        Mark { whole: self.hasher.hash_one((class, client, topic)), class, client, topic }
+        Mark { hash: self.hasher.hash_one((class, client, topic)), class, client, topic }
     }
 
     /// The existing entry for a key, which is marked as recently updated.
     pub fn again(&mut self, mark: &Mark) -> Option<&mut T> {
-        let place = self.places.get_mut(*self.by_mark.get(&mark.whole)?)?;
-        self.turn += 1;
-        place.touched = self.turn;
-        Some(&mut place.value)
+        let entry = self.entries.get_mut(*self.by_key.get(&mark.hash)?)?;
+        self.clock += 1;
+        entry.updated_at = self.clock;
+        Some(&mut entry.value)
     }
 
-    /// Adds an entry for a new key, evicting another if the table already has `most` entries.
-    pub fn add(&mut self, most: usize, mark: Mark, value: T) {
-        if most == 0 {
+    /// Adds an entry for a new key, evicting another if the table already has `max_entries` entries.
+    pub fn add(&mut self, max_entries: usize, mark: Mark, value: T) {
+        if max_entries == 0 {
             return;
         }
-        self.turn += 1;
-        let place = Place { mark, touched: self.turn, value };
-        if self.places.len() < most {
-            self.by_mark.insert(mark.whole, self.places.len());
-            self.places.push(place);
+        self.clock += 1;
+        let entry = Entry { mark, updated_at: self.clock, value };
+        if self.entries.len() < max_entries {
+            self.by_key.insert(mark.hash, self.entries.len());
+            self.entries.push(entry);
             return;
         }
-        let at = self.gives_way(&mark);
-        let Some(old) = self.places.get_mut(at) else { return };
-        self.by_mark.remove(&old.mark.whole);
-        self.by_mark.insert(mark.whole, at);
-        *old = place;
+        let at = self.choose_eviction(&mark);
+        let Some(old) = self.entries.get_mut(at) else { return };
+        self.by_key.remove(&old.mark.hash);
+        self.by_key.insert(mark.hash, at);
+        *old = entry;
         self.forgotten += 1;
     }
 
     /// Chooses the entry to evict: one of the new event's client or topic if that has used its share,
     /// otherwise one of the largest class.
-    fn gives_way(&self, new: &Mark) -> usize {
-        let share = (self.places.len() / SHARES).max(1);
+    fn choose_eviction(&self, new: &Mark) -> usize {
+        let share = (self.entries.len() / SHARES).max(1);
         let of_client = self.stalest(|m| m.class == new.class && m.client == new.client);
         let of_topic = self.stalest(|m| m.class == new.class && m.topic == new.topic);
         for (count, at) in [of_client, of_topic] {
@@ -119,8 +119,8 @@ impl<T> RecentEvents<T> {
             }
         }
         let mut counts = [0usize; CLASSES];
-        for place in &self.places {
-            counts[usize::from(place.mark.class) % CLASSES] += 1;
+        for entry in &self.entries {
+            counts[usize::from(entry.mark.class) % CLASSES] += 1;
         }
         let largest = counts.iter().copied().max().unwrap_or_default();
         let own = usize::from(new.class) % CLASSES;
@@ -135,10 +135,10 @@ impl<T> RecentEvents<T> {
     /// The number of matching entries, and the index of the least recently updated one.
     fn stalest(&self, of: impl Fn(&Mark) -> bool) -> (usize, usize) {
         let (mut count, mut found, mut since) = (0, 0, u64::MAX);
-        for (at, place) in self.places.iter().enumerate().filter(|(_, p)| of(&p.mark)) {
+        for (at, entry) in self.entries.iter().enumerate().filter(|(_, p)| of(&p.mark)) {
             count += 1;
-            if place.touched < since {
-                (found, since) = (at, place.touched);
+            if entry.updated_at < since {
+                (found, since) = (at, entry.updated_at);
             }
         }
         (count, found)
@@ -146,7 +146,7 @@ impl<T> RecentEvents<T> {
 
     /// All entries, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.places.iter().map(|p| &p.value)
+        self.entries.iter().map(|p| &p.value)
     }
 
     /// Number of entries evicted so far.
@@ -157,7 +157,7 @@ impl<T> RecentEvents<T> {
 
 /// Truncates a string to the stored length, at a character boundary.
 pub(crate) fn beginning(text: &str) -> &str {
-    &text[..text.floor_char_boundary(KEPT)]
+    &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
 }
 
 #[cfg(test)]
@@ -166,37 +166,37 @@ mod tests {
     use alloc::format;
     use alloc::vec::Vec;
 
-    fn note(kinds: &mut RecentEvents<(u8, u32)>, class: u8, client: &str, topic: &str, number: u32) {
-        let mark = kinds.mark(class, client, topic);
-        if kinds.again(&mark).is_none() {
-            kinds.add(16, mark, (class, number));
+    fn record(events: &mut RecentEvents<(u8, u32)>, class: u8, client: &str, topic: &str, number: u32) {
+        let mark = events.mark(class, client, topic);
+        if events.again(&mark).is_none() {
+            events.add(16, mark, (class, number));
         }
     }
 
-    fn of_class(kinds: &RecentEvents<(u8, u32)>, class: u8) -> Vec<u32> {
-        let mut all: Vec<u32> = kinds.iter().filter(|k| k.0 == class).map(|k| k.1).collect();
+    fn of_class(events: &RecentEvents<(u8, u32)>, class: u8) -> Vec<u32> {
+        let mut all: Vec<u32> = events.iter().filter(|k| k.0 == class).map(|k| k.1).collect();
         all.sort_unstable();
         all
     }
 
     #[test]
-    fn neither_a_client_nor_a_topic_nor_a_class_with_much_pushes_out_what_is_rare() {
-        let mut kinds = RecentEvents::new(1);
+    fn a_noisy_client_topic_or_class_does_not_evict_rare_events() {
+        let mut events = RecentEvents::new(1);
         for n in 0..3 {
-            note(&mut kinds, 1, &format!("rare{n}"), &format!("t{n}"), n);
+            record(&mut events, 1, &format!("rare{n}"), &format!("t{n}"), n);
         }
-        note(&mut kinds, 2, "rare", "t", 0);
+        record(&mut events, 2, "rare", "t", 0);
         for n in 1..5000 {
-            note(&mut kinds, 2, "noisy", &format!("t{n}"), n);
+            record(&mut events, 2, "noisy", &format!("t{n}"), n);
         }
-        assert_eq!(of_class(&kinds, 1), [0, 1, 2]);
-        assert!(of_class(&kinds, 2).contains(&0), "nor within the class");
+        assert_eq!(of_class(&events, 1), [0, 1, 2]);
+        assert!(of_class(&events, 2).contains(&0), "a rare event survives within the noisy class");
         for n in 5000..10_000 {
-            note(&mut kinds, 2, &format!("c{n}"), "noisy", n);
-            note(&mut kinds, 3, &format!("c{n}"), &format!("t{n}"), n);
+            record(&mut events, 2, &format!("c{n}"), "noisy", n);
+            record(&mut events, 3, &format!("c{n}"), &format!("t{n}"), n);
         }
-        assert_eq!(of_class(&kinds, 1), [0, 1, 2]);
-        assert_eq!(kinds.iter().count(), 16);
-        assert_eq!(kinds.by_mark.len(), 16);
+        assert_eq!(of_class(&events, 1), [0, 1, 2]);
+        assert_eq!(events.iter().count(), 16);
+        assert_eq!(events.by_key.len(), 16);
     }
 }

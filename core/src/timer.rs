@@ -15,7 +15,7 @@ const SLOT_BITS: u32 = 6;
 const SLOTS: usize = 1 << SLOT_BITS;
 const LEVELS: usize = 4;
 /// An emptied slot keeps capacity for this many timers.
-const KEEP: usize = 256;
+const SPARE_CAPACITY: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
 struct Entry<T> {
@@ -75,7 +75,7 @@ impl<T> Slot<T> {
     fn drain_into(&mut self, due: &mut Vec<Entry<T>>) {
         self.earliest = u64::MAX;
         due.append(&mut self.entries);
-        self.entries.shrink_to(KEEP);
+        self.entries.shrink_to(SPARE_CAPACITY);
     }
 
     fn take(&mut self) -> Vec<Entry<T>> {
@@ -95,14 +95,14 @@ struct Level<T> {
 /// A set of items, each due at a given time.
 #[derive(Clone, Debug)]
 pub struct Wheel<T> {
-    /// Timers of the current tick (`place`) and earlier ones. This is a heap because `expire` may be called
-    /// many times within a tick.
+    /// Timers of the current tick and earlier ones. This is a heap because `expire` may be called many times within a
+    /// tick.
     current: BinaryHeap<Entry<T>>,
     levels: [Level<T>; LEVELS],
     /// Timers after the current span of 2^24 ticks (76 hours). They are re-sorted when that span ends.
     far: Slot<T>,
     /// The tick up to which the wheel has advanced.
-    place: u64,
+    current_tick: u64,
     /// The earliest `at` of all timers; `u64::MAX` if there are none.
     earliest: u64,
     count: usize,
@@ -120,7 +120,7 @@ impl<T: Copy> Wheel<T> {
             current: BinaryHeap::new(),
             levels: [0; LEVELS].map(level),
             far: Slot::new(),
-            place: start.0 >> TICK_BITS,
+            current_tick: start.0 >> TICK_BITS,
             earliest: u64::MAX,
             count: 0,
             inserted: 0,
@@ -133,15 +133,15 @@ impl<T: Copy> Wheel<T> {
         self.count += 1;
         self.inserted += 1;
         self.earliest = self.earliest.min(at.0);
-        self.sort_in(Entry { at: at.0, nth: self.inserted, item });
+        self.insert_entry(Entry { at: at.0, nth: self.inserted, item });
     }
 
-    fn sort_in(&mut self, entry: Entry<T>) {
+    fn insert_entry(&mut self, entry: Entry<T>) {
         let tick = entry.at >> TICK_BITS;
-        if tick <= self.place {
+        if tick <= self.current_tick {
             return self.current.push(entry);
         }
-        let level = ((tick ^ self.place).ilog2() / SLOT_BITS) as usize;
+        let level = ((tick ^ self.current_tick).ilog2() / SLOT_BITS) as usize;
         match self.levels.get_mut(level) {
             Some(l) => {
                 let slot = digit(tick, level);
@@ -176,9 +176,9 @@ impl<T: Copy> Wheel<T> {
         out.extend(due.iter().map(|e| (Mono(e.at), e.item)));
         self.count -= due.len();
         due.clear();
-        due.shrink_to(KEEP);
+        due.shrink_to(SPARE_CAPACITY);
         if self.current.is_empty() {
-            self.current.shrink_to(KEEP);
+            self.current.shrink_to(SPARE_CAPACITY);
         }
         self.due = due;
         self.earliest = self.find_earliest();
@@ -188,18 +188,18 @@ impl<T: Copy> Wheel<T> {
     /// current tick move to a lower level.
     fn advance(&mut self, now: u64, due: &mut Vec<Entry<T>>) {
         let target = now >> TICK_BITS;
-        if target <= self.place {
+        if target <= self.current_tick {
             return;
         }
-        let top = ((target ^ self.place).ilog2() / SLOT_BITS) as usize;
-        self.place = target;
+        let top = ((target ^ self.current_tick).ilog2() / SLOT_BITS) as usize;
+        self.current_tick = target;
         for level in 0..LEVELS.min(top + 1) {
             // Below the highest digit that changes, all slots are in the past. At that digit, only the lower
             // slots are.
-            let behind = if level < top { u64::MAX } else { (1 << digit(target, level)) - 1 };
+            let past_slots = if level < top { u64::MAX } else { (1 << digit(target, level)) - 1 };
             let l = &mut self.levels[level];
-            let mut slots = l.occupied & behind;
-            l.occupied &= !behind;
+            let mut slots = l.occupied & past_slots;
+            l.occupied &= !past_slots;
             while slots != 0 {
                 l.slots[slots.trailing_zeros() as usize].drain_into(due);
                 slots &= slots - 1;
@@ -215,7 +215,7 @@ impl<T: Copy> Wheel<T> {
         };
         let mut entries = mixed.take();
         for entry in entries.drain(..) {
-            if entry.at <= now { due.push(entry) } else { self.sort_in(entry) }
+            if entry.at <= now { due.push(entry) } else { self.insert_entry(entry) }
         }
     }
 
@@ -245,8 +245,8 @@ impl<T: Copy> Wheel<T> {
 /// Slots are not serialized, because a timer's slot follows from its time and the current tick.
 impl<T: Copy + Field> Field for Wheel<T> {
     fn put(&self, out: &mut Sink) {
-        let Wheel { current, levels, far, place, earliest: _, count, inserted, due: _ } = self;
-        place.put(out);
+        let Wheel { current, levels, far, current_tick, earliest: _, count, inserted, due: _ } = self;
+        current_tick.put(out);
         inserted.put(out);
         count.put(out);
         current.iter().for_each(|entry| entry.put(out));
@@ -255,9 +255,9 @@ impl<T: Copy + Field> Field for Wheel<T> {
     }
     fn take(from: &mut Source<'_>) -> Option<Wheel<T>> {
         let mut wheel = Wheel::new(Mono(0));
-        (wheel.place, wheel.inserted) = Field::take(from)?;
+        (wheel.current_tick, wheel.inserted) = Field::take(from)?;
         for _ in 0..from.number()? {
-            wheel.sort_in(Entry::take(from)?);
+            wheel.insert_entry(Entry::take(from)?);
             wheel.count += 1;
         }
         wheel.earliest = wheel.find_earliest();

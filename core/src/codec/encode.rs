@@ -42,7 +42,7 @@ impl Packet<'_> {
     }
 
     fn check_version(&self, version: Version) -> Result<(), EncodeError> {
-        let unsayable = match self {
+        let unrepresentable = match self {
             Packet::Auth(_) => !version.is_v5(),
             Packet::Connect(c) => !c.version.is_v5() && c.password.is_some() && c.username.is_none(),
             Packet::ConnAck(_)
@@ -59,7 +59,7 @@ impl Packet<'_> {
             | Packet::PingResp
             | Packet::Disconnect(_) => false,
         };
-        if unsayable { Err(EncodeError::NotInVersion) } else { Ok(()) }
+        if unrepresentable { Err(EncodeError::NotInVersion) } else { Ok(()) }
     }
 
     fn first_byte(&self) -> u8 {

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zero_byte_is_found_at_every_place_of_every_length() {
+    fn a_zero_byte_is_found_at_every_offset_and_length() {
         for len in 0..70 {
             let mut bytes = std::vec![0x80u8; len];
             for (i, byte) in bytes.iter_mut().enumerate() {

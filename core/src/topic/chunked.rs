@@ -1,6 +1,6 @@
 //! A vector in chunks. Growing it never needs the memory of a second copy.
 
-use super::slab::Places;
+use super::slab::SlotStorage;
 use crate::field::{Field, Sink, Source};
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
@@ -31,7 +31,7 @@ impl<T> IndexMut<usize> for Chunked<T> {
     }
 }
 
-impl<T: Default> Places for Chunked<T> {
+impl<T: Default> SlotStorage for Chunked<T> {
     const EMPTY: Chunked<T> = Chunked(Vec::new());
 
     fn len(&self) -> usize {

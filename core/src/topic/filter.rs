@@ -93,7 +93,7 @@ mod tests {
 
     /// [MQTT-4.7.1-1], [MQTT-4.7.1-2]
     #[test]
-    fn wildcards_stand_alone_in_their_level_and_hash_stands_last() {
+    fn wildcards_must_fill_a_level_and_hash_must_be_last() {
         for good in ["a", "#", "+", "a/#", "+/#", "/+", "+/", "a/+/b", "+/+/+", "$SYS/#", "//#"] {
             assert_eq!(check(good), Ok(()), "{good:?}");
         }
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_examples_of_the_specification_hold() {
+    fn matching_follows_the_examples_in_the_specification() {
         let p = "sport/tennis/player1";
         for topic in
             ["sport/tennis/player1", "sport/tennis/player1/ranking", "sport/tennis/player1/score/wimbledon"]

@@ -6,16 +6,16 @@ use crate::rng::Rng;
 
 /// The secret constants of one table.
 #[derive(Clone, Debug)]
-pub(super) struct Keyed {
+pub(super) struct KeyedHash {
     key: [u64; 4],
 }
 
-crate::field::fields! { Keyed { key } }
+crate::field::fields! { KeyedHash { key } }
 
-impl Keyed {
-    pub(super) fn new(seed: u64) -> Keyed {
+impl KeyedHash {
+    pub(super) fn new(seed: u64) -> KeyedHash {
         let mut rng = Rng::new(seed);
-        Keyed { key: [0; 4].map(|_| rng.next_u64()) }
+        KeyedHash { key: [0; 4].map(|_| rng.next_u64()) }
     }
 
     /// The hash of a string: one 128-bit multiplication for each 16 bytes and one to finish.
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn strings_of_all_short_lengths_get_different_hashes() {
-        let hash = Keyed::new(7);
+        let hash = KeyedHash::new(7);
         let mut seen = BTreeSet::new();
         for n in 0..100 {
             for c in ["a", "b", "/"] {
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn the_seed_changes_every_hash() {
-        let (a, b) = (Keyed::new(1), Keyed::new(2));
+        let (a, b) = (KeyedHash::new(1), KeyedHash::new(2));
         for text in ["", "a", "abc", "abcdefgh", "a/long/topic/with/many/levels"] {
             assert_ne!(a.bytes(text.as_bytes()), b.bytes(text.as_bytes()), "{text}");
         }
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn low_and_high_bits_of_the_hashes_of_numbered_names_spread_evenly() {
-        let hash = Keyed::new(99);
+        let hash = KeyedHash::new(99);
         let (mut low, mut high) = ([0u32; 256], [0u32; 128]);
         for n in 0..65_536u32 {
             let h = hash.bytes(format!("d{n:06}").as_bytes());
@@ -104,9 +104,9 @@ mod tests {
 
     /// Client names often differ in a single byte. A 64-bit collision between such names would be a weakness.
     #[test]
-    fn names_that_differ_little_have_different_hashes() {
+    fn names_that_differ_in_one_byte_have_different_hashes() {
         for seed in 0..4 {
-            let keyed = Keyed::new(seed);
+            let keyed = KeyedHash::new(seed);
             for len in 1..40usize {
                 for at in 0..len {
                     let mut seen = alloc::collections::BTreeSet::new();
@@ -115,7 +115,7 @@ mod tests {
                         name[at] = byte;
                         assert!(
                             seen.insert(keyed.bytes(&name)),
-                            "seed {seed}, length {len}, place {at}, {byte}"
+                            "seed {seed}, length {len}, offset {at}, {byte}"
                         );
                     }
                 }

@@ -6,7 +6,7 @@
 //! 10^6. The slowest insert up to 10^6 takes about 20 ms, when the edge table doubles.
 
 use super::filter::has_wildcard;
-use super::hash::Keyed;
+use super::hash::KeyedHash;
 use super::list::{SubList, Subscriber};
 use super::slab::Slab;
 use super::text_table::TextTable;
@@ -51,7 +51,7 @@ impl<S> Default for Exact<S> {
 /// strings are safe but match unpredictably.
 #[derive(Clone, Debug)]
 pub struct TopicIndex<S> {
-    hash: Keyed,
+    hash: KeyedHash,
     exact: Slab<Exact<S>>,
     by_text: TextTable,
     wild: Slab<SubList<S>>,
@@ -97,7 +97,7 @@ impl<S: Subscriber> TopicIndex<S> {
     #[must_use]
     pub fn new(seed: u64) -> TopicIndex<S> {
         TopicIndex {
-            hash: Keyed::new(seed),
+            hash: KeyedHash::new(seed),
             exact: Slab::new(),
             by_text: TextTable::new(),
             wild: Slab::new(),
@@ -112,19 +112,19 @@ impl<S: Subscriber> TopicIndex<S> {
     /// subscribers, amortised O(1) beyond.
     pub fn insert(&mut self, filter: &str, sub: S) -> Option<S> {
         let id = if has_wildcard(filter) {
-            let place = self.trie.place(&self.hash, filter);
-            if *place == NONE {
-                *place = self.wild.add(SubList::One(sub));
-                return self.created();
+            let list_number = self.trie.list_number_mut(&self.hash, filter);
+            if *list_number == NONE {
+                *list_number = self.wild.add(SubList::One(sub));
+                return self.count_new_filter();
             }
-            ListId::wild(*place)
+            ListId::wild(*list_number)
         } else {
             let hash = self.hash.bytes(filter.as_bytes());
             let Some(at) = self.find_exact(hash, filter) else {
                 let text = SmallVec::from_slice(filter.as_bytes());
                 let at = self.exact.add(Exact { text, subs: SubList::One(sub) });
                 self.by_text.insert(hash, at);
-                return self.created();
+                return self.count_new_filter();
             };
             ListId::exact(at)
         };
@@ -133,7 +133,7 @@ impl<S: Subscriber> TopicIndex<S> {
         replaced
     }
 
-    fn created(&mut self) -> Option<S> {
+    fn count_new_filter(&mut self) -> Option<S> {
         self.subscribers += 1;
         self.generation += 1;
         None
@@ -266,10 +266,10 @@ impl<S: Subscriber> TopicIndex<S> {
     pub fn heap_bytes(&self) -> usize {
         let exact = |e: &Exact<S>| e.subs.heap_bytes() + if e.text.spilled() { e.text.capacity() } else { 0 };
         self.exact.heap_bytes()
-            + self.exact.places().iter().map(exact).sum::<usize>()
+            + self.exact.slots().iter().map(exact).sum::<usize>()
             + self.by_text.heap_bytes()
             + self.wild.heap_bytes()
-            + self.wild.places().iter().map(SubList::heap_bytes).sum::<usize>()
+            + self.wild.slots().iter().map(SubList::heap_bytes).sum::<usize>()
             + self.trie.heap_bytes()
     }
 }

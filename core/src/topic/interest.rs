@@ -3,7 +3,7 @@
 //! positives, but no false negatives.
 
 use super::filter::{is_dollar, next_level};
-use super::hash::Keyed;
+use super::hash::KeyedHash;
 use super::slab::is_sparse;
 use crate::field::{Field, Sink, Source};
 use hashbrown::HashTable;
@@ -32,7 +32,7 @@ pub struct TopicKeys {
 /// Filters counted by [`CoarseKey`].
 #[derive(Clone, Debug)]
 pub struct Interest {
-    hash: Keyed,
+    hash: KeyedHash,
     any: u64,
     counts: HashTable<(CoarseKey, u32)>,
 }
@@ -60,7 +60,7 @@ impl Interest {
     /// An empty interest. All shards of a process must use the same `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Interest {
-        Interest { hash: Keyed::new(seed), any: 0, counts: HashTable::new() }
+        Interest { hash: KeyedHash::new(seed), any: 0, counts: HashTable::new() }
     }
 
     fn key(&self, levels: &[u8]) -> CoarseKey {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_and_the_last_filter_of_a_key_make_a_difference() {
+    fn add_and_remove_report_only_the_first_and_last_filter_of_a_key() {
         let mut interest = Interest::new(1);
         for filter in ["#", "a", "a/b/c"] {
             let key = interest.key_of_filter(filter);

@@ -3,7 +3,7 @@
 //! A topic level that is missing here occurs in no wildcard filter, so one lookup ends that branch of a
 //! match.
 
-use super::hash::Keyed;
+use super::hash::KeyedHash;
 use super::slab::Slab;
 use super::text_table::TextTable;
 use smallvec::SmallVec;
@@ -33,12 +33,12 @@ impl Levels {
     }
 
     /// The ID of a name, if any edge uses it.
-    pub(super) fn find(&self, hash: &Keyed, text: &[u8]) -> Option<u32> {
+    pub(super) fn find(&self, hash: &KeyedHash, text: &[u8]) -> Option<u32> {
         self.by_text.find(hash.bytes(text), |id| self.names.get(id).text.as_slice() == text)
     }
 
     /// Adds a reference to a name and returns its ID.
-    pub(super) fn acquire(&mut self, hash: &Keyed, text: &[u8]) -> u32 {
+    pub(super) fn acquire(&mut self, hash: &KeyedHash, text: &[u8]) -> u32 {
         if let Some(id) = self.find(hash, text) {
             self.names.get_mut(id).edges += 1;
             return id;
@@ -49,7 +49,7 @@ impl Levels {
     }
 
     /// Releases a reference to a name.
-    pub(super) fn release(&mut self, hash: &Keyed, id: u32) {
+    pub(super) fn release(&mut self, hash: &KeyedHash, id: u32) {
         let level = self.names.get_mut(id);
         level.edges -= 1;
         if level.edges == 0 {
@@ -66,7 +66,7 @@ impl Levels {
     pub(super) fn heap_bytes(&self) -> usize {
         let long = |l: &Level| if l.text.spilled() { l.text.capacity() } else { 0 };
         self.names.heap_bytes()
-            + self.names.places().iter().map(long).sum::<usize>()
+            + self.names.slots().iter().map(long).sum::<usize>()
             + self.by_text.heap_bytes()
     }
 }

@@ -19,7 +19,7 @@ pub trait Subscriber: Copy {
 /// Maximum length of a sorted list. Moving that many 16-byte records (16 KiB) takes under 0.5 µs.
 const SORTED_MAX: usize = 1024;
 /// An indexed list that shrinks to this length becomes sorted again.
-const SORTED_AGAIN: usize = SORTED_MAX / 2;
+const RESORT_LEN: usize = SORTED_MAX / 2;
 
 /// A list of subscribers with different keys. Never empty while a filter owns it.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub(super) enum SubList<S> {
 #[derive(Clone, Debug)]
 pub(super) struct Indexed<S> {
     items: Vec<S>,
-    places: HashTable<u32>,
+    positions: HashTable<u32>,
 }
 
 impl<S> Default for SubList<S> {
@@ -57,7 +57,7 @@ impl<S: Subscriber + Field> Field for SubList<S> {
                 all.put(out);
             }
             SubList::Indexed(indexed) => {
-                let Indexed { items, places: _ } = &**indexed;
+                let Indexed { items, positions: _ } = &**indexed;
                 out.u8(2);
                 items.put(out);
             }
@@ -135,7 +135,7 @@ impl<S: Subscriber> SubList<S> {
             }
             SubList::Indexed(x) => {
                 let found = x.remove(key)?;
-                if x.items.len() <= SORTED_AGAIN {
+                if x.items.len() <= RESORT_LEN {
                     let mut items = core::mem::take(&mut x.items);
                     items.sort_unstable_by_key(S::key);
                     items.shrink_to_fit();
@@ -154,7 +154,7 @@ impl<S: Subscriber> SubList<S> {
             SubList::Indexed(x) => {
                 size_of::<Indexed<S>>()
                     + x.items.capacity() * size_of::<S>()
-                    + super::slab::table_bytes(x.places.capacity(), size_of::<u32>())
+                    + super::slab::table_bytes(x.positions.capacity(), size_of::<u32>())
             }
         }
     }
@@ -167,15 +167,16 @@ fn hash_key<K: Hash>(key: K) -> u64 {
 
 impl<S: Subscriber> Indexed<S> {
     fn new(items: Vec<S>) -> Indexed<S> {
-        let mut places = HashTable::with_capacity(items.len() + 1);
+        let mut positions = HashTable::with_capacity(items.len() + 1);
         for (at, item) in items.iter().enumerate() {
-            places.insert_unique(hash_key(item.key()), at as u32, |&at| hash_key(items[at as usize].key()));
+            positions
+                .insert_unique(hash_key(item.key()), at as u32, |&at| hash_key(items[at as usize].key()));
         }
-        Indexed { items, places }
+        Indexed { items, positions }
     }
 
     fn find(&self, key: S::Key) -> Option<usize> {
-        self.places.find(hash_key(key), |&at| self.items[at as usize].key() == key).map(|&at| at as usize)
+        self.positions.find(hash_key(key), |&at| self.items[at as usize].key() == key).map(|&at| at as usize)
     }
 
     fn insert(&mut self, sub: S) -> Option<S> {
@@ -185,26 +186,26 @@ impl<S: Subscriber> Indexed<S> {
         let at = self.items.len() as u32;
         self.items.push(sub);
         let items = &self.items;
-        self.places.insert_unique(hash_key(sub.key()), at, |&at| hash_key(items[at as usize].key()));
+        self.positions.insert_unique(hash_key(sub.key()), at, |&at| hash_key(items[at as usize].key()));
         None
     }
 
     fn remove(&mut self, key: S::Key) -> Option<S> {
         let items = &self.items;
-        let entry = self.places.find_entry(hash_key(key), |&at| items[at as usize].key() == key).ok()?;
+        let entry = self.positions.find_entry(hash_key(key), |&at| items[at as usize].key() == key).ok()?;
         let (at, _) = entry.remove();
         let last = self.items.len() as u32 - 1;
         if at != last {
             let moved = self.items[last as usize].key();
-            if let Some(place) = self.places.find_mut(hash_key(moved), |&p| p == last) {
-                *place = at;
+            if let Some(position) = self.positions.find_mut(hash_key(moved), |&p| p == last) {
+                *position = at;
             }
         }
         let found = self.items.swap_remove(at as usize);
         if self.items.len() * 4 <= self.items.capacity() {
             self.items.shrink_to(self.items.len() * 2);
             let items = &self.items;
-            self.places.shrink_to(items.len() * 2, |&at| hash_key(items[at as usize].key()));
+            self.positions.shrink_to(items.len() * 2, |&at| hash_key(items[at as usize].key()));
         }
         Some(found)
     }
@@ -230,12 +231,12 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_one_costs_no_more_than_a_vector() {
+    fn a_subscriber_list_is_no_larger_than_a_vector() {
         assert_eq!(size_of::<SubList<Sub>>(), 24);
     }
 
     #[test]
-    fn a_list_behaves_like_a_map_through_all_its_forms() {
+    fn a_subscriber_list_behaves_like_a_map_in_every_representation() {
         let (mut list, mut model, mut rng) = (SubList::default(), BTreeMap::new(), Rng::new(5));
         for round in 0..60_000u64 {
             // Grows for a third of the time, then shrinks to nothing.
@@ -252,7 +253,7 @@ mod tests {
             if round % 500 == 0 {
                 let mut items = list.as_slice().to_vec();
                 let sorted = items.is_sorted_by_key(|s| s.key);
-                assert!(sorted || items.len() > SORTED_AGAIN);
+                assert!(sorted || items.len() > RESORT_LEN);
                 items.sort_by_key(|s| s.key);
                 assert!(items.iter().eq(model.values()));
             }

@@ -78,7 +78,7 @@ impl core::fmt::Display for TopicError {
 impl core::error::Error for TopicError {}
 
 /// What one pass over a string finds.
-pub(super) struct Survey {
+pub(super) struct TextSummary {
     /// `+` or `#` occurs.
     pub(super) has_wildcard: bool,
     /// U+0000 to U+001F or U+007F to U+009F occurs.
@@ -100,7 +100,7 @@ const fn equal(word: u64, b: u8) -> u64 {
 }
 
 #[derive(Default)]
-struct Marks {
+struct ByteMasks {
     /// High bits mark `+` or `#`.
     wild: u64,
     /// High bits mark U+0000 to U+001F or U+007F.
@@ -111,7 +111,7 @@ struct Marks {
     separators: u64,
 }
 
-impl Marks {
+impl ByteMasks {
     fn add(&mut self, word: u64) {
         // `+` and `#` differ in one bit, so one masked comparison finds both.
         self.wild |= equal(word & !(LOW * 8), b'#');
@@ -122,35 +122,36 @@ impl Marks {
 }
 
 /// Scans the text once, eight bytes at a time without branches. This takes half the time of a bytewise loop.
-fn survey(text: &[u8]) -> Survey {
-    let mut found = Survey { has_wildcard: false, has_control: false, separators: 0 };
+fn summarize(text: &[u8]) -> TextSummary {
+    let mut found = TextSummary { has_wildcard: false, has_control: false, separators: 0 };
     // With at most 31 words, the number of separators fits into a byte.
     for part in text.chunks(31 * 8) {
-        let mut marks = Marks::default();
+        let mut masks = ByteMasks::default();
         let (words, rest) = part.as_chunks::<8>();
         for word in words {
-            marks.add(u64::from_le_bytes(*word));
+            masks.add(u64::from_le_bytes(*word));
         }
         if !rest.is_empty() {
-            // Pad with letters, which set no marks.
+            // Pad with letters, which set no bit in any mask.
             let fill = rest.iter().rev().fold(LOW * u64::from(b'a'), |word, &b| word << 8 | u64::from(b));
-            marks.add(fill);
+            masks.add(fill);
         }
-        found.has_wildcard |= marks.wild != 0;
-        found.has_control |= marks.control != 0 || (marks.any & HIGH != 0 && has_unwanted(text));
-        found.separators += (marks.separators.wrapping_mul(LOW) >> 56) as usize;
+        found.has_wildcard |= masks.wild != 0;
+        found.has_control |=
+            masks.control != 0 || (masks.any & HIGH != 0 && has_c1_control_or_noncharacter(text));
+        found.separators += (masks.separators.wrapping_mul(LOW) >> 56) as usize;
     }
     found
 }
 
 /// Whether `text` contains a control character or a noncharacter; see [`TopicError::Control`].
 pub(super) fn has_control(text: &str) -> bool {
-    survey(text.as_bytes()).has_control
+    summarize(text.as_bytes()).has_control
 }
 
 /// Whether UTF-8 text contains U+0080 to U+009F, U+FDD0 to U+FDEF, or one of the last two code points of a
 /// plane.
-fn has_unwanted(text: &[u8]) -> bool {
+fn has_c1_control_or_noncharacter(text: &[u8]) -> bool {
     let ends_plane = |lead: u8| lead == 0xEF || lead & 0xCF == 0x8F;
     text.windows(2).any(|w| w[0] == 0xC2 && w[1] < 0xA0)
         || text.windows(3).any(|w| match *w {
@@ -161,14 +162,14 @@ fn has_unwanted(text: &[u8]) -> bool {
 }
 
 /// The checks that names and filters share.
-pub(super) fn check_common(text: &str, limits: &Limits) -> Result<Survey, TopicError> {
+pub(super) fn check_common(text: &str, limits: &Limits) -> Result<TextSummary, TopicError> {
     if text.is_empty() {
         return Err(TopicError::Empty);
     }
     if text.len() > limits.max_bytes as usize {
         return Err(TopicError::TooLong);
     }
-    let found = survey(text.as_bytes());
+    let found = summarize(text.as_bytes());
     if found.has_control {
         return Err(TopicError::Control);
     }
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_names_pass_also_with_empty_levels_and_spaces() {
+    fn names_with_empty_levels_spaces_or_non_ascii_text_are_valid() {
         for good in
             ["a", "/", "a/b", "//", "/finance", "Accounts payable", "$SYS/x", "ä/ü", "\u{a0}", "a\u{feff}b"]
         {
@@ -219,12 +220,12 @@ mod tests {
 
     /// [MQTT-4.7.3-2]
     #[test]
-    fn exactly_control_characters_and_those_that_are_none_are_refused() {
+    fn exactly_the_control_characters_and_noncharacters_are_refused() {
         for c in (0..=0x10_FFFFu32).filter_map(char::from_u32) {
             let mut name = String::from("a/");
             name.push(c);
-            let none = ('\u{fdd0}'..='\u{fdef}').contains(&c) || u32::from(c) & 0xFFFE == 0xFFFE;
-            let control = c < ' ' || ('\u{7f}'..='\u{9f}').contains(&c) || none;
+            let noncharacter = ('\u{fdd0}'..='\u{fdef}').contains(&c) || u32::from(c) & 0xFFFE == 0xFFFE;
+            let control = c < ' ' || ('\u{7f}'..='\u{9f}').contains(&c) || noncharacter;
             let refused = check_name(&name, &Limits::default()) == Err(TopicError::Control);
             assert_eq!(refused, control, "{c:?}");
             assert_eq!(has_control(&name), control, "{c:?}");
@@ -233,7 +234,7 @@ mod tests {
 
     /// [MQTT-4.7.3-3]
     #[test]
-    fn length_and_depth_are_bounded_inclusively() {
+    fn topic_length_and_depth_limits_are_inclusive() {
         let limits = Limits { max_bytes: 300, max_levels: 200, max_plus: 1 };
         assert_eq!(check_name(&"x".repeat(300), &limits), Ok(()));
         assert_eq!(check_name(&"x".repeat(301), &limits), Err(TopicError::TooLong));
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_and_levels_are_counted() {
+    fn measure_counts_bytes_and_levels() {
         for (text, bytes, levels) in [("a", 1, 1), ("/", 1, 2), ("a/bc/d", 6, 3), ("\u{e4}/#", 4, 2)] {
             assert_eq!(measure(text), (bytes, levels), "{text}");
         }

@@ -6,8 +6,8 @@
 
 use super::chunked::Chunked;
 use super::filter::{has_wildcard, is_dollar};
-use super::hash::Keyed;
-use super::slab::SlabIn;
+use super::hash::KeyedHash;
+use super::slab::GenericSlab;
 use super::sorted::Sorted;
 use super::text_table::TextTable;
 use crate::field::{Field, Sink, Source};
@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use core::cmp::Ordering::{Greater, Less};
 use core::ops::ControlFlow;
 
-type Entries<V> = SlabIn<Chunked<Option<(Arc<str>, V)>>>;
+type Entries<V> = GenericSlab<Chunked<Option<(Arc<str>, V)>>>;
 
 fn name_at<V>(entries: &Entries<V>, at: u32) -> &str {
     entries.get(at).as_ref().map_or("", |(name, _)| name)
@@ -26,7 +26,7 @@ fn name_at<V>(entries: &Entries<V>, at: u32) -> &str {
 /// Topic names and one value for each.
 #[derive(Clone, Debug)]
 pub struct RetainedIndex<V> {
-    hash: Keyed,
+    hash: KeyedHash,
     /// `None` only in vacant slots.
     entries: Entries<V>,
     by_hash: TextTable,
@@ -51,7 +51,7 @@ impl<V: Field> Field for RetainedIndex<V> {
             by_name: Sorted::default(),
             name_bytes: Field::take(from)?,
         };
-        for (at, entry) in (0..).zip(index.entries.places().iter()) {
+        for (at, entry) in (0..).zip(index.entries.slots().iter()) {
             if let Some((name, _)) = entry {
                 index.by_name.insert(at, |other| name_at(&index.entries, other) < &**name);
             }
@@ -100,7 +100,7 @@ impl RetainedCursor {
         if !self.wild {
             self.done = true;
         } else if *name >= *self.at {
-            self.go_on_after(Some(name));
+            self.resume_after(Some(name));
         }
         self
     }
@@ -117,7 +117,7 @@ impl RetainedCursor {
         self.done
     }
 
-    fn go_on_after(&mut self, name: Option<&str>) {
+    fn resume_after(&mut self, name: Option<&str>) {
         if let Some(name) = name {
             self.at.clear();
             self.at.push_str(name);
@@ -128,7 +128,7 @@ impl RetainedCursor {
 
 /// The result of comparing a name with the scan's filter.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Comparison {
     Match,
     /// No match, but the next name may be one.
     Next,
@@ -166,7 +166,7 @@ fn push_literals(target: &mut String, filter: &str) {
 
 /// Sets `target` to the smallest string greater than every name below `level`, a path without a trailing
 /// separator.
-fn set_behind(target: &mut String, level: &str) {
+fn set_past_subtree(target: &mut String, level: &str) {
     target.clear();
     target.push_str(level);
     target.push('0'); // the character after '/'
@@ -174,11 +174,11 @@ fn set_behind(target: &mut String, level: &str) {
 
 /// Compares `name`, the first name at or after the scan's position, with the filter. For a jump, sets
 /// `target` to the smallest name that can match next, which is greater than `name`.
-fn judge(filter: &str, name: &str, target: &mut String) -> Verdict {
+fn compare(filter: &str, name: &str, target: &mut String) -> Comparison {
     if is_dollar(name) && filter.starts_with(['+', '#']) {
         target.clear();
         target.push('%'); // the character after '$' [MQTT-4.7.2-1]
-        return Verdict::Jump;
+        return Comparison::Jump;
     }
     let (mut rest, mut from) = (filter, 0);
     // Where the last level matched by `+` ends in `name`.
@@ -186,14 +186,14 @@ fn judge(filter: &str, name: &str, target: &mut String) -> Verdict {
     loop {
         let (want, more_filter) = split_level(rest);
         if want == "#" && more_filter.is_none() {
-            return Verdict::Match;
+            return Comparison::Match;
         }
         let (have, more_name) = split_level(&name[from..]);
         let end = from + have.len();
         if want == "+" {
             last_plus = Some(end);
         } else if want != have {
-            return judge_mismatch(
+            return jump_after_mismatch(
                 &name[..from],
                 &name[from..],
                 rest,
@@ -203,11 +203,11 @@ fn judge(filter: &str, name: &str, target: &mut String) -> Verdict {
         }
         match (more_filter, more_name) {
             (Some(more), Some(_)) => (rest, from) = (more, end + 1),
-            (None, None) | (Some("#"), None) => return Verdict::Match,
-            (Some(_), None) => return Verdict::Next,
+            (None, None) | (Some("#"), None) => return Comparison::Match,
+            (Some(_), None) => return Comparison::Next,
             (None, Some(_)) => {
-                set_behind(target, &name[..end]);
-                return Verdict::Jump;
+                set_past_subtree(target, &name[..end]);
+                return Comparison::Jump;
             }
         }
     }
@@ -215,19 +215,19 @@ fn judge(filter: &str, name: &str, target: &mut String) -> Verdict {
 
 /// Handles a mismatch after `prefix`. `filter` and `name` are the remainders, and `filter` starts with a
 /// literal level that `name` does not have. `plus` is the name up to the last level that `+` matched.
-fn judge_mismatch(
+fn jump_after_mismatch(
     prefix: &str,
     name: &str,
     filter: &str,
     plus: Option<&str>,
     target: &mut String,
-) -> Verdict {
+) -> Comparison {
     let (want, more) = split_level(filter);
     target.clear();
     if name < want {
         target.push_str(prefix);
         push_literals(target, filter);
-        return Verdict::Jump;
+        return Comparison::Jump;
     }
     // Between `a` and `a/` in byte order are names such as `a-b`.
     if let (Some(more), Some(tail)) = (more, name.strip_prefix(want))
@@ -237,14 +237,14 @@ fn judge_mismatch(
         target.push_str(want);
         target.push('/');
         push_literals(target, more);
-        return Verdict::Jump;
+        return Comparison::Jump;
     }
     match plus {
         Some(level) => {
-            set_behind(target, level);
-            Verdict::Jump
+            set_past_subtree(target, level);
+            Comparison::Jump
         }
-        None => Verdict::End,
+        None => Comparison::End,
     }
 }
 
@@ -256,8 +256,8 @@ impl<V> RetainedIndex<V> {
     #[must_use]
     pub fn new(seed: u64) -> RetainedIndex<V> {
         RetainedIndex {
-            hash: Keyed::new(seed),
-            entries: SlabIn::new(),
+            hash: KeyedHash::new(seed),
+            entries: GenericSlab::new(),
             by_hash: TextTable::new(),
             by_name: Sorted::default(),
             name_bytes: 0,
@@ -388,7 +388,7 @@ impl<V> RetainedIndex<V> {
         let mut jumping = false;
         for (name, value) in names.filter_map(|at| self.entry(at)) {
             if *budget == 0 {
-                cursor.go_on_after(last);
+                cursor.resume_after(last);
                 return ControlFlow::Break(());
             }
             *budget -= 1;
@@ -400,20 +400,20 @@ impl<V> RetainedIndex<V> {
                 continue;
             }
             jumping = false;
-            match judge(&cursor.filter, name, &mut cursor.at) {
-                Verdict::Match => {
+            match compare(&cursor.filter, name, &mut cursor.at) {
+                Comparison::Match => {
                     last = Some(&**name);
                     if each(name, value).is_break() {
-                        cursor.go_on_after(last);
+                        cursor.resume_after(last);
                         return ControlFlow::Break(());
                     }
                 }
-                Verdict::Next => last = Some(&**name),
-                Verdict::Jump => {
+                Comparison::Next => last = Some(&**name),
+                Comparison::Jump => {
                     cursor.inclusive = true;
                     (last, passed, jumping) = (None, 0, true);
                 }
-                Verdict::End => break,
+                Comparison::End => break,
             }
         }
         cursor.done = true;

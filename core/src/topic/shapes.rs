@@ -130,7 +130,7 @@ mod tests {
     use alloc::format;
 
     #[test]
-    fn device_ids_become_a_wildcard_and_other_levels_stay() {
+    fn shapes_replace_many_device_ids_with_a_wildcard_and_keep_other_levels() {
         let shapes: Shapes = (0..5000)
             .flat_map(|id| ["cmd", "config/#", "ota"].map(|end| format!("dev/{id}/{end}")))
             .collect();

@@ -39,14 +39,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ordinary_filters_are_left_alone() {
+    fn ordinary_filters_are_not_parsed_as_shared() {
         for raw in ["", "a", "$SYS/a", "$shared/a/b", "$shar", "a/$share/b", "/$share/g/f", "$SHARE/g/f"] {
             assert_eq!(split_share(raw), Ok(None), "{raw:?}");
         }
     }
 
     #[test]
-    fn group_and_filter_are_told_apart_at_the_second_separator() {
+    fn a_shared_filter_is_split_into_group_and_filter_at_the_second_slash() {
         let cases = [
             ("$share/g/a", "g", "a"),
             ("$share/g/a/+/#", "g", "a/+/#"),

@@ -5,14 +5,14 @@ use alloc::vec::Vec;
 use core::ops::IndexMut;
 
 /// The backing storage of a slab.
-pub(super) trait Places: IndexMut<usize, Output: Default + Sized> {
+pub(super) trait SlotStorage: IndexMut<usize, Output: Default + Sized> {
     const EMPTY: Self;
     fn len(&self) -> usize;
     fn capacity(&self) -> usize;
     fn append(&mut self, item: Self::Output);
 }
 
-impl<T: Default> Places for Vec<T> {
+impl<T: Default> SlotStorage for Vec<T> {
     const EMPTY: Vec<T> = Vec::new();
 
     fn len(&self) -> usize {
@@ -35,29 +35,29 @@ impl<T: Default> Places for Vec<T> {
 
 /// A vector with a free list. A vacant slot holds the default value.
 #[derive(Clone, Debug)]
-pub(super) struct SlabIn<P> {
+pub(super) struct GenericSlab<P> {
     items: P,
     free: Vec<u32>,
 }
 
-pub(super) type Slab<T> = SlabIn<Vec<T>>;
+pub(super) type Slab<T> = GenericSlab<Vec<T>>;
 
-impl<P: Field + Places> Field for SlabIn<P> {
+impl<P: Field + SlotStorage> Field for GenericSlab<P> {
     fn put(&self, out: &mut Sink) {
-        let SlabIn { items, free } = self;
+        let GenericSlab { items, free } = self;
         items.put(out);
         free.put(out);
     }
-    fn take(from: &mut Source<'_>) -> Option<SlabIn<P>> {
+    fn take(from: &mut Source<'_>) -> Option<GenericSlab<P>> {
         let (items, free): (P, Vec<u32>) = Field::take(from)?;
         let fits = free.len() <= items.len() && free.iter().all(|at| (*at as usize) < items.len());
-        fits.then_some(SlabIn { items, free })
+        fits.then_some(GenericSlab { items, free })
     }
 }
 
-impl<P: Places> SlabIn<P> {
-    pub(super) const fn new() -> SlabIn<P> {
-        SlabIn { items: P::EMPTY, free: Vec::new() }
+impl<P: SlotStorage> GenericSlab<P> {
+    pub(super) const fn new() -> GenericSlab<P> {
+        GenericSlab { items: P::EMPTY, free: Vec::new() }
     }
 
     /// Stores `item` and returns its slot. The number cannot overflow in practice: 2^32 items would take over
@@ -76,7 +76,7 @@ impl<P: Places> SlabIn<P> {
         let item = core::mem::take(&mut self.items[at as usize]);
         self.free.push(at);
         if self.free.len() == self.items.len() {
-            *self = SlabIn::new();
+            *self = GenericSlab::new();
         }
         item
     }
@@ -95,7 +95,7 @@ impl<P: Places> SlabIn<P> {
     }
 
     /// All slots, including the vacant ones.
-    pub(super) fn places(&self) -> &P {
+    pub(super) fn slots(&self) -> &P {
         &self.items
     }
 

@@ -19,7 +19,7 @@ fn spread(tag: u32) -> u64 {
     u64::from(tag).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-/// Slot numbers, keyed by the [`Keyed`](super::hash::Keyed) hash of their strings.
+/// Slot numbers, keyed by the [`KeyedHash`](super::hash::Keyed) hash of their strings.
 #[derive(Clone, Debug)]
 pub(super) struct TextTable {
     table: HashTable<Entry>,

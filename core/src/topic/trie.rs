@@ -4,7 +4,7 @@
 //!
 //! Each filter maps to a list number that the caller chooses, which must not be [`NONE`].
 
-use super::hash::Keyed;
+use super::hash::KeyedHash;
 use super::level::Levels;
 use super::slab::{Slab, is_sparse, table_bytes};
 use crate::field::{Field, Sink, Source};
@@ -25,20 +25,20 @@ struct Node {
     /// The list of the filter that continues from here with a final `#`.
     hash: u32,
     /// Number of literal children, which are in the edge table.
-    kids: u32,
+    literal_children: u32,
 }
 
-crate::field::fields! { Node { plus, list, hash, kids } }
+crate::field::fields! { Node { plus, list, hash, literal_children } }
 
 impl Default for Node {
     fn default() -> Node {
-        Node { plus: NONE, list: NONE, hash: NONE, kids: 0 }
+        Node { plus: NONE, list: NONE, hash: NONE, literal_children: 0 }
     }
 }
 
 impl Node {
-    fn is_bare(&self) -> bool {
-        self.plus == NONE && self.list == NONE && self.hash == NONE && self.kids == 0
+    fn is_unused(&self) -> bool {
+        self.plus == NONE && self.list == NONE && self.hash == NONE && self.literal_children == 0
     }
 }
 
@@ -98,7 +98,7 @@ impl Trie {
     }
 
     /// The inverse of [`Trie::put`]. `hash` must be the owning index's hash.
-    pub(super) fn take(hash: &Keyed, from: &mut Source<'_>) -> Option<Trie> {
+    pub(super) fn take(hash: &KeyedHash, from: &mut Source<'_>) -> Option<Trie> {
         let (nodes, levels) = Field::take(from)?;
         let mut edges = HashTable::new();
         for _ in 0..from.number()? {
@@ -114,7 +114,7 @@ impl Trie {
 
     /// The field that holds the list number of `filter`, creating its path if necessary. It is [`NONE`] for a
     /// new filter, and the caller must then set it.
-    pub(super) fn place(&mut self, hash: &Keyed, filter: &str) -> &mut u32 {
+    pub(super) fn list_number_mut(&mut self, hash: &KeyedHash, filter: &str) -> &mut u32 {
         if self.is_empty() {
             self.nodes.add(Node::default());
         }
@@ -137,24 +137,24 @@ impl Trie {
         child
     }
 
-    fn grow_literal(&mut self, hash: &Keyed, at: u32, level: &[u8]) -> u32 {
+    fn grow_literal(&mut self, hash: &KeyedHash, at: u32, level: &[u8]) -> u32 {
         if let Some(child) = self.levels.find(hash, level).and_then(|id| self.child(hash, at, id)) {
             return child;
         }
         let id = self.levels.acquire(hash, level);
         let child = self.nodes.add(Node::default());
-        self.nodes.get_mut(at).kids += 1;
+        self.nodes.get_mut(at).literal_children += 1;
         let edge = Edge { parent: at, level: id, child };
         self.edges.insert_unique(hash.pair(at, id), edge, |e| hash.pair(e.parent, e.level));
         child
     }
 
-    fn child(&self, hash: &Keyed, parent: u32, level: u32) -> Option<u32> {
+    fn child(&self, hash: &KeyedHash, parent: u32, level: u32) -> Option<u32> {
         self.edges.find(hash.pair(parent, level), |e| e.parent == parent && e.level == level).map(|e| e.child)
     }
 
     /// The list of `filter`, if it is in the tree.
-    pub(super) fn find(&self, hash: &Keyed, filter: &str) -> Option<u32> {
+    pub(super) fn find(&self, hash: &KeyedHash, filter: &str) -> Option<u32> {
         let (end, multi) = self.walk(hash, filter, None)?;
         let node = self.nodes.get(end);
         let list = if multi { node.hash } else { node.list };
@@ -162,7 +162,7 @@ impl Trie {
     }
 
     /// Follows `filter` to its node, recording the steps in `path`.
-    fn walk(&self, hash: &Keyed, filter: &str, mut path: Option<&mut Path>) -> Option<(u32, bool)> {
+    fn walk(&self, hash: &KeyedHash, filter: &str, mut path: Option<&mut Path>) -> Option<(u32, bool)> {
         if self.is_empty() {
             return None;
         }
@@ -185,7 +185,7 @@ impl Trie {
     }
 
     /// Removes `filter`, with every node, edge and level name that only it used.
-    pub(super) fn remove(&mut self, hash: &Keyed, filter: &str) -> Option<u32> {
+    pub(super) fn remove(&mut self, hash: &KeyedHash, filter: &str) -> Option<u32> {
         let mut path = Path::new();
         let (end, multi) = self.walk(hash, filter, Some(&mut path))?;
         let node = self.nodes.get_mut(end);
@@ -194,23 +194,23 @@ impl Trie {
             return None;
         }
         while let Some((parent, step, child)) = path.pop() {
-            if !self.nodes.get(child).is_bare() {
+            if !self.nodes.get(child).is_unused() {
                 break;
             }
             self.nodes.take(child);
             match step {
                 Step::Plus => self.nodes.get_mut(parent).plus = NONE,
-                Step::Literal(level) => self.cut(hash, parent, level),
+                Step::Literal(level) => self.remove_edge(hash, parent, level),
             }
         }
-        if self.nodes.get(ROOT).is_bare() {
+        if self.nodes.get(ROOT).is_unused() {
             self.nodes.take(ROOT);
         }
         Some(list)
     }
 
-    fn cut(&mut self, hash: &Keyed, parent: u32, level: u32) {
-        self.nodes.get_mut(parent).kids -= 1;
+    fn remove_edge(&mut self, hash: &KeyedHash, parent: u32, level: u32) {
+        self.nodes.get_mut(parent).literal_children -= 1;
         let found = |e: &Edge| e.parent == parent && e.level == level;
         if let Ok(entry) = self.edges.find_entry(hash.pair(parent, level), found) {
             entry.remove();
@@ -226,7 +226,13 @@ impl Trie {
     ///
     /// Walks the topic level by level with the set of nodes reached so far, and allocates only if that set
     /// exceeds 32. The set can be as large as the number of filters that match the levels so far.
-    pub(super) fn matches(&self, hash: &Keyed, topic: &str, budget: u32, mut found: impl FnMut(u32)) -> u32 {
+    pub(super) fn matches(
+        &self,
+        hash: &KeyedHash,
+        topic: &str,
+        budget: u32,
+        mut found: impl FnMut(u32),
+    ) -> u32 {
         if self.is_empty() {
             return 0;
         }
@@ -255,7 +261,7 @@ impl Trie {
                         next.push(node.plus);
                     }
                 }
-                if node.kids > 0
+                if node.literal_children > 0
                     && let Some(id) = *id.get_or_insert_with(|| self.levels.find(hash, level))
                     && let Some(child) = self.child(hash, at, id)
                 {
