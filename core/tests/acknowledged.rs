@@ -1,4 +1,5 @@
-//! What was acknowledged is over: it does not come again, whether its sender repeats it, the broker dies, or its receiver is slow.
+//! An acknowledged message is not delivered again, even if its publisher resends it, the broker crashes or its
+//! subscriber is slow. Unacknowledged messages are not lost.
 
 use crate::shard_support::{Node, packet, text};
 use mast_core::codec::Version;
@@ -25,9 +26,9 @@ fn a_repeated_qos_2_publish_is_delivered_once_until_its_id_is_released() {
     }
 }
 
-/// Some of it is told by the session's own record, the rest by the watermark of its shard.
+/// The session's cursor records part of the progress, and its shard's watermark the rest.
 #[test]
-fn what_a_session_received_a_while_before_the_broker_died_does_not_come_again() {
+fn messages_acknowledged_well_before_a_crash_are_not_redelivered() {
     let mut node = Node::new(1, Settings::default());
     let receiver = node.connect(Version::V5, "r", 1000);
     node.subscribe(receiver, "t", 1);
@@ -36,7 +37,7 @@ fn what_a_session_received_a_while_before_the_broker_died_does_not_come_again() 
         node.publish(sender, "t", n.as_bytes(), 1);
         assert_eq!(node.messages(receiver), [n]);
         // Cursors are written in the meantime.
-        node.pass(3000);
+        node.advance_ms(3000);
     }
     node.crash();
     let receiver = node.connect(Version::V5, "r", 1000);
@@ -47,7 +48,7 @@ fn what_a_session_received_a_while_before_the_broker_died_does_not_come_again() 
 }
 
 #[test]
-fn a_slow_receiver_gets_all_in_order_and_nothing_counts_as_lost() {
+fn a_slow_subscriber_receives_every_message_in_order_and_no_drop_is_counted() {
     for (expiry, filter) in [(0, "t"), (1000, "t"), (0, "$share/g/t"), (1000, "$share/g/t")] {
         let settings = Settings { max_inflight_out: 2, queue_messages: 6, ..Settings::default() };
         let mut node = Node::new(1, settings);
@@ -66,55 +67,56 @@ fn a_slow_receiver_gets_all_in_order_and_nothing_counts_as_lost() {
     }
 }
 
-/// The watermark speaks for all sessions of a shard, so it must not pass one whose own record could not be written.
+/// The watermark applies to all sessions of a shard, so it must not advance past a session whose cursor could not be
+/// written.
 #[test]
-fn a_session_whose_cursor_cannot_be_stored_for_a_while_misses_nothing_after_a_crash() {
-    for heals in [false, true] {
+fn failed_cursor_writes_lose_no_message_after_a_crash() {
+    for recovers in [false, true] {
         let mut node = Node::new(1, Settings::default());
         let receiver = node.connect(Version::V5, "r", 1000);
         node.subscribe(receiver, "t", 1);
         let other = node.connect(Version::V5, "o", 1000);
         node.subscribe(other, "u", 1);
-        node.pass(3000);
+        node.advance_ms(3000);
         let sender = node.connect(Version::V5, "s", 0);
-        node.refuses = Some(Space::Cursor);
+        node.refused_space = Some(Space::Cursor);
         node.publish(sender, "t", b"open", 1);
-        assert_eq!(node.take(receiver).len(), 1, "it is not acknowledged");
-        node.pass(5000);
+        assert_eq!(node.take(receiver).len(), 1, "the message is delivered and left unacknowledged");
+        node.advance_ms(5000);
         node.publish(sender, "u", b"x", 1);
         assert_eq!(node.messages(other), ["x"]);
-        node.pass(5000);
-        if heals {
-            node.refuses = None;
-            node.pass(5000);
+        node.advance_ms(5000);
+        if recovers {
+            node.refused_space = None;
+            node.advance_ms(5000);
         }
         node.crash();
         let receiver = node.connect(Version::V5, "r", 1000);
-        assert_eq!(node.messages(receiver), ["open"], "heals: {heals}");
+        assert_eq!(node.messages(receiver), ["open"], "store recovers: {recovers}");
     }
 }
 
 #[test]
-fn what_a_group_finished_while_its_cursor_could_not_be_stored_does_not_come_again_once_it_is() {
+fn a_failed_group_cursor_write_is_retried_so_a_crash_redelivers_nothing() {
     let mut node = Node::new(1, Settings::default());
     let member = node.connect(Version::V5, "m", 1000);
     node.subscribe(member, "$share/g/t", 1);
     let sender = node.connect(Version::V5, "s", 0);
-    node.pass(3000);
-    node.refuses = Some(Space::Group);
+    node.advance_ms(3000);
+    node.refused_space = Some(Space::Group);
     node.publish(sender, "t", b"1", 1);
     assert_eq!(node.messages(member), ["1"]);
-    node.pass(5000);
-    node.refuses = None;
-    node.pass(5000);
+    node.advance_ms(5000);
+    node.refused_space = None;
+    node.advance_ms(5000);
     node.crash();
     let member = node.connect(Version::V5, "m", 1000);
     assert_eq!(node.messages(member), Vec::<String>::new());
 }
 
-/// It is in the log, too, which the session reads where it left off.
+/// The in-flight messages are also in the log, which the session resumes reading after it reconnects.
 #[test]
-fn what_was_in_flight_comes_once_more_and_what_followed_comes_once() {
+fn reconnecting_resends_in_flight_messages_and_delivers_later_ones_once() {
     for crashes in [false, true] {
         let mut node = Node::new(1, Settings { max_inflight_out: 3, ..Settings::default() });
         let receiver = node.connect(Version::V5, "r", 1000);
@@ -124,11 +126,11 @@ fn what_was_in_flight_comes_once_more_and_what_followed_comes_once() {
             node.publish(sender, "t", n.to_string().as_bytes(), 1);
         }
         assert_eq!(node.take(receiver).len(), 3, "none is acknowledged");
-        node.pass(3000);
+        node.advance_ms(3000);
         if crashes {
             node.crash();
         } else {
-            node.cut(receiver);
+            node.drop_socket(receiver);
         }
         let receiver = node.connect(Version::V5, "r", 1000);
         assert_eq!(node.messages(receiver), ["0", "1", "2", "3", "4"], "crashes: {crashes}");
@@ -146,9 +148,9 @@ fn a_shared_subscription_reads_no_more_of_the_log_than_its_queue_holds() {
         node.publish(sender, "t", &[n], 1);
     }
     let first = node.take(member);
-    node.pass(3000);
+    node.advance_ms(3000);
     assert!(node.counters()[0].replayed <= 8);
-    // Some are handed on, and as many are read.
+    // Each acknowledgement makes room to read one more message.
     let mut open = first;
     for _ in 0..10 {
         let id = open[0][5..7].to_vec();
@@ -156,33 +158,34 @@ fn a_shared_subscription_reads_no_more_of_the_log_than_its_queue_holds() {
         open = node.take(member);
     }
     assert!((1..=20).contains(&node.counters()[0].replayed), "{}", node.counters()[0].replayed);
-    node.cut(member);
+    node.drop_socket(member);
     node.crash();
-    node.pass(3000);
-    assert_eq!(node.counters()[0].replayed, 0, "nobody is there");
+    node.advance_ms(3000);
+    assert_eq!(node.counters()[0].replayed, 0, "nothing is read while no member is connected");
 }
 
-/// The store comes to the read only afterwards, and looks for what the session had subscribed to when it asked.
+/// The store serves the read after the SUBSCRIBE, but with the filters that the session had when it requested the read.
 #[test]
-fn what_is_subscribed_to_while_the_log_is_read_loses_nothing() {
+fn subscribing_during_a_log_read_loses_no_message() {
     let mut node = Node::new(1, Settings::default());
     let receiver = node.connect(Version::V5, "r", 1000);
     node.subscribe(receiver, "old", 1);
-    node.cut(receiver);
+    node.drop_socket(receiver);
     let sender = node.connect(Version::V5, "s", 0);
     node.publish(sender, "old", b"1", 1);
-    node.unanswered = Some(Vec::new());
+    node.delayed_reads = Some(Vec::new());
     let receiver = node.connect(Version::V5, "r", 1000);
     node.subscribe(receiver, "new", 1);
     node.publish(sender, "new", b"2", 1);
-    assert_eq!(node.unanswered.as_ref().map(Vec::len), Some(1));
-    node.answer_reads();
+    assert_eq!(node.delayed_reads.as_ref().map(Vec::len), Some(1));
+    node.resume_reads();
     assert_eq!(node.messages(receiver), ["1", "2"]);
 }
 
-/// With `keep_qos0` it is in the log as they are, whether the session reads that or has them in its queue.
+/// With `keep_qos0`, a QoS 0 message is logged like the others. The two queue sizes cover reading from the log and from
+/// the queue.
 #[test]
-fn a_kept_qos_0_message_does_not_overtake_older_ones_and_comes_once() {
+fn a_stored_qos_0_message_is_delivered_once_and_in_order() {
     for queue_messages in [2, 100] {
         let settings =
             Settings { keep_qos0: true, max_inflight_out: 1, queue_messages, ..Settings::default() };

@@ -1,5 +1,5 @@
-//! Enhanced authentication (MQTT 5, 4.12) against the handshake and a shard. No built-in authenticator has a
-//! method of several steps yet, so only a test can play one.
+//! Enhanced authentication (MQTT 5, 4.12) in the handshake and on a shard. No built-in authenticator has a multi-step
+//! method, so these tests act as the authenticator.
 
 use crate::shard_support::{Client, Node};
 use mast_core::authz::{Action, Conditions, Effect, OrderedRule, QosSet, RuleList, Template};
@@ -10,7 +10,7 @@ use mast_core::rng::Rng;
 use mast_core::settings::Settings;
 use mast_core::tenant::rules::Rules;
 
-/// Statements that a test shows; the registry of `mast-tests` reads them from this text.
+/// Lists the specification statements that a test covers. The registry in `mast-tests` reads them from the source.
 macro_rules! covers {
     ($($id:literal),+) => {};
 }
@@ -45,7 +45,7 @@ fn connect(method: &str) -> Vec<u8> {
     }))
 }
 
-/// A node that offers a method of several steps.
+/// A node that offers a multi-step authentication method.
 fn node() -> Node {
     let mut node = Node::new(1, Settings::default());
     node.auth_methods = vec![Box::from("STEPS")];
@@ -64,10 +64,10 @@ fn accept(name: &str, data: &'static [u8]) -> AuthAnswer {
     AuthAnswer::Accept { identity: identity(name), data: Some(data.into()) }
 }
 
-type Said = (PacketType, u8, Option<String>, Option<Vec<u8>>);
+type AuthFields = (PacketType, u8, Option<String>, Option<Vec<u8>>);
 
 /// Type, reason, method and data of the packets in a buffer.
-fn said(bytes: &[u8]) -> Vec<Said> {
+fn auth_fields(bytes: &[u8]) -> Vec<AuthFields> {
     let mut rest = bytes;
     let mut all = Vec::new();
     while let Some(frame) = codec::cut(rest, u32::MAX).expect("well-formed") {
@@ -90,92 +90,92 @@ fn steps(ty: PacketType, reason: u8, data: &[u8]) -> (PacketType, u8, Option<Str
 }
 
 #[test]
-fn more_data_is_asked_for_with_auth_0x18_and_the_same_method() {
+fn a_challenge_is_sent_as_auth_0x18_with_the_same_method() {
     covers!["MQTT-4.12.0-2", "MQTT-4.12.0-3", "MQTT-4.12.0-5"];
-    let (mut machine, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
-    let asked = machine.receive(&connect("STEPS"), &mut rng, &mut out);
+    let (mut exchange, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
+    let asked = exchange.receive(&connect("STEPS"), &mut rng, &mut out);
     let Progress::Ask(AuthQuestion::Step { method, data, .. }) = asked else { panic!("{asked:?}") };
     assert_eq!((&*method, data.as_deref()), ("STEPS", Some(&b"one"[..])));
-    let more = machine.authenticated(AuthAnswer::Continue { data: b"two".as_slice().into() }, &mut out);
+    let more = exchange.authenticated(AuthAnswer::Continue { data: b"two".as_slice().into() }, &mut out);
     assert!(matches!(more, Progress::More), "{more:?}");
-    assert_eq!(said(&out), [steps(PacketType::Auth, 0x18, b"two")]);
+    assert_eq!(auth_fields(&out), [steps(PacketType::Auth, 0x18, b"two")]);
     let asked =
-        machine.receive(&auth(Reason::CONTINUE_AUTHENTICATION, "STEPS", b"three"), &mut rng, &mut out);
+        exchange.receive(&auth(Reason::CONTINUE_AUTHENTICATION, "STEPS", b"three"), &mut rng, &mut out);
     let Progress::Ask(AuthQuestion::Step { data, .. }) = asked else { panic!("{asked:?}") };
     assert_eq!(data.as_deref(), Some(&b"three"[..]));
-    let admitted = machine.authenticated(accept("u", b"four"), &mut out);
+    let admitted = exchange.authenticated(accept("u", b"four"), &mut out);
     let Progress::Admit(admission) = admitted else { panic!("{admitted:?}") };
     assert_eq!(admission.auth_method.as_deref(), Some("STEPS"));
 }
 
 #[test]
-fn another_method_or_another_packet_inside_the_exchange_ends_it() {
+fn an_unexpected_method_or_packet_during_authentication_closes_the_connection() {
     covers!["MQTT-3.1.2-30", "MQTT-4.12.0-3", "MQTT-4.12.0-4", "MQTT-4.12.0-5"];
     for bytes in [
         auth(Reason::CONTINUE_AUTHENTICATION, "OTHER", b"x"),
         auth(Reason::REAUTHENTICATE, "STEPS", b"x"),
         encode(&Packet::PingReq),
     ] {
-        let (mut machine, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
-        machine.receive(&connect("STEPS"), &mut rng, &mut out);
-        machine.authenticated(AuthAnswer::Continue { data: b"two".as_slice().into() }, &mut out);
+        let (mut exchange, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
+        exchange.receive(&connect("STEPS"), &mut rng, &mut out);
+        exchange.authenticated(AuthAnswer::Continue { data: b"two".as_slice().into() }, &mut out);
         out.clear();
-        let end = machine.receive(&bytes, &mut rng, &mut out);
+        let end = exchange.receive(&bytes, &mut rng, &mut out);
         assert!(matches!(end, Progress::Close(_)), "{end:?}");
-        assert!(said(&out).iter().all(|(ty, code, ..)| *ty == PacketType::ConnAck && *code >= 0x80));
+        assert!(auth_fields(&out).iter().all(|(ty, code, ..)| *ty == PacketType::ConnAck && *code >= 0x80));
     }
-    let (mut machine, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
-    machine.receive(&connect("STEPS"), &mut rng, &mut out);
-    let end = machine.authenticated(AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED }, &mut out);
+    let (mut exchange, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
+    exchange.receive(&connect("STEPS"), &mut rng, &mut out);
+    let end = exchange.authenticated(AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED }, &mut out);
     assert!(matches!(end, Progress::Close(_)), "{end:?}");
-    assert_eq!(said(&out), [(PacketType::ConnAck, 0x87, None, None)]);
+    assert_eq!(auth_fields(&out), [(PacketType::ConnAck, 0x87, None, None)]);
 }
 
-/// A node with one client that authenticated in steps as user `u`.
-fn running() -> (Node, Client) {
-    let (mut node, mut machine) = (node(), handshake());
+/// A node with one client that has completed multi-step authentication as user `u`.
+fn authenticated_client() -> (Node, Client) {
+    let (mut node, mut exchange) = (node(), handshake());
     let (mut rng, mut out) = (Rng::new(1), Vec::new());
-    machine.receive(&connect("STEPS"), &mut rng, &mut out);
-    let Progress::Admit(admission) = machine.authenticated(accept("u", b"done"), &mut out) else {
+    exchange.receive(&connect("STEPS"), &mut rng, &mut out);
+    let Progress::Admit(admission) = exchange.authenticated(accept("u", b"done"), &mut out) else {
         panic!("not admitted")
     };
     let client = node.admit(Version::V5, admission);
-    assert_eq!(said(&node.take(client).concat()), [steps(PacketType::ConnAck, 0, b"done")]);
+    assert_eq!(auth_fields(&node.take(client).concat()), [steps(PacketType::ConnAck, 0, b"done")]);
     (node, client)
 }
 
 #[test]
 fn a_client_may_authenticate_again_with_the_same_method() {
     covers!["MQTT-4.12.1-1", "MQTT-4.12.0-2", "MQTT-4.12.0-5"];
-    let (mut node, client) = running();
+    let (mut node, client) = authenticated_client();
     node.send(client, &auth(Reason::REAUTHENTICATE, "STEPS", b"again"));
-    node.answer(client, AuthAnswer::Continue { data: b"more".as_slice().into() });
-    assert_eq!(said(&node.take(client).concat()), [steps(PacketType::Auth, 0x18, b"more")]);
+    node.complete_auth(client, AuthAnswer::Continue { data: b"more".as_slice().into() });
+    assert_eq!(auth_fields(&node.take(client).concat()), [steps(PacketType::Auth, 0x18, b"more")]);
     node.send(client, &auth(Reason::CONTINUE_AUTHENTICATION, "STEPS", b"x"));
-    node.answer(client, accept("u", b"fine"));
-    assert_eq!(said(&node.take(client).concat()), [steps(PacketType::Auth, 0, b"fine")]);
+    node.complete_auth(client, accept("u", b"fine"));
+    assert_eq!(auth_fields(&node.take(client).concat()), [steps(PacketType::Auth, 0, b"fine")]);
 }
 
-/// A proof may be dear to check: a client has one of its own checked at a time.
+/// Credentials can be expensive to verify, so each client has at most one verification in progress.
 #[test]
-fn another_auth_waits_until_the_first_is_answered_and_what_is_behind_it_too() {
-    let (mut node, client) = running();
+fn a_second_auth_and_later_packets_wait_until_the_first_auth_completes() {
+    let (mut node, client) = authenticated_client();
     let again = auth(Reason::REAUTHENTICATE, "STEPS", b"again");
     node.send(client, &encode(&Packet::PingReq));
     node.send(client, &[&again[..], &encode(&Packet::PingReq)].concat());
-    assert_eq!(node.take(client).len(), 2, "what is sent meanwhile is answered");
+    assert_eq!(node.take(client).len(), 2, "pings are answered during re-authentication");
     node.send(client, &[&again[..], &again, &encode(&Packet::PingReq)].concat());
     for _ in 0..3 {
-        assert_eq!((node.asked.len(), node.take(client).len()), (1, 0));
-        node.answer(client, accept("u", b"fine"));
-        assert_eq!(said(&node.take(client)[0]), [steps(PacketType::Auth, 0, b"fine")]);
+        assert_eq!((node.pending_auths.len(), node.take(client).len()), (1, 0));
+        node.complete_auth(client, accept("u", b"fine"));
+        assert_eq!(auth_fields(&node.take(client)[0]), [steps(PacketType::Auth, 0, b"fine")]);
     }
-    assert!(node.asked.is_empty());
+    assert!(node.pending_auths.is_empty());
 }
 
 #[test]
-fn re_authentication_brings_the_rights_of_the_new_proof() {
-    let (mut node, client) = running();
+fn re_authentication_applies_the_permissions_of_the_new_credential() {
+    let (mut node, client) = authenticated_client();
     let mut rule = OrderedRule {
         name: "crew".into(),
         origin: "".into(),
@@ -189,14 +189,14 @@ fn re_authentication_brings_the_rights_of_the_new_proof() {
     rule.conditions.groups = vec![Template::parse("crew").expect("a pattern")];
     let mut rules = Rules::default();
     rules.give_ordered(TenantId(0), std::sync::Arc::new(RuleList::new(vec![rule])));
-    node.rules(rules);
+    node.set_rules(rules);
     let crew = Claims { groups: Some([Box::from("crew")].into()), ..Claims::default() };
-    // The same topic each time: what was found out about it holds for one proof.
+    // Use the same topic each time, because a cached verdict must not outlive its credential.
     for (claims, code) in [(None, 0x87), (Some(crew), 0x10), (Some(Claims::default()), 0x87)] {
         if let Some(claims) = claims {
             node.send(client, &auth(Reason::REAUTHENTICATE, "STEPS", b""));
             let identity = Identity { claims, ..identity("u") };
-            node.answer(client, AuthAnswer::Accept { identity, data: None });
+            node.complete_auth(client, AuthAnswer::Accept { identity, data: None });
             node.take(client);
         }
         assert_eq!(node.publish(client, "t", b"", 1), [[0x40, 3, 0, 7, code]]);
@@ -206,31 +206,31 @@ fn re_authentication_brings_the_rights_of_the_new_proof() {
 #[test]
 fn failed_re_authentication_ends_the_connection() {
     covers!["MQTT-4.12.1-1", "MQTT-4.12.1-2"];
-    // Refused, or somebody else.
+    // The credential is refused, or belongs to a different user.
     for (answer, code) in [
         (AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED }, 0x87),
         (AuthAnswer::Refuse { reason: Reason::SERVER_BUSY }, 0x89),
-        // CONNACK's alone.
+        // These codes are valid only in CONNACK.
         (AuthAnswer::Refuse { reason: Reason::BANNED }, 0x87),
         (AuthAnswer::Refuse { reason: Reason::BAD_USER_NAME_OR_PASSWORD }, 0x87),
         (accept("somebody else", b""), 0x87),
     ] {
-        let (mut node, client) = running();
+        let (mut node, client) = authenticated_client();
         node.send(client, &auth(Reason::REAUTHENTICATE, "STEPS", b"again"));
-        node.answer(client, answer);
-        assert_eq!(said(&node.take(client).concat()), [(PacketType::Disconnect, code, None, None)]);
+        node.complete_auth(client, answer);
+        assert_eq!(auth_fields(&node.take(client).concat()), [(PacketType::Disconnect, code, None, None)]);
         assert!(!node.is_open(client));
     }
     // Another method.
-    let (mut node, client) = running();
+    let (mut node, client) = authenticated_client();
     node.send(client, &auth(Reason::REAUTHENTICATE, "OTHER", b"again"));
-    assert!(node.asked.is_empty());
-    let said = said(&node.take(client).concat());
-    assert_eq!(said.last().map(|s| (s.0, s.1)), Some((PacketType::Disconnect, 0x82)));
+    assert!(node.pending_auths.is_empty());
+    let auth_fields = auth_fields(&node.take(client).concat());
+    assert_eq!(auth_fields.last().map(|s| (s.0, s.1)), Some((PacketType::Disconnect, 0x82)));
 }
 
 #[test]
-fn an_empty_property_list_stays_out_of_a_plain_auth() {
+fn a_success_auth_without_properties_is_encoded_in_two_bytes() {
     let bytes = encode(&Packet::Auth(Auth { reason: Reason::SUCCESS, props: Props::EMPTY }));
     assert_eq!(bytes, [0xF0, 0]);
 }

@@ -17,7 +17,7 @@ const HUB: usize = 1;
 /// The topic that each node's publisher uses.
 const TOPICS: [&str; 2] = ["chat/site", "sites/4/chat/hub"];
 
-/// One connection with the bytes that are on their way.
+/// One connection and its bytes in transit.
 struct Wire {
     client: Client,
     to_node: Vec<u8>,
@@ -133,7 +133,7 @@ fn run(seed: u64) {
         let fault = rng.below(60) as usize;
         if faulty && step < 400 && fault < 4 {
             if let Some((_, wire)) = remote.take().filter(|_| fault != HUB) {
-                nodes[HUB].cut(wire.client);
+                nodes[HUB].drop_socket(wire.client);
             }
             if fault == SITE {
                 local = None;
@@ -147,6 +147,6 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn every_message_crosses_in_order_without_echo() {
+fn a_bridge_delivers_every_message_in_order_without_echoing_it() {
     (0..200).for_each(run);
 }

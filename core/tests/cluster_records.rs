@@ -1,4 +1,4 @@
-//! What a node of a cluster makes of records that other nodes wrote.
+//! How a cluster node reacts to records written by other nodes, and to losing contact with the store.
 
 use crate::shard_support::{Node, packet, text};
 use mast_core::cluster::ClusterConfig;
@@ -12,29 +12,29 @@ use mast_core::tenant::registry::OWN;
 const CLUSTER: ClusterConfig = ClusterConfig { node: NodeId(7), lease_ms: 10_000, grace_ms: 10_000 };
 const OTHER: NodeId = NodeId(9);
 
-/// The other node gives a sign of life.
-fn other_lives(node: &mut Node) {
+/// Renews the other node's lease.
+fn renew_other_lease(node: &mut Node) {
     node.write_elsewhere(Key::new(Space::Node, OWN, &[&OTHER.0.to_be_bytes()]), vec![1].into());
 }
 
-/// The other node puts itself into a record, as who has the session or leads the group.
-fn other_takes(node: &mut Node, space: Space, name: &str) {
+/// Rewrites a record so that the other node owns the session or leads the group.
+fn transfer_to_other(node: &mut Node, space: Space, name: &str) {
     let mut records = node.records(space).into_iter();
     let (key, record) =
         records.find(|(key, _)| key.as_bytes().ends_with(name.as_bytes())).expect("its record");
     node.write_elsewhere(key, [&record[..1], &OTHER.0.to_be_bytes(), &record[9..]].concat().into());
 }
 
-/// The other node wrote the record under its name and then deleted it. A feed that begins anew tells the last of both.
+/// The other node took over the session and then deleted its record. A restarted feed reports only the deletion.
 #[test]
-fn a_session_that_another_node_took_and_ended_is_over_here() {
+fn a_session_deleted_by_another_node_is_removed_locally() {
     for online in [true, false] {
         let cluster = ClusterConfig { node: NodeId::default(), lease_ms: 10_000, grace_ms: 10_000 };
         let mut node = Node::in_cluster(1, Settings::default(), Some(cluster));
         let client = node.connect(Version::V5, "wanderer", 1000);
         node.subscribe(client, "a/#", 1);
         if !online {
-            node.cut(client);
+            node.drop_socket(client);
         }
         assert_eq!((node.census()[0].sessions, node.is_open(client)), (1, online));
         node.delete_elsewhere("wanderer");
@@ -51,88 +51,93 @@ fn a_session_that_another_node_took_and_ended_is_over_here() {
     }
 }
 
-/// What a client hears that tries to connect: nothing, or the code of the CONNACK.
-fn code(node: &mut Node, expiry: u32) -> Option<u8> {
+/// Tries to connect, and returns the CONNACK code if one arrives.
+fn connack_code(node: &mut Node, expiry: u32) -> Option<u8> {
     let client = node.try_connect(Version::V5, "comes", expiry);
-    let heard = node.take(client);
-    node.cut(client);
-    heard.first().map(|connack| connack[3])
+    let received = node.take(client);
+    node.drop_socket(client);
+    received.first().map(|connack| connack[3])
 }
 
-/// It could wait until the store is back, while other nodes reach it.
+/// Otherwise clients would wait for this node's store connection, although other nodes could serve them.
 #[test]
-fn a_node_that_is_cut_off_sends_clients_away_at_once_whose_sessions_are_kept() {
+fn an_isolated_node_refuses_persistent_sessions_immediately() {
     let mut node = Node::in_cluster(1, Settings::default(), Some(CLUSTER));
-    node.pass(20_000);
-    assert_eq!(code(&mut node, 1000), Some(0));
-    node.is_silent = true;
-    node.pass(2000);
-    assert_eq!(code(&mut node, 1000), None, "another leader may be elected");
-    let waits = node.try_connect(Version::V5, "waits", 1000);
-    node.pass(16_000);
-    assert_eq!(node.take(waits)[0][3], 0x88, "Server unavailable");
-    node.pass(2000);
+    node.advance_ms(20_000);
+    assert_eq!(connack_code(&mut node, 1000), Some(0));
+    node.store_unresponsive = true;
+    node.advance_ms(2000);
     assert_eq!(
-        (code(&mut node, 1000), code(&mut node, 0)),
+        connack_code(&mut node, 1000),
+        None,
+        "a short outage may be a leader election, so the client waits"
+    );
+    let waits = node.try_connect(Version::V5, "waits", 1000);
+    node.advance_ms(16_000);
+    assert_eq!(node.take(waits)[0][3], 0x88, "Server unavailable");
+    node.advance_ms(2000);
+    assert_eq!(
+        (connack_code(&mut node, 1000), connack_code(&mut node, 0)),
         (Some(0x88), Some(0x88)),
-        "the client's session is kept"
+        "the client has a stored session, so even a clean start is refused"
     );
     let client = node.try_connect(Version::V5, "new", 0);
     assert_eq!(node.take(client)[0][3], 0);
-    node.is_silent = false;
-    node.pass(5000);
+    node.store_unresponsive = false;
+    node.advance_ms(5000);
     let client = node.try_connect(Version::V5, "late", 1000);
     assert_eq!(node.take(client)[0][3], 0);
 }
 
-/// It has not heard of itself either, but only since it could not.
+/// The node has not seen its own lease renewed, but only because it was not running.
 #[test]
-fn a_node_that_stood_still_takes_clients_whose_sessions_are_kept() {
+fn a_node_accepts_persistent_sessions_right_after_a_stall() {
     let mut node = Node::in_cluster(1, Settings::default(), Some(CLUSTER));
-    node.pass(20_000);
-    assert_eq!(code(&mut node, 1000), Some(0));
-    node.stand_still(60_000);
-    assert_eq!(code(&mut node, 1000), Some(0));
+    node.advance_ms(20_000);
+    assert_eq!(connack_code(&mut node, 1000), Some(0));
+    node.stall(60_000);
+    assert_eq!(connack_code(&mut node, 1000), Some(0));
 }
 
-/// Where a shard has much to do, a session of another shard hears first of the new leader, joins again, and is answered by
-/// the group that is about to end.
+/// If the old leader's shard is busy, a member on another shard learns of the new leader first. It rejoins, and the
+/// response comes from the old leader's group, which is about to be removed.
 #[test]
-fn a_member_that_joins_a_leader_that_is_none_any_more_joins_again() {
-    for leads in [0, 1] {
+fn a_member_that_joined_a_former_group_leader_rejoins_at_the_new_leader() {
+    for leader_shard in [0, 1] {
         let mut node = Node::in_cluster(2, Settings::default(), Some(CLUSTER));
-        let (member, _) = node.connect_beside(leads, 0);
-        let name = node.join_led_by(member, leads);
-        other_lives(&mut node);
-        node.leave_mail(leads);
-        other_takes(&mut node, Space::Group, &format!("g\0{name}"));
-        node.read_mail_at_once(leads);
+        let (member, _) = node.connect_on_other_shard(leader_shard, 0);
+        let name = node.join_led_by(member, leader_shard);
+        renew_other_lease(&mut node);
+        node.pause_mailbox(leader_shard);
+        transfer_to_other(&mut node, Space::Group, &format!("g\0{name}"));
+        node.resume_mailbox_in_one_batch(leader_shard);
         let joins = |(to, msg): &(NodeId, PeerMsg)| *to == OTHER && matches!(msg, PeerMsg::GroupJoin(_));
-        assert!(node.letters.iter().any(joins), "{:?}", node.letters);
+        assert!(node.sent_to_nodes.iter().any(joins), "{:?}", node.sent_to_nodes);
     }
 }
 
-/// The session had left the group at its new node before the leader read that it joins from here.
+/// The session moves to another node, and is no longer a member there, before the leader processes its join request
+/// from this node.
 #[test]
-fn a_place_in_a_group_that_the_session_has_left_elsewhere_is_given_up() {
+fn an_orphaned_group_membership_is_removed_after_its_session_moves_to_another_node() {
     let mut node = Node::in_cluster(2, Settings::default(), Some(CLUSTER));
-    let (scout, _) = node.connect_beside(0, 0);
-    let name = node.join_led_by(scout, 0);
-    node.cut(scout);
-    node.pass(20_000);
+    let (first_member, _) = node.connect_on_other_shard(0, 0);
+    let name = node.join_led_by(first_member, 0);
+    node.drop_socket(first_member);
+    node.advance_ms(20_000);
     assert_eq!(node.census()[0].groups, 0);
-    let (member, id) = node.connect_beside(0, 1000);
-    other_lives(&mut node);
-    node.leave_mail(0);
+    let (member, id) = node.connect_on_other_shard(0, 1000);
+    renew_other_lease(&mut node);
+    node.pause_mailbox(0);
     let filter = text(&format!("$share/g/{name}"));
     node.send(member, &packet(0x82, &[&[0, 1, 0], &filter, &[1]]));
-    other_takes(&mut node, Space::Session, &id);
+    transfer_to_other(&mut node, Space::Session, &id);
     assert!(!node.is_open(member));
-    node.read_mail(0);
-    assert_ne!(node.census()[0].groups, 0, "the other node may want it");
+    node.resume_mailbox(0);
+    assert_ne!(node.census()[0].groups, 0, "the other node may still claim the membership");
     for _ in 0..14 {
-        node.pass(5000);
-        other_lives(&mut node);
+        node.advance_ms(5000);
+        renew_other_lease(&mut node);
     }
     assert_eq!(node.census()[0].groups, 0);
 }

@@ -1,24 +1,24 @@
-//! Every packet in exact bytes, decoded and encoded.
+//! Checks the exact bytes of every packet type, decoded and encoded.
 
-use crate::codec_support::{hex, one};
+use crate::codec_support::{decode_one, hex};
 use mast_core::codec::*;
 use mast_core::message::QoS;
 
 /// `bytes` decode to `packet`, and `packet` encodes to `bytes`.
 #[track_caller]
-fn both_ways(bytes: &str, version: Version, packet: &Packet<'_>) {
+fn assert_round_trip(bytes: &str, version: Version, packet: &Packet<'_>) {
     let bytes = hex(bytes);
-    assert_eq!(one(&bytes, version).as_ref(), Ok(packet));
+    assert_eq!(decode_one(&bytes, version).as_ref(), Ok(packet));
     let mut out = vec![0xEE];
     packet.encode(version, &mut out).unwrap();
     assert_eq!(out[1..], bytes);
     assert_eq!(packet.encoded_len(version), bytes.len());
 }
 
-/// `bytes` decode to `packet`, which has a shorter form.
+/// Asserts that `bytes` decode to `packet`. Encoding is not checked, because it would produce a different form.
 #[track_caller]
 fn decodes(bytes: &str, version: Version, packet: &Packet<'_>) {
-    assert_eq!(one(&hex(bytes), version).as_ref(), Ok(packet));
+    assert_eq!(decode_one(&hex(bytes), version).as_ref(), Ok(packet));
 }
 
 fn props(list: &[Property<'_>]) -> PropsBuf {
@@ -44,18 +44,18 @@ fn plain_connect(version: Version) -> Connect<'static> {
 }
 
 #[test]
-fn a_minimal_connect_of_each_version() {
-    both_ways(
+fn a_minimal_connect_round_trips_in_each_version() {
+    assert_round_trip(
         "10 10 0006 'MQIsdp' 03 02 003c 0002 'ab'",
         Version::V5,
         &Packet::Connect(plain_connect(Version::V31)),
     );
-    both_ways(
+    assert_round_trip(
         "10 0e 0004 'MQTT' 04 02 003c 0002 'ab'",
         Version::V5,
         &Packet::Connect(plain_connect(Version::V311)),
     );
-    both_ways(
+    assert_round_trip(
         "10 0f 0004 'MQTT' 05 02 003c 00 0002 'ab'",
         Version::V31,
         &Packet::Connect(plain_connect(Version::V5)),
@@ -63,16 +63,16 @@ fn a_minimal_connect_of_each_version() {
 }
 
 #[test]
-fn a_bridge_bit_is_known_in_3_x_and_refused_in_5() {
+fn the_bridge_bit_is_accepted_in_mqtt_3_and_refused_in_mqtt_5() {
     let bridge = |version| Packet::Connect(Connect { bridge: true, ..plain_connect(version) });
-    both_ways("10 10 0006 'MQIsdp' 83 02 003c 0002 'ab'", Version::V5, &bridge(Version::V31));
-    both_ways("10 0e 0004 'MQTT' 84 02 003c 0002 'ab'", Version::V5, &bridge(Version::V311));
+    assert_round_trip("10 10 0006 'MQIsdp' 83 02 003c 0002 'ab'", Version::V5, &bridge(Version::V31));
+    assert_round_trip("10 0e 0004 'MQTT' 84 02 003c 0002 'ab'", Version::V5, &bridge(Version::V311));
     let v5 = hex("10 0f 0004 'MQTT' 85 02 003c 00 0002 'ab'");
-    assert_eq!(one(&v5, Version::V5).unwrap_err().reason, Reason::UNSUPPORTED_PROTOCOL_VERSION);
+    assert_eq!(decode_one(&v5, Version::V5).unwrap_err().reason, Reason::UNSUPPORTED_PROTOCOL_VERSION);
 }
 
 #[test]
-fn a_connect_with_everything() {
+fn a_connect_with_every_field_and_property_round_trips() {
     let list = props(&[
         Property::SessionExpiry(16),
         Property::AuthMethod("m"),
@@ -108,7 +108,7 @@ fn a_connect_with_everything() {
         password: Some(b"\0p"),
         ..plain_connect(Version::V5)
     });
-    both_ways(
+    assert_round_trip(
         "10 66 0004 'MQTT' 05 f4 003c \
          2a 11 00000010 15 0001 'm' 16 0002 00 'd' 17 00 19 01 21 0014 22 0000 26 0001 'k' 0001 'v' \
          26 0001 'k' 0000 27 00000100 \
@@ -121,9 +121,9 @@ fn a_connect_with_everything() {
 }
 
 #[test]
-fn a_password_stands_alone_in_mqtt_5() {
+fn mqtt_5_allows_a_password_without_a_user_name() {
     let packet = Packet::Connect(Connect { password: Some(b"p"), ..plain_connect(Version::V5) });
-    both_ways("10 12 0004 'MQTT' 05 42 003c 00 0002 'ab' 0001 'p'", Version::V5, &packet);
+    assert_round_trip("10 12 0004 'MQTT' 05 42 003c 00 0002 'ab' 0001 'p'", Version::V5, &packet);
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn a_password_without_user_name_cannot_be_written_before_mqtt_5() {
 }
 
 #[test]
-fn a_3_1_connect_may_announce_a_user_name_that_is_not_there() {
+fn an_mqtt_3_1_connect_may_omit_a_flagged_user_name_or_password() {
     decodes(
         "10 10 0006 'MQIsdp' 03 c2 003c 0002 'ab'",
         Version::V31,
@@ -146,7 +146,7 @@ fn a_3_1_connect_may_announce_a_user_name_that_is_not_there() {
 }
 
 #[test]
-fn the_version_of_a_broken_connect_is_still_known() {
+fn the_version_of_a_malformed_connect_is_still_detected() {
     let broken = hex("10 0f 0004 'MQTT' 05 03 003c 00 0002 'ab'");
     let frame = cut(&broken, 100).unwrap().unwrap();
     assert!(decode(&frame, Version::V5).is_err());
@@ -157,17 +157,17 @@ fn the_version_of_a_broken_connect_is_still_known() {
 }
 
 #[test]
-fn connack_of_each_version() {
+fn connack_round_trips_in_each_version() {
     let ack = |session_present, code| Packet::ConnAck(ConnAck { session_present, code, props: Props::EMPTY });
-    both_ways("20 02 00 00", Version::V31, &ack(false, Reason::SUCCESS));
-    both_ways("20 02 01 00", Version::V311, &ack(true, Reason::SUCCESS));
-    both_ways("20 02 00 05", Version::V311, &ack(false, Reason(5)));
-    both_ways("20 03 01 00 00", Version::V5, &ack(true, Reason::SUCCESS));
-    both_ways("20 03 00 87 00", Version::V5, &ack(false, Reason::NOT_AUTHORIZED));
+    assert_round_trip("20 02 00 00", Version::V31, &ack(false, Reason::SUCCESS));
+    assert_round_trip("20 02 01 00", Version::V311, &ack(true, Reason::SUCCESS));
+    assert_round_trip("20 02 00 05", Version::V311, &ack(false, Reason(5)));
+    assert_round_trip("20 03 01 00 00", Version::V5, &ack(true, Reason::SUCCESS));
+    assert_round_trip("20 03 00 87 00", Version::V5, &ack(false, Reason::NOT_AUTHORIZED));
 }
 
 #[test]
-fn connack_translates_reasons_for_3_x() {
+fn connack_maps_reason_codes_to_mqtt_3_return_codes() {
     for (reason, code) in [
         (Reason::UNSUPPORTED_PROTOCOL_VERSION, 1),
         (Reason::CLIENT_IDENTIFIER_NOT_VALID, 2),
@@ -184,7 +184,7 @@ fn connack_translates_reasons_for_3_x() {
 }
 
 #[test]
-fn connack_with_every_property() {
+fn a_connack_with_every_property_round_trips() {
     let list = props(&[
         Property::SessionExpiry(1),
         Property::AssignedClientId("i"),
@@ -205,7 +205,7 @@ fn connack_with_every_property() {
     ]);
     let packet =
         Packet::ConnAck(ConnAck { session_present: false, code: Reason::SUCCESS, props: list.as_props() });
-    both_ways(
+    assert_round_trip(
         "20 37 00 00 34 11 00000001 12 0001 'i' 13 0009 15 0001 'm' 16 0000 1a 0001 'r' 1c 0001 's' 1f 0001 'y' \
          21 0001 22 0002 24 01 25 00 27 00000003 28 01 29 00 2a 01",
         Version::V5,
@@ -232,7 +232,7 @@ fn connack_with_every_property() {
 }
 
 #[test]
-fn publish_of_each_quality() {
+fn publish_round_trips_at_each_qos() {
     let publish = |dup, qos, retain, packet_id| {
         Packet::Publish(Publish {
             dup,
@@ -244,14 +244,22 @@ fn publish_of_each_quality() {
             payload: b"hi",
         })
     };
-    both_ways("30 07 0003 'a/b' 'hi'", Version::V311, &publish(false, QoS::AtMostOnce, false, 0));
-    both_ways("31 08 0003 'a/b' 00 'hi'", Version::V5, &publish(false, QoS::AtMostOnce, true, 0));
-    both_ways("3a 09 0003 'a/b' 1234 'hi'", Version::V31, &publish(true, QoS::AtLeastOnce, false, 0x1234));
-    both_ways("34 0a 0003 'a/b' 0001 00 'hi'", Version::V5, &publish(false, QoS::ExactlyOnce, false, 1));
+    assert_round_trip("30 07 0003 'a/b' 'hi'", Version::V311, &publish(false, QoS::AtMostOnce, false, 0));
+    assert_round_trip("31 08 0003 'a/b' 00 'hi'", Version::V5, &publish(false, QoS::AtMostOnce, true, 0));
+    assert_round_trip(
+        "3a 09 0003 'a/b' 1234 'hi'",
+        Version::V31,
+        &publish(true, QoS::AtLeastOnce, false, 0x1234),
+    );
+    assert_round_trip(
+        "34 0a 0003 'a/b' 0001 00 'hi'",
+        Version::V5,
+        &publish(false, QoS::ExactlyOnce, false, 1),
+    );
 }
 
 #[test]
-fn publish_with_properties_and_an_alias_for_the_topic() {
+fn a_publish_with_properties_and_a_topic_alias_round_trips() {
     let list = props(&[
         Property::TopicAlias(7),
         Property::SubscriptionId(1),
@@ -267,7 +275,7 @@ fn publish_with_properties_and_an_alias_for_the_topic() {
         props: list.as_props(),
         payload: b"",
     });
-    both_ways("30 12 0000 0f 23 0007 0b 01 0b ffffff7f 02 00000000", Version::V5, &packet);
+    assert_round_trip("30 12 0000 0f 23 0007 0b 01 0b ffffff7f 02 00000000", Version::V5, &packet);
     assert_eq!(list.as_props().topic_alias(), Some(7));
     assert_eq!(list.as_props().subscription_id(), Some(1));
     assert_eq!(list.as_props().subscription_ids().collect::<Vec<_>>(), [1, 268_435_455]);
@@ -275,33 +283,33 @@ fn publish_with_properties_and_an_alias_for_the_topic() {
 }
 
 #[test]
-fn acknowledgements_in_all_their_lengths() {
+fn publish_acknowledgements_decode_in_their_short_and_long_forms() {
     let list = props(&[Property::ReasonString("no")]);
     let ack = |reason, props| Ack { packet_id: 0x0102, reason, props };
     for version in Version::ALL {
-        both_ways("40 02 0102", version, &Packet::PubAck(ack(Reason::SUCCESS, Props::EMPTY)));
-        both_ways("50 02 0102", version, &Packet::PubRec(ack(Reason::SUCCESS, Props::EMPTY)));
-        both_ways("62 02 0102", version, &Packet::PubRel(ack(Reason::SUCCESS, Props::EMPTY)));
-        both_ways("70 02 0102", version, &Packet::PubComp(ack(Reason::SUCCESS, Props::EMPTY)));
+        assert_round_trip("40 02 0102", version, &Packet::PubAck(ack(Reason::SUCCESS, Props::EMPTY)));
+        assert_round_trip("50 02 0102", version, &Packet::PubRec(ack(Reason::SUCCESS, Props::EMPTY)));
+        assert_round_trip("62 02 0102", version, &Packet::PubRel(ack(Reason::SUCCESS, Props::EMPTY)));
+        assert_round_trip("70 02 0102", version, &Packet::PubComp(ack(Reason::SUCCESS, Props::EMPTY)));
     }
     decodes("40 03 0102 00", Version::V5, &Packet::PubAck(ack(Reason::SUCCESS, Props::EMPTY)));
     decodes("40 04 0102 00 00", Version::V5, &Packet::PubAck(ack(Reason::SUCCESS, Props::EMPTY)));
-    both_ways(
+    assert_round_trip(
         "40 03 0102 10",
         Version::V5,
         &Packet::PubAck(ack(Reason::NO_MATCHING_SUBSCRIBERS, Props::EMPTY)),
     );
-    both_ways(
+    assert_round_trip(
         "62 03 0102 92",
         Version::V5,
         &Packet::PubRel(ack(Reason::PACKET_IDENTIFIER_NOT_FOUND, Props::EMPTY)),
     );
-    both_ways(
+    assert_round_trip(
         "50 09 0102 97 05 1f 0002 'no'",
         Version::V5,
         &Packet::PubRec(ack(Reason::QUOTA_EXCEEDED, list.as_props())),
     );
-    both_ways(
+    assert_round_trip(
         "70 09 0102 00 05 1f 0002 'no'",
         Version::V5,
         &Packet::PubComp(ack(Reason::SUCCESS, list.as_props())),
@@ -313,14 +321,14 @@ fn in_3_1_a_pubrel_subscribe_or_unsubscribe_may_carry_dup() {
     for (bytes, id) in [("6a 02 0001", 0x60), ("8a 06 0001 0001 'a' 01", 0x80), ("aa 05 0001 0001 'a'", 0xA0)]
     {
         let bytes = hex(bytes);
-        assert_eq!(one(&bytes, Version::V31).map(|p| p.packet_type().first_byte() & 0xF0), Ok(id));
-        assert_eq!(one(&bytes, Version::V311).unwrap_err().statement, "MQTT-2.1.3-1");
-        assert!(one(&bytes, Version::V5).is_err());
+        assert_eq!(decode_one(&bytes, Version::V31).map(|p| p.packet_type().first_byte() & 0xF0), Ok(id));
+        assert_eq!(decode_one(&bytes, Version::V311).unwrap_err().statement, "MQTT-2.1.3-1");
+        assert!(decode_one(&bytes, Version::V5).is_err());
     }
 }
 
 #[test]
-fn subscribe_and_its_options() {
+fn subscribe_round_trips_with_its_options() {
     let mut filters = FiltersBuf::new();
     filters.push("a/+", SubOptions::new(QoS::AtLeastOnce)).unwrap();
     let odd =
@@ -329,12 +337,12 @@ fn subscribe_and_its_options() {
     let list = props(&[Property::SubscriptionId(300)]);
     let packet =
         Packet::Subscribe(Subscribe { packet_id: 9, props: list.as_props(), filters: filters.as_filters() });
-    both_ways("82 10 0009 03 0b ac02 0003 'a/+' 01 0001 '#' 2e", Version::V5, &packet);
-    // The same for 3.x: without properties, QoS alone.
+    assert_round_trip("82 10 0009 03 0b ac02 0003 'a/+' 01 0001 '#' 2e", Version::V5, &packet);
+    // MQTT 3.x omits the properties and every option except QoS.
     let mut out = Vec::new();
     packet.encode(Version::V311, &mut out).unwrap();
     assert_eq!(out, hex("82 0c 0009 0003 'a/+' 01 0001 '#' 02"));
-    let Ok(Packet::Subscribe(s)) = one(&out, Version::V311) else { panic!("not a SUBSCRIBE") };
+    let Ok(Packet::Subscribe(s)) = decode_one(&out, Version::V311) else { panic!("not a SUBSCRIBE") };
     assert_eq!(
         s.filters.iter().collect::<Vec<_>>(),
         [("a/+", SubOptions::new(QoS::AtLeastOnce)), ("#", SubOptions::new(QoS::ExactlyOnce))]
@@ -343,7 +351,7 @@ fn subscribe_and_its_options() {
 }
 
 #[test]
-fn subscription_options_have_one_byte_form() {
+fn subscription_options_round_trip_through_their_byte() {
     for bits in 0..=255 {
         match SubOptions::from_bits(bits) {
             Some(options) => assert_eq!(options.to_bits(), bits),
@@ -353,41 +361,45 @@ fn subscription_options_have_one_byte_form() {
 }
 
 #[test]
-fn unsubscribe_and_the_acknowledgements_of_both() {
+fn unsubscribe_suback_and_unsuback_round_trip() {
     let mut names = NamesBuf::new();
     names.push("a").unwrap();
     names.push("").unwrap();
     let unsubscribe = Unsubscribe { packet_id: 1, props: Props::EMPTY, filters: names.as_names() };
-    both_ways("a2 07 0001 0001 'a' 0000", Version::V311, &Packet::Unsubscribe(unsubscribe));
-    both_ways("a2 08 0001 00 0001 'a' 0000", Version::V5, &Packet::Unsubscribe(unsubscribe));
+    assert_round_trip("a2 07 0001 0001 'a' 0000", Version::V311, &Packet::Unsubscribe(unsubscribe));
+    assert_round_trip("a2 08 0001 00 0001 'a' 0000", Version::V5, &Packet::Unsubscribe(unsubscribe));
     let ack = |codes| SubAck { packet_id: 1, props: Props::EMPTY, codes };
-    both_ways("90 05 0001 01 02 80", Version::V311, &Packet::SubAck(ack(&[1, 2, 0x80])));
-    both_ways("90 06 0001 00 01 02 97", Version::V5, &Packet::SubAck(ack(&[1, 2, 0x97])));
-    both_ways("b0 02 0001", Version::V311, &Packet::UnsubAck(ack(&[])));
-    both_ways("b0 05 0001 00 00 11", Version::V5, &Packet::UnsubAck(ack(&[0, 0x11])));
+    assert_round_trip("90 05 0001 01 02 80", Version::V311, &Packet::SubAck(ack(&[1, 2, 0x80])));
+    assert_round_trip("90 06 0001 00 01 02 97", Version::V5, &Packet::SubAck(ack(&[1, 2, 0x97])));
+    assert_round_trip("b0 02 0001", Version::V311, &Packet::UnsubAck(ack(&[])));
+    assert_round_trip("b0 05 0001 00 00 11", Version::V5, &Packet::UnsubAck(ack(&[0, 0x11])));
     let mut out = Vec::new();
     Packet::SubAck(ack(&[2, 0x97])).encode(Version::V311, &mut out).unwrap();
     assert_eq!(out, hex("90 04 0001 02 80"));
 }
 
 #[test]
-fn pings_disconnect_and_auth() {
+fn ping_disconnect_and_auth_packets_round_trip() {
     for version in Version::ALL {
-        both_ways("c0 00", version, &Packet::PingReq);
-        both_ways("d0 00", version, &Packet::PingResp);
+        assert_round_trip("c0 00", version, &Packet::PingReq);
+        assert_round_trip("d0 00", version, &Packet::PingResp);
         let normal = Disconnect { reason: Reason::NORMAL_DISCONNECTION, props: Props::EMPTY };
-        both_ways("e0 00", version, &Packet::Disconnect(normal));
+        assert_round_trip("e0 00", version, &Packet::Disconnect(normal));
     }
     let list = props(&[Property::SessionExpiry(1)]);
     let with = |reason, props| Packet::Disconnect(Disconnect { reason, props });
-    both_ways("e0 01 04", Version::V5, &with(Reason::DISCONNECT_WITH_WILL, Props::EMPTY));
+    assert_round_trip("e0 01 04", Version::V5, &with(Reason::DISCONNECT_WITH_WILL, Props::EMPTY));
     decodes("e0 01 00", Version::V5, &with(Reason::SUCCESS, Props::EMPTY));
     decodes("e0 02 04 00", Version::V5, &with(Reason::DISCONNECT_WITH_WILL, Props::EMPTY));
-    both_ways("e0 07 00 05 11 00000001", Version::V5, &with(Reason::SUCCESS, list.as_props()));
+    assert_round_trip("e0 07 00 05 11 00000001", Version::V5, &with(Reason::SUCCESS, list.as_props()));
     let list = props(&[Property::AuthMethod("m"), Property::AuthData(b"d")]);
-    both_ways("f0 00", Version::V5, &Packet::Auth(Auth { reason: Reason::SUCCESS, props: Props::EMPTY }));
+    assert_round_trip(
+        "f0 00",
+        Version::V5,
+        &Packet::Auth(Auth { reason: Reason::SUCCESS, props: Props::EMPTY }),
+    );
     decodes("f0 02 00 00", Version::V5, &Packet::Auth(Auth { reason: Reason::SUCCESS, props: Props::EMPTY }));
-    both_ways(
+    assert_round_trip(
         "f0 0a 18 08 15 0001 'm' 16 0001 'd'",
         Version::V5,
         &Packet::Auth(Auth { reason: Reason::CONTINUE_AUTHENTICATION, props: list.as_props() }),
@@ -412,12 +424,12 @@ fn strings_keep_bom_and_noncharacters() {
         });
         let mut out = Vec::new();
         packet.encode(version, &mut out).unwrap();
-        assert_eq!(one(&out, version), Ok(packet));
+        assert_eq!(decode_one(&out, version), Ok(packet));
     }
 }
 
 #[test]
-fn what_is_too_long_is_refused_and_nothing_is_written() {
+fn encoding_an_oversized_field_fails_and_writes_nothing() {
     let long = "x".repeat(65_536);
     let mut out = vec![1];
     let publish = Publish {
@@ -461,7 +473,7 @@ fn head() -> PublishHead<'static> {
 }
 
 #[test]
-fn a_delivery_is_written_head_first() {
+fn a_publish_head_followed_by_its_payload_forms_the_whole_packet() {
     let forwarded = props(&[Property::ContentType("c"), Property::UserProperty("k", "v")]);
     let head = PublishHead {
         dup: true,
@@ -491,7 +503,7 @@ fn a_delivery_is_written_head_first() {
 }
 
 #[test]
-fn an_acknowledgement_is_four_bytes_or_five() {
+fn put_ack_writes_four_bytes_or_five_with_a_reason_code() {
     let put = |kind, reason, version| {
         let mut out = Vec::new();
         put_ack(kind, 0x0102, reason, version, &mut out);
@@ -504,7 +516,7 @@ fn an_acknowledgement_is_four_bytes_or_five() {
 }
 
 #[test]
-fn forwarding_keeps_what_travels_and_drops_what_belongs_to_the_hop() {
+fn forwarding_keeps_end_to_end_properties_and_drops_per_hop_ones() {
     let list = props(&[
         Property::UserProperty("1", "a"),
         Property::TopicAlias(3),

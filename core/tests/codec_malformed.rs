@@ -1,6 +1,6 @@
-//! What is refused, in exact bytes, with its reason code and statement.
+//! Malformed packets in exact bytes, each with the reason code and specification statement of its rejection.
 
-use crate::codec_support::{hex, one};
+use crate::codec_support::{decode_one, hex};
 use mast_core::codec::*;
 
 const V31: &[Version] = &[Version::V31];
@@ -13,10 +13,10 @@ const ALL: &[Version] = &Version::ALL;
 type Case = (&'static [Version], &'static str, u8, &'static str);
 
 #[track_caller]
-fn refused(cases: &[Case]) {
+fn assert_rejected(cases: &[Case]) {
     for (versions, text, reason, statement) in cases {
         for &version in *versions {
-            match one(&hex(text), version) {
+            match decode_one(&hex(text), version) {
                 Ok(packet) => panic!("{version:?} {text}: accepted as {packet:?}"),
                 Err(violation) => {
                     assert_eq!(violation.reason, Reason(*reason), "{version:?} {text}: {violation}");
@@ -29,7 +29,7 @@ fn refused(cases: &[Case]) {
 }
 
 #[test]
-fn fixed_header_flags_have_their_fixed_value() {
+fn wrong_fixed_header_flags_are_rejected() {
     for (packet_type, versions) in [
         (PacketType::Connect, ALL),
         (PacketType::ConnAck, ALL),
@@ -63,12 +63,12 @@ fn fixed_header_flags_have_their_fixed_value() {
 }
 
 #[test]
-fn reserved_packet_types() {
+fn reserved_packet_types_are_rejected() {
     assert_eq!(cut(&hex("00 00"), 100).unwrap_err().reason, Reason::MALFORMED_PACKET);
     assert_eq!(cut(&hex("0f"), 100).unwrap_err().reason, Reason::MALFORMED_PACKET);
     let zero = Frame { first: 3, body: &[], total: 2 };
     assert_eq!(decode(&zero, Version::V5).unwrap_err().reason, Reason::MALFORMED_PACKET);
-    refused(&[(V3, "f0 00", 0x81, "")]);
+    assert_rejected(&[(V3, "f0 00", 0x81, "")]);
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn remaining_length_is_minimal_and_at_most_four_bytes() {
 }
 
 #[test]
-fn a_packet_above_the_maximum_is_refused_before_its_body_comes() {
+fn an_oversized_packet_is_rejected_before_its_body_arrives() {
     let head = hex("30 62"); // 100 bytes in all
     assert_eq!(cut(&head, 100), Ok(None));
     let violation = cut(&head, 99).unwrap_err();
@@ -98,8 +98,8 @@ fn a_packet_above_the_maximum_is_refused_before_its_body_comes() {
 }
 
 #[test]
-fn connect_name_and_level() {
-    refused(&[
+fn connect_with_an_unknown_protocol_name_or_level_is_rejected() {
+    assert_rejected(&[
         (ALL, "10 0e 0004 'MQTT' 03 02 003c 0002 'ab'", 0x84, "MQTT-3.1.2-2"),
         (ALL, "10 10 0006 'MQIsdp' 04 02 003c 0002 'ab'", 0x84, "MQTT-3.1.2-2"),
         (ALL, "10 0f 0004 'MQTT' 06 02 003c 00 0002 'ab'", 0x84, "MQTT-3.1.2-2"),
@@ -113,8 +113,8 @@ fn connect_name_and_level() {
 }
 
 #[test]
-fn connect_flags() {
-    refused(&[
+fn connect_with_invalid_flags_is_rejected() {
+    assert_rejected(&[
         (ALL, "10 0e 0004 'MQTT' 04 03 003c 0002 'ab'", 0x81, "MQTT-3.1.2-3"),
         (ALL, "10 10 0006 'MQIsdp' 03 03 003c 0002 'ab'", 0x81, "MQTT-3.1.2-3"),
         (ALL, "10 0f 0004 'MQTT' 05 03 003c 00 0002 'ab'", 0x81, "MQTT-3.1.2-3"),
@@ -128,13 +128,13 @@ fn connect_flags() {
 }
 
 #[test]
-fn connect_fields() {
-    refused(&[
+fn connect_with_missing_extra_or_invalid_fields_is_rejected() {
+    assert_rejected(&[
         // A flag announces a field that is not there.
         (ALL, "10 0e 0004 'MQTT' 04 82 003c 0002 'ab'", 0x81, ""),
         (ALL, "10 0f 0004 'MQTT' 05 42 003c 00 0002 'ab'", 0x81, ""),
         (ALL, "10 0e 0004 'MQTT' 04 06 003c 0002 'ab'", 0x81, ""),
-        // A field is cut, or follows the last one.
+        // A field is truncated, or bytes follow the last field.
         (ALL, "10 0d 0004 'MQTT' 04 02 003c 0002 'a'", 0x81, ""),
         (ALL, "10 0f 0004 'MQTT' 04 02 003c 0002 'ab' 00", 0x81, ""),
         (ALL, "10 11 0006 'MQIsdp' 03 02 003c 0002 'ab' 00", 0x81, ""),
@@ -150,23 +150,23 @@ fn connect_fields() {
 }
 
 #[test]
-fn connect_properties() {
-    refused(&[
-        // Length cut, past the end, not minimal, over four bytes.
+fn connect_with_invalid_properties_is_rejected() {
+    assert_rejected(&[
+        // The property length is missing, too large, not minimal, or longer than four bytes.
         (ALL, "10 0a 0004 'MQTT' 05 02 003c", 0x81, ""),
         (ALL, "10 0f 0004 'MQTT' 05 02 003c 7f 0002 'ab'", 0x81, ""),
         (ALL, "10 10 0004 'MQTT' 05 02 003c 8000 0002 'ab'", 0x81, "MQTT-1.5.5-1"),
         (ALL, "10 13 0004 'MQTT' 05 02 003c ffffffff7f 0002 'ab'", 0x81, ""),
-        // Unknown, foreign, identifier in a longer form.
+        // The identifier is unknown, not allowed in CONNECT, or not minimally encoded.
         (ALL, "10 11 0004 'MQTT' 05 02 003c 02 7f00 0002 'ab'", 0x81, ""),
         (ALL, "10 11 0004 'MQTT' 05 02 003c 02 0000 0002 'ab'", 0x81, ""),
         (ALL, "10 11 0004 'MQTT' 05 02 003c 02 0101 0002 'ab'", 0x81, ""),
         (ALL, "10 13 0004 'MQTT' 05 02 003c 04 a100 0001 0002 'ab'", 0x81, ""),
         (ALL, "10 14 0004 'MQTT' 05 02 003c 05 18 00000001 0002 'ab'", 0x81, ""),
-        // Twice.
+        // A property occurs twice.
         (ALL, "10 15 0004 'MQTT' 05 02 003c 06 21 0001 21 0001 0002 'ab'", 0x82, ""),
         (ALL, "10 13 0004 'MQTT' 05 02 003c 04 17 00 17 00 0002 'ab'", 0x82, ""),
-        // Values.
+        // A value is invalid.
         (ALL, "10 12 0004 'MQTT' 05 02 003c 03 21 0000 0002 'ab'", 0x82, ""),
         (ALL, "10 14 0004 'MQTT' 05 02 003c 05 27 00000000 0002 'ab'", 0x82, ""),
         (ALL, "10 11 0004 'MQTT' 05 02 003c 02 17 02 0002 'ab'", 0x82, ""),
@@ -181,8 +181,8 @@ fn connect_properties() {
 }
 
 #[test]
-fn will_properties_are_not_connect_properties() {
-    refused(&[
+fn invalid_will_properties_are_rejected() {
+    assert_rejected(&[
         (ALL, "10 1a 0004 'MQTT' 05 06 003c 00 0002 'ab' 05 11 00000001 0001 'w' 0000", 0x81, ""),
         (ALL, "10 17 0004 'MQTT' 05 06 003c 00 0002 'ab' 02 01 02 0001 'w' 0000", 0x82, ""),
         (ALL, "10 18 0004 'MQTT' 05 06 003c 00 0002 'ab' 03 23 0001 0001 'w' 0000", 0x81, ""),
@@ -191,8 +191,8 @@ fn will_properties_are_not_connect_properties() {
 }
 
 #[test]
-fn connack() {
-    refused(&[
+fn a_malformed_connack_is_rejected() {
+    assert_rejected(&[
         (ALL, "20 00", 0x81, ""),
         (ALL, "20 01 00", 0x81, ""),
         (V3, "20 02 02 00", 0x81, "MQTT-3.2.2-1"),
@@ -216,8 +216,8 @@ fn connack() {
 }
 
 #[test]
-fn publish() {
-    refused(&[
+fn a_malformed_publish_is_rejected() {
+    assert_rejected(&[
         (ALL, "36 06 0001 'a' 0001 00", 0x81, "MQTT-3.3.1-4"),
         (ALL, "38 04 0001 'a' 00", 0x81, "MQTT-3.3.1-2"),
         (ALL, "32 06 0001 'a' 0000 00", 0x82, "MQTT-2.2.1-3"),
@@ -239,8 +239,8 @@ fn publish() {
 }
 
 #[test]
-fn publish_properties() {
-    refused(&[
+fn publish_with_invalid_properties_is_rejected() {
+    assert_rejected(&[
         (V5, "30 04 0001 'a' 05", 0x81, ""),
         (V5, "30 05 0001 'a' 8000", 0x81, "MQTT-1.5.5-1"),
         (V5, "30 07 0001 'a' 03 23 0000", 0x94, "MQTT-3.3.2-8"),
@@ -258,7 +258,7 @@ fn publish_properties() {
 }
 
 #[test]
-fn acknowledgements() {
+fn malformed_publish_acknowledgements_are_rejected() {
     for (first, bad_code, statement) in [
         ("40", "92", "MQTT-3.4.2-1"),
         ("50", "11", "MQTT-3.5.2-1"),
@@ -267,16 +267,22 @@ fn acknowledgements() {
     ] {
         let text = |rest: &str| hex(&format!("{first} {rest}"));
         for version in Version::ALL {
-            let reason = |rest: &str| one(&text(rest), version).unwrap_err().reason;
+            let reason = |rest: &str| decode_one(&text(rest), version).unwrap_err().reason;
             assert_eq!(reason("02 0000"), Reason::PROTOCOL_ERROR);
             assert_eq!(reason("00"), Reason::MALFORMED_PACKET);
             assert_eq!(reason("01 00"), Reason::MALFORMED_PACKET);
         }
         for version in [Version::V31, Version::V311] {
-            assert_eq!(one(&text("03 0001 00"), version).unwrap_err().reason, Reason::MALFORMED_PACKET);
-            assert_eq!(one(&text("04 0001 00 00"), version).unwrap_err().reason, Reason::MALFORMED_PACKET);
+            assert_eq!(
+                decode_one(&text("03 0001 00"), version).unwrap_err().reason,
+                Reason::MALFORMED_PACKET
+            );
+            assert_eq!(
+                decode_one(&text("04 0001 00 00"), version).unwrap_err().reason,
+                Reason::MALFORMED_PACKET
+            );
         }
-        let v5 = |rest: &str| one(&text(rest), Version::V5).unwrap_err();
+        let v5 = |rest: &str| decode_one(&text(rest), Version::V5).unwrap_err();
         assert_eq!(v5(&format!("03 0001 {bad_code}")).statement, statement);
         assert_eq!(v5("04 0001 00 01").reason, Reason::MALFORMED_PACKET);
         assert_eq!(v5("05 0001 00 00 00").reason, Reason::MALFORMED_PACKET);
@@ -286,8 +292,8 @@ fn acknowledgements() {
 }
 
 #[test]
-fn subscribe() {
-    refused(&[
+fn a_malformed_subscribe_is_rejected() {
+    assert_rejected(&[
         (V3, "82 06 0000 0001 'a' 00", 0x82, "MQTT-2.2.1-3"),
         (V5, "82 07 0000 00 0001 'a' 00", 0x82, "MQTT-2.2.1-3"),
         (V3, "82 02 0001", 0x82, "MQTT-3.8.3-2"),
@@ -313,8 +319,8 @@ fn subscribe() {
 }
 
 #[test]
-fn unsubscribe() {
-    refused(&[
+fn a_malformed_unsubscribe_is_rejected() {
+    assert_rejected(&[
         (V3, "a2 05 0000 0001 'a'", 0x82, "MQTT-2.2.1-3"),
         (V3, "a2 02 0001", 0x82, "MQTT-3.10.3-2"),
         (V5, "a2 03 0001 00", 0x82, "MQTT-3.10.3-2"),
@@ -326,8 +332,8 @@ fn unsubscribe() {
 }
 
 #[test]
-fn suback_and_unsuback() {
-    refused(&[
+fn a_malformed_suback_or_unsuback_is_rejected() {
+    assert_rejected(&[
         (V3, "90 03 0000 00", 0x82, "MQTT-2.2.1-3"),
         (V3, "90 02 0001", 0x82, "MQTT-3.9.3-1"),
         (V5, "90 03 0001 00", 0x82, "MQTT-3.9.3-1"),
@@ -343,8 +349,8 @@ fn suback_and_unsuback() {
 }
 
 #[test]
-fn pings_disconnect_and_auth() {
-    refused(&[
+fn malformed_ping_disconnect_and_auth_packets_are_rejected() {
+    assert_rejected(&[
         (ALL, "c0 01 00", 0x81, ""),
         (ALL, "d0 01 00", 0x81, ""),
         (V3, "e0 01 00", 0x81, ""),
@@ -363,9 +369,11 @@ fn pings_disconnect_and_auth() {
 }
 
 #[test]
-fn the_sender_decides_what_may_be_sent() {
-    let client = |text: &str| check_from_client(&one(&hex(text), Version::V5).unwrap()).map_err(|v| v.reason);
-    let server = |text: &str, version| check_from_server(&one(&hex(text), version).unwrap(), version).is_ok();
+fn packets_sent_in_the_wrong_direction_are_rejected() {
+    let client =
+        |text: &str| check_from_client(&decode_one(&hex(text), Version::V5).unwrap()).map_err(|v| v.reason);
+    let server =
+        |text: &str, version| check_from_server(&decode_one(&hex(text), version).unwrap(), version).is_ok();
     for server_only in ["20 03 00 00 00", "90 04 0001 00 00", "b0 04 0001 00 00", "d0 00", "f0 00"] {
         assert_eq!(client(server_only), Err(Reason::PROTOCOL_ERROR), "{server_only}");
         assert!(server(server_only, Version::V5), "{server_only}");

@@ -1,12 +1,13 @@
-//! Any packet survives encoding and decoding, in any pieces; predicted lengths hold; both PUBLISH writers agree.
+//! Property tests of the codec: every packet round-trips however the stream is split, predicted lengths are exact, and
+//! both PUBLISH encoders agree.
 
+use crate::codec_support::decode_one;
 use crate::codec_support::model::{Model, model};
-use crate::codec_support::one;
 use mast_core::codec::*;
 use mast_core::message::QoS;
 use proptest::prelude::*;
 
-/// Frames of a stream that arrives cut at `cuts`.
+/// The frames of a stream that arrives in pieces, split at `cuts`.
 fn frames(stream: &[u8], cuts: &[usize]) -> Vec<(u8, Vec<u8>)> {
     let mut buffer = Vec::new();
     let mut out = Vec::new();
@@ -30,7 +31,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_encoded_decodes_to_the_same(model in model()) {
+    fn every_valid_packet_round_trips(model in model()) {
         model.with(|packet| {
             let mut out = Vec::new();
             let Ok(()) = packet.encode(model.version, &mut out) else {
@@ -38,13 +39,13 @@ proptest! {
                 return Ok(());
             };
             prop_assert_eq!(packet.encoded_len(model.version), out.len());
-            prop_assert_eq!(one(&out, model.version), Ok(packet));
+            prop_assert_eq!(decode_one(&out, model.version), Ok(packet));
             Ok(())
         })?;
     }
 
     #[test]
-    fn a_stream_may_be_cut_anywhere(
+    fn framing_does_not_depend_on_where_the_stream_is_split(
         models in prop::collection::vec(model(), 1..6),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6),
     ) {
@@ -58,7 +59,7 @@ proptest! {
     }
 
     #[test]
-    fn every_truncation_of_a_body_is_refused_or_valid_by_itself(model in model()) {
+    fn a_truncated_body_is_rejected_or_is_itself_a_valid_packet(model in model()) {
         let Some(bytes) = model.bytes() else { return Ok(()) };
         let frame = cut(&bytes, u32::MAX).unwrap().unwrap();
         for len in 0..frame.body.len() {
@@ -66,13 +67,13 @@ proptest! {
             if let Ok(packet) = decode(&shorter, model.version) {
                 let mut again = Vec::new();
                 prop_assert!(packet.encode(model.version, &mut again).is_ok());
-                prop_assert_eq!(one(&again, model.version), Ok(packet));
+                prop_assert_eq!(decode_one(&again, model.version), Ok(packet));
             }
         }
     }
 
     #[test]
-    fn both_writers_of_publish_agree(
+    fn both_publish_encoders_produce_the_same_bytes(
         topic in "[a-z/é]{1,40}",
         (dup, retain) in any::<(bool, bool)>(),
         qos in 0..3u8,

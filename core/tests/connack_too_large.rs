@@ -1,5 +1,5 @@
-//! A client whose Maximum Packet Size is below the CONNACK cannot be accepted: it hears nothing, and nothing of it
-//! stays.
+//! A client whose Maximum Packet Size is smaller than the CONNACK cannot be accepted. It receives nothing, and no state
+//! remains.
 
 use crate::shard_support::Node;
 use mast_core::codec::{Connect, Packet, Property, PropsBuf, Version, Will};
@@ -10,7 +10,7 @@ use mast_core::rng::Rng;
 use mast_core::settings::Settings;
 use mast_core::shard::Census;
 
-/// Statements that a test shows; the registry of `mast-tests` reads them from this text.
+/// Lists the specification statements that a test covers. The registry in `mast-tests` reads them from the source.
 macro_rules! covers {
     ($($id:literal),+) => {};
 }
@@ -44,7 +44,7 @@ fn connect(session_expiry: u32) -> Vec<u8> {
 }
 
 #[test]
-fn a_client_that_cannot_be_told_of_its_success_is_closed_and_leaves_nothing() {
+fn a_client_whose_maximum_packet_size_excludes_the_connack_is_closed_without_a_session() {
     covers!("MQTT-3.1.2-24");
     for expiry in [0, 100] {
         let mut node = Node::new(1, Settings::default());

@@ -1,32 +1,33 @@
-//! The core's tests as one program, so that what they share is compiled once. `topic_memory` counts allocations and is its own.
+//! The integration tests of `mast-core`, in one binary so that their helpers are compiled once. `topic_memory` is a
+//! separate binary, because it counts allocations.
 
 mod acknowledged;
-mod asking;
+mod admin_requests;
 mod auth_exchange;
+mod authorization;
 mod bridge_simulation;
 mod cluster_records;
+mod codec_arbitrary_input;
 mod codec_bytes;
-mod codec_hostile;
 mod codec_malformed;
 mod codec_roundtrip;
 mod codec_support;
-mod coming_and_going;
 mod connack_too_large;
 mod credential_expiry;
-mod crowds;
-mod dropped;
+mod drop_statistics;
+mod half_close;
+mod large_scale;
+mod load_shedding;
 mod match_budget;
-mod memory_relief;
 mod offline_refuse_new;
-mod orderly_end;
+mod reconnect_churn;
 mod retained_replay;
-mod rights;
+mod runtime_tenants;
 mod shard_support;
 mod shared_after_crash;
 mod store_damage;
 mod subscribe_fence;
 mod tenant_limits;
-mod tenants_while_running;
 mod timer_wheel;
 mod topic_matching;
 mod topic_retained;

@@ -1,5 +1,5 @@
-//! A publish may visit so many nodes of the topic index (H7). Beyond, it is refused before anything of it is stored or
-//! delivered.
+//! The match budget (H7) limits the topic index nodes that one publish may visit. A publish that exceeds it is refused
+//! before it is stored or delivered.
 
 use crate::shard_support::{Client, Node};
 use mast_core::codec::Version;
@@ -8,12 +8,13 @@ use mast_core::sys::{Drop, Refused};
 
 const LEVELS: usize = 8;
 
-/// A node whose one subscriber has every combination of "a" and "+" on eight levels, and a topic that all match.
-fn crowded(max_match_nodes: u32, expiry: u32) -> (Node, Client, String) {
-    crowded_on(1, max_match_nodes, expiry)
+/// A node whose only subscriber has a filter for every combination of "a" and "+" on eight levels, and a topic that
+/// matches all of them.
+fn node_with_many_filters(max_match_nodes: u32, expiry: u32) -> (Node, Client, String) {
+    sharded_node_with_many_filters(1, max_match_nodes, expiry)
 }
 
-fn crowded_on(shards: u16, max_match_nodes: u32, expiry: u32) -> (Node, Client, String) {
+fn sharded_node_with_many_filters(shards: u16, max_match_nodes: u32, expiry: u32) -> (Node, Client, String) {
     let mut node = Node::new(shards, Settings { max_match_nodes, ..Settings::default() });
     let subscriber = node.connect(Version::V5, "s", expiry);
     for mask in 0..1u32 << LEVELS {
@@ -23,13 +24,13 @@ fn crowded_on(shards: u16, max_match_nodes: u32, expiry: u32) -> (Node, Client, 
     (node, subscriber, ["a"; LEVELS].join("/"))
 }
 
-/// The nodes of all levels, 1 + 2 + 4 and so on, but for the one filter without a wildcard.
+/// The trie nodes that the topic visits: 1 + 2 + 4 + ..., minus one for the filter without wildcards.
 const VISITS: u32 = (2 << LEVELS) - 2;
 
 #[test]
-fn a_publish_within_the_budget_is_delivered_and_one_node_over_it_is_not() {
+fn a_publish_is_delivered_at_the_match_budget_and_refused_one_node_above_it() {
     for (budget, fits) in [(VISITS, true), (VISITS - 1, false)] {
-        let (mut node, subscriber, topic) = crowded(budget, 0);
+        let (mut node, subscriber, topic) = node_with_many_filters(budget, 0);
         let publisher = node.connect(Version::V5, "p", 0);
         node.publish(publisher, &topic, b"x", 1);
         assert_eq!(node.messages(subscriber).len(), usize::from(fits), "budget {budget}");
@@ -38,27 +39,27 @@ fn a_publish_within_the_budget_is_delivered_and_one_node_over_it_is_not() {
 }
 
 #[test]
-fn an_mqtt_5_publisher_is_told_0x97_and_why_and_may_go_on() {
+fn an_mqtt_5_publish_over_the_match_budget_gets_0x97_with_a_reason_and_stays_connected() {
     for expiry in [0, 100] {
-        let (mut node, subscriber, topic) = crowded(100, expiry);
+        let (mut node, subscriber, topic) = node_with_many_filters(100, expiry);
         let publisher = node.connect(Version::V5, "p", 0);
         for (qos, ack) in [(1, 0x40), (2, 0x50)] {
             let got = node.publish(publisher, &topic, b"x", qos);
             assert_eq!((got.len(), got[0][0], &got[0][2..5]), (1, ack, &[0, 7, 0x97][..]), "{got:02x?}");
-            let words = String::from_utf8_lossy(&got[0][9..]).into_owned();
-            assert!(words.contains("filters"), "{words}");
+            let reason_string = String::from_utf8_lossy(&got[0][9..]).into_owned();
+            assert!(reason_string.contains("filters"), "{reason_string}");
         }
         assert_eq!(node.counters()[0].refusals[Refused::MatchBudget as usize], 2);
         assert_eq!(node.appends, 0, "nothing was stored");
-        // A refused QoS 2 id is free again, and another topic goes.
+        // The refused QoS 2 packet ID is free again, and a publish to another topic succeeds.
         assert_eq!(node.publish(publisher, "other", b"y", 2)[0][..4], [0x50, 3, 0, 7]);
         assert!(node.messages(subscriber).is_empty());
     }
 }
 
 #[test]
-fn a_retained_publish_over_the_budget_is_not_kept_either() {
-    let (mut node, _, topic) = crowded(100, 0);
+fn a_retained_publish_over_the_match_budget_is_not_stored() {
+    let (mut node, _, topic) = node_with_many_filters(100, 0);
     let publisher = node.connect(Version::V5, "p", 0);
     assert_eq!(node.publish_with(publisher, 0x33, &topic, b"x")[0][4], 0x97);
     assert_eq!(node.publish_with(publisher, 0x31, &topic, b"x").len(), 0);
@@ -66,8 +67,8 @@ fn a_retained_publish_over_the_budget_is_not_kept_either() {
 }
 
 #[test]
-fn qos_0_over_the_budget_is_dropped_and_counted() {
-    let (mut node, subscriber, topic) = crowded(100, 0);
+fn qos_0_over_the_match_budget_is_dropped_and_counted() {
+    let (mut node, subscriber, topic) = node_with_many_filters(100, 0);
     let publisher = node.connect(Version::V5, "p", 0);
     assert!(node.publish(publisher, &topic, b"x", 0).is_empty());
     assert!(node.messages(subscriber).is_empty());
@@ -76,8 +77,8 @@ fn qos_0_over_the_budget_is_dropped_and_counted() {
 }
 
 #[test]
-fn a_3x_publisher_is_disconnected() {
-    let (mut node, subscriber, topic) = crowded(100, 0);
+fn an_mqtt_3_publisher_over_the_match_budget_is_disconnected() {
+    let (mut node, subscriber, topic) = node_with_many_filters(100, 0);
     for qos in [1, 2] {
         let publisher = node.connect(Version::V311, "p", 0);
         assert!(node.publish(publisher, &topic, b"x", qos).is_empty());
@@ -87,13 +88,13 @@ fn a_3x_publisher_is_disconnected() {
 }
 
 #[test]
-fn what_the_cache_knows_costs_nothing_and_is_forgotten_with_the_filters() {
-    let (mut node, subscriber, topic) = crowded(VISITS, 0);
+fn cached_matches_are_invalidated_when_a_new_filter_exceeds_the_match_budget() {
+    let (mut node, subscriber, topic) = node_with_many_filters(VISITS, 0);
     let publisher = node.connect(Version::V5, "p", 0);
     node.publish(publisher, &topic, b"x", 1);
     node.publish(publisher, &topic, b"x", 1);
     assert_eq!(node.messages(subscriber).len(), 2);
-    // Nodes that the topic does not reach do not count; one more that it reaches is one too many.
+    // Nodes that the topic does not reach are not counted. One more that it does reach exceeds the budget.
     node.subscribe(subscriber, "+/a/a/b/#", 0);
     assert_eq!(node.publish(publisher, &topic, b"x", 1), [[0x40, 2, 0, 7]]);
     assert_eq!(node.messages(subscriber).len(), 1);
@@ -101,10 +102,11 @@ fn what_the_cache_knows_costs_nothing_and_is_forgotten_with_the_filters() {
     assert_eq!(node.publish(publisher, &topic, b"x", 1)[0][4], 0x97);
 }
 
-/// The publisher's shard does not know the filters of another one. What it let pass is delivered there, and counted.
+/// The publisher's shard does not know other shards' filters. A publish that it accepts is delivered there anyway, and
+/// counted as over budget.
 #[test]
-fn a_publish_from_another_shard_is_delivered_and_counted() {
-    let (mut node, subscriber, topic) = crowded_on(2, 100, 0);
+fn a_publish_over_the_match_budget_of_another_shard_is_delivered_and_counted() {
+    let (mut node, subscriber, topic) = sharded_node_with_many_filters(2, 100, 0);
     let publisher = (0..64)
         .map(|n| node.connect(Version::V5, &format!("p{n}"), 0))
         .find(|p| p.shard != subscriber.shard)
@@ -112,7 +114,7 @@ fn a_publish_from_another_shard_is_delivered_and_counted() {
     for n in 1..3 {
         node.publish(publisher, &topic, b"x", 0);
         assert_eq!(node.messages(subscriber).len(), 1);
-        // The lists are known by then.
+        // The second publish uses the cached match, so the count stays at 1.
         let over: u64 = node.counters().iter().map(|c| c.match_over_budget).sum();
         assert_eq!(over, 1, "publish {n}");
     }

@@ -1,4 +1,4 @@
-//! Retained messages that a SUBSCRIBE owes to a persistent session survive its connection and the process.
+//! The retained replay for a persistent session continues after a lost connection or a broker crash.
 
 use crate::shard_support::{Client, Node, packet};
 use mast_core::codec::{self, Packet, Version};
@@ -28,7 +28,7 @@ fn subscribe(node: &mut Node, client: Client, qos: u8) -> Vec<Vec<u8>> {
     got[1..].to_vec()
 }
 
-/// A client that finishes exchanges and knows QoS 2 ids that it has received.
+/// A client that acknowledges messages and deduplicates QoS 2 by packet ID.
 #[derive(Default)]
 struct Reader {
     known: Vec<u16>,
@@ -36,7 +36,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Takes in packets; answers at most `answers` of them.
+    /// Processes packets until none is left, and responds to at most `answers` of them.
     fn read(&mut self, node: &mut Node, client: Client, mut got: Vec<Vec<u8>>, mut answers: usize) {
         loop {
             for bytes in core::mem::take(&mut got) {
@@ -84,7 +84,8 @@ fn expected() -> Vec<String> {
     (0..TOPICS).map(|n| n.to_string()).collect()
 }
 
-/// Reads a few, loses the connection by `lose`, and comes back, again and again; what it has read in the end.
+/// Repeatedly reads a few messages, interrupts the connection with `lose` and reconnects. Returns the reader once it
+/// has read everything.
 fn read_with_losses(shards: u16, qos: u8, lose: impl Fn(&mut Node, Client)) -> Reader {
     let mut node = node(shards, qos);
     let mut reader = Reader::default();
@@ -105,19 +106,19 @@ fn read_with_losses(shards: u16, qos: u8, lose: impl Fn(&mut Node, Client)) -> R
 }
 
 #[test]
-fn a_lost_connection_loses_no_retained_message_and_repeats_none_but_what_was_in_flight() {
+fn retained_replay_survives_reconnects_without_loss_or_qos_2_duplicates() {
     for shards in [1, 3] {
-        let reader = read_with_losses(shards, 1, |node, client| node.cut(client));
+        let reader = read_with_losses(shards, 1, |node, client| node.drop_socket(client));
         let mut once = reader.all();
         once.dedup();
         assert_eq!(once, expected(), "{shards} shards");
-        let reader = read_with_losses(shards, 2, |node, client| node.cut(client));
+        let reader = read_with_losses(shards, 2, |node, client| node.drop_socket(client));
         assert_eq!(reader.all(), expected(), "{shards} shards");
     }
 }
 
 #[test]
-fn a_crash_loses_no_retained_message_and_repeats_none_of_qos_2() {
+fn retained_replay_survives_crashes_without_loss_or_qos_2_duplicates() {
     for shards in [1, 3] {
         let reader = read_with_losses(shards, 1, |node, _| node.crash());
         let mut once = reader.all();
@@ -129,19 +130,19 @@ fn a_crash_loses_no_retained_message_and_repeats_none_of_qos_2() {
 }
 
 #[test]
-fn a_session_that_read_all_of_it_gets_nothing_again() {
+fn a_finished_retained_replay_is_not_repeated() {
     for crash in [false, true] {
         let mut node = node(1, 1);
         let mut reader = Reader::default();
         let client = node.connect(Version::V5, "reader", 1000);
         let got = subscribe(&mut node, client, 1);
         reader.read(&mut node, client, got, usize::MAX);
-        node.pass(2000);
+        node.advance_ms(2000);
         assert_eq!(reader.all(), expected());
         if crash {
             node.crash()
         } else {
-            node.cut(client)
+            node.drop_socket(client)
         }
         let client = node.connect(Version::V5, "reader", 1000);
         assert!(node.take(client).is_empty());
@@ -149,23 +150,23 @@ fn a_session_that_read_all_of_it_gets_nothing_again() {
 }
 
 #[test]
-fn an_unsubscribe_ends_what_is_owed() {
+fn unsubscribing_cancels_the_rest_of_a_retained_replay() {
     let mut node = node(1, 1);
     let client = node.connect(Version::V5, "reader", 1000);
     let got = subscribe(&mut node, client, 1);
     assert!(!got.is_empty() && got.len() < TOPICS);
     node.send(client, &packet(0xa2, &[&[0, 2], &[0], &[0, 3], b"r/#"]));
-    node.cut(client);
+    node.drop_socket(client);
     let client = node.connect(Version::V5, "reader", 1000);
     let mut reader = Reader::default();
     let again = node.take(client);
     reader.read(&mut node, client, again, usize::MAX);
-    // What was in flight is finished [MQTT-3.10.4-3].
+    // Messages that were already in flight are completed [MQTT-3.10.4-3].
     assert_eq!(reader.seen.len(), got.len());
 }
 
 #[test]
-fn what_was_acknowledged_does_not_come_again_after_several_crashes() {
+fn acknowledged_retained_messages_are_not_redelivered_after_several_crashes() {
     let mut node = Node::new(1, Settings::default());
     let publisher = node.connect(Version::V5, "publisher", 0);
     for topic in ["a", "b", "c", "d"] {
@@ -180,11 +181,11 @@ fn what_was_acknowledged_does_not_come_again_after_several_crashes() {
         get(&mut node, s, topic);
     }
     for topic in [Some("d"), None] {
-        node.pass(3000);
+        node.advance_ms(3000);
         node.crash();
         let s = node.connect(Version::V5, "s", 1000);
         assert_eq!(node.messages(s), [""; 0]);
-        // Its replay is numbered behind those before the crash, or these would count as begun later.
+        // This replay must get a higher number than those before the crash, or they would look newer and be repeated.
         if let Some(topic) = topic {
             get(&mut node, s, topic);
         }
@@ -192,7 +193,7 @@ fn what_was_acknowledged_does_not_come_again_after_several_crashes() {
 }
 
 #[test]
-fn what_is_too_large_for_a_client_is_not_offered_again_after_a_crash() {
+fn a_retained_message_dropped_as_too_large_is_not_delivered_after_a_crash() {
     let mut node = Node::new(1, Settings::default());
     let publisher = node.connect(Version::V5, "publisher", 0);
     node.publish_with(publisher, 0x33, "r/a", &[b'x'; 100]);
@@ -200,23 +201,23 @@ fn what_is_too_large_for_a_client_is_not_offered_again_after_a_crash() {
     node.connect_props = vec![0x27, 0, 0, 0, 50];
     let client = node.connect(Version::V5, "reader", 1000);
     assert!(subscribe(&mut node, client, 1).is_empty());
-    node.pass(3000);
+    node.advance_ms(3000);
     node.crash();
     node.connect_props.clear();
     let client = node.connect(Version::V5, "reader", 1000);
     assert_eq!(node.messages(client), [""; 0]);
 }
 
-/// Its replay has the number of one that the session's cursor knows as finished, were they counted anew.
+/// If replay numbers restarted after a crash, the new replay would reuse one that the cursor records as finished.
 #[test]
-fn what_a_session_subscribes_to_after_a_crash_survives_the_next_one() {
+fn a_retained_replay_started_after_a_crash_survives_the_next_crash() {
     let mut node = node(1, 1);
     let client = node.connect(Version::V5, "reader", 1000);
     let got = subscribe(&mut node, client, 1);
     let mut reader = Reader::default();
     reader.read(&mut node, client, got, usize::MAX);
     node.send(client, &packet(0xa2, &[&[0, 2], &[0], &[0, 3], b"r/#"]));
-    node.pass(3000);
+    node.advance_ms(3000);
     node.crash();
     let client = node.connect(Version::V5, "reader", 1000);
     assert!(!subscribe(&mut node, client, 1).is_empty());

@@ -1,4 +1,5 @@
-//! A store that finds messages damaged: sessions go on behind them, and what is lost is counted.
+//! Damaged data in the store: sessions skip damaged messages, losses are counted, and unreadable records do not prevent
+//! startup.
 
 use crate::shard_support::Node;
 use mast_core::codec::Version;
@@ -12,12 +13,12 @@ fn dropped(node: &Node, reason: Drop) -> u64 {
 }
 
 #[test]
-fn a_session_gets_all_but_the_damaged_messages_and_each_of_these_is_counted() {
+fn damaged_messages_are_skipped_and_counted_once() {
     for qos in [1, 2] {
         let mut node = Node::new(1, Settings::default());
         let s = node.connect(Version::V5, "s", 1000);
         node.subscribe(s, "t/#", qos);
-        node.cut(s);
+        node.drop_socket(s);
         let p = node.connect(Version::V5, "p", 0);
         for n in 0..6 {
             node.publish(p, "t/x", n.to_string().as_bytes(), 1);
@@ -34,8 +35,8 @@ fn a_session_gets_all_but_the_damaged_messages_and_each_of_these_is_counted() {
 }
 
 #[test]
-fn a_damaged_message_that_was_in_flight_when_the_broker_died_holds_up_no_other() {
-    // Where it is the only one in flight, nothing else would free the window.
+fn a_damaged_in_flight_message_does_not_block_delivery_after_a_crash() {
+    // With a window of one, only skipping the damaged message can free the window.
     for (window, damaged) in [(3, "1"), (1, "0")] {
         let mut node = Node::new(1, Settings { max_inflight_out: window, ..Settings::default() });
         let s = node.connect(Version::V5, "s", 1000);
@@ -45,7 +46,7 @@ fn a_damaged_message_that_was_in_flight_when_the_broker_died_holds_up_no_other()
             node.publish(p, "t", n.to_string().as_bytes(), 1);
         }
         assert_eq!(node.take(s).len(), usize::from(window));
-        node.pass(3000);
+        node.advance_ms(3000);
         node.damaged.insert(damaged.as_bytes().to_vec());
         node.crash();
         let s = node.connect(Version::V5, "s", 1000);
@@ -57,21 +58,21 @@ fn a_damaged_message_that_was_in_flight_when_the_broker_died_holds_up_no_other()
 }
 
 #[test]
-fn what_is_left_of_a_session_without_its_record_goes_at_the_next_start() {
+fn subscriptions_and_cursors_without_a_session_record_are_deleted_at_startup() {
     let mut node = Node::new(1, Settings::default());
     let s = node.connect(Version::V5, "s", 1000);
     node.subscribe(s, "t", 1);
     let p = node.connect(Version::V5, "p", 0);
     node.publish(p, "t", b"1", 1);
-    node.pass(3000);
-    assert!(node.keeps(Space::Filter) && node.keeps(Space::Cursor));
-    node.lose(Space::Session);
+    node.advance_ms(3000);
+    assert!(node.has_records(Space::Filter) && node.has_records(Space::Cursor));
+    node.delete_records(Space::Session);
     node.crash();
-    assert!(!node.keeps(Space::Filter) && !node.keeps(Space::Cursor));
+    assert!(!node.has_records(Space::Filter) && !node.has_records(Space::Cursor));
 }
 
 #[test]
-fn records_that_nobody_can_read_are_told_by_their_kind_and_stop_nothing() {
+fn unreadable_records_are_logged_by_kind_and_do_not_stop_the_broker() {
     for (space, name) in [
         (Space::Session, "session"),
         (Space::Filter, "filter"),
@@ -86,11 +87,11 @@ fn records_that_nobody_can_read_are_told_by_their_kind_and_stop_nothing() {
         let p = node.connect(Version::V5, "p", 0);
         node.publish(p, "t", b"1", 1);
         node.publish(p, "u", b"1", 1);
-        node.pass(3000);
-        node.spoil(space);
+        node.advance_ms(3000);
+        node.corrupt_records(space);
         node.crash();
-        let told = node.logged.contains(&LogEvent::BadRecord { space: name });
-        assert!(told, "{name}: {:?}", node.logged);
+        let logged = node.logged.contains(&LogEvent::BadRecord { space: name });
+        assert!(logged, "{name}: {:?}", node.logged);
         let s = node.connect(Version::V5, "s", 1000);
         node.messages(s);
         let t = node.connect(Version::V5, "t", 0);

@@ -1,11 +1,12 @@
-//! A SUBSCRIBE comes behind what was acknowledged before it was sent, also where its shard has not read of it yet.
+//! A SUBSCRIBE is ordered after every publish that was acknowledged before it was sent, even if its shard has not yet
+//! received that commit.
 
 use crate::shard_support::{Node, packet, text};
 use mast_core::codec::Version;
 use mast_core::settings::Settings;
 
 #[test]
-fn a_message_that_is_acknowledged_before_the_subscribe_comes_as_a_retained_one_and_once() {
+fn a_message_acknowledged_before_subscribe_is_delivered_once_as_retained() {
     for shards in [1, 2, 4] {
         for qos in [1, 2] {
             let mut node = Node::new(shards, Settings::default());
@@ -15,22 +16,26 @@ fn a_message_that_is_acknowledged_before_the_subscribe_comes_as_a_retained_one_a
                 .find(|c| shards == 1 || c.shard != publisher.shard)
                 .expect("a client on another shard");
             if shards > 1 {
-                node.leave_mail(late.shard);
+                node.pause_mailbox(late.shard);
             }
             let acknowledged = node.publish_with(publisher, 0x31 | qos << 1, "t", b"kept");
             assert!(matches!(acknowledged[0][0], 0x40 | 0x50), "{acknowledged:02x?}");
-            // The rest of what was sent waits behind it.
+            // The PINGREQ waits until the SUBSCRIBE has been handled.
             node.send(late, &packet(0x82, &[&[0, 1], &[0], &text("t"), &[qos]]));
             node.send(late, &packet(0xC0, &[]));
             if shards > 1 {
                 assert_eq!(node.take(late), Vec::<Vec<u8>>::new());
-                node.read_mail(late.shard);
+                node.resume_mailbox(late.shard);
             }
             let got = node.take(late);
             assert_eq!(got.iter().filter(|p| p[0] == 0x90).count(), 1, "{got:02x?}");
             assert_eq!(got.iter().filter(|p| p[0] == 0xD0).count(), 1, "{got:02x?}");
-            let firsts: Vec<u8> = got.iter().map(|p| p[0]).filter(|f| f >> 4 == 3).collect();
-            assert_eq!(firsts, [0x31 | qos << 1], "shards {shards}: one copy, and retained: {got:02x?}");
+            let publish_flags: Vec<u8> = got.iter().map(|p| p[0]).filter(|f| f >> 4 == 3).collect();
+            assert_eq!(
+                publish_flags,
+                [0x31 | qos << 1],
+                "shards {shards}: one copy, and retained: {got:02x?}"
+            );
         }
     }
 }

@@ -1,22 +1,22 @@
-//! The timer wheel against an ordered map.
+//! Tests the timer wheel, mainly by comparing it with an ordered map.
 
 use mast_core::time::Mono;
 use mast_core::timer::Wheel;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// Not later than this after the earliest timer is a wake-up asked for.
+/// The wheel's tick in microseconds. A wakeup is at most this long after the earliest timer.
 const TICK: u64 = 1 << 14;
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// A timer at so many µs from now, or before now.
+    /// Inserts a timer this many microseconds from now. A negative value is in the past.
     Insert(i64),
     /// A timer at the same time as the last one.
     InsertAgain,
     /// Time passes.
     Pass(u64),
-    /// Time passes to the wake-up the wheel asks for.
+    /// Time advances to the wheel's next wakeup.
     Wake,
 }
 
@@ -43,7 +43,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn the_wheel_fires_what_is_due_in_order_and_nothing_else(
+    fn the_timer_wheel_fires_exactly_the_due_timers_in_order(
         ops in prop::collection::vec(op(), 1..120), start in span(),
     ) {
         let mut now = start;
@@ -93,9 +93,9 @@ fn timers_inserted_in_the_past_fire_at_the_next_expire() {
     assert_eq!(wheel.next_wake(), None);
 }
 
-/// The later ones are put where the first has not yet come down to.
+/// Later timers are inserted into lower levels that the first has not yet cascaded down to.
 #[test]
-fn timers_of_the_same_time_fire_in_the_order_of_insertion() {
+fn timers_with_the_same_deadline_fire_in_insertion_order() {
     let at = Mono(5_000_000_000);
     let mut wheel = Wheel::new(Mono(0));
     let mut fired = Vec::new();
@@ -110,7 +110,7 @@ fn timers_of_the_same_time_fire_in_the_order_of_insertion() {
 }
 
 #[test]
-fn a_timer_at_the_end_of_time_does_not_fire_before_it() {
+fn a_timer_at_the_maximum_time_does_not_fire_early() {
     let mut wheel = Wheel::new(Mono(0));
     wheel.insert(Mono::NEVER, ());
     let mut fired = Vec::new();
@@ -121,9 +121,9 @@ fn a_timer_at_the_end_of_time_does_not_fire_before_it() {
     assert_eq!(fired.len(), 1);
 }
 
-/// A jump over years takes as many steps as there are levels, not ticks: this would not end otherwise.
+/// A jump of years must take one step per level, not one per tick. Otherwise this test would never finish.
 #[test]
-fn a_huge_jump_costs_no_more_than_its_timers() {
+fn a_huge_time_jump_does_not_iterate_over_every_tick() {
     let mut wheel = Wheel::new(Mono(0));
     let mut fired = Vec::new();
     for n in 0..1000u64 {
@@ -135,7 +135,7 @@ fn a_huge_jump_costs_no_more_than_its_timers() {
     }
 }
 
-/// Re-armed keep-alives: 90 s each, over ten minutes, each on time to the tick.
+/// Re-arms 90-second keep-alive timers for ten minutes. Each must fire within one tick of its deadline.
 #[test]
 fn lazily_rearmed_keep_alives_fire_within_a_tick() {
     let mut wheel = Wheel::new(Mono(0));
@@ -147,7 +147,7 @@ fn lazily_rearmed_keep_alives_fire_within_a_tick() {
         wakes += 1;
         let mut fired = Vec::new();
         wheel.expire(wake, &mut fired);
-        assert!(!fired.is_empty(), "no wake-up is for nothing");
+        assert!(!fired.is_empty(), "every wakeup fires a timer");
         for (at, n) in fired {
             assert!(wake.micros_since(at) <= TICK);
             fires += 1;

@@ -1,4 +1,4 @@
-//! Every matcher against the reference matcher, on alphabets small enough that the rare cases are common.
+//! Compares every topic matcher with the reference matcher. The alphabets are small, so that edge cases occur often.
 
 use mast_core::topic::naive::naive_matches;
 use mast_core::topic::{
@@ -21,7 +21,7 @@ impl Subscriber for Sub {
     }
 }
 
-/// Levels as clients might choose them to confuse a matcher, two of them longer than what is kept inline.
+/// Levels that could confuse a matcher, including one that is too long to be stored inline.
 const LEVELS: [&str; 8] = ["", "a", "b", "$x", "$", "a-b", "0", "a-level-name-longer-than-any-inline-buffer"];
 
 fn level() -> impl Strategy<Value = &'static str> {
@@ -68,7 +68,7 @@ fn op() -> impl Strategy<Value = Op> {
 
 type Model = BTreeMap<(String, u16), Sub>;
 
-/// The index and what it should hold.
+/// An index and a model of its expected contents.
 struct Checked {
     index: TopicIndex<Sub>,
     model: Model,
@@ -139,7 +139,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn generated_names_and_filters_pass_their_checks(topic in topic(), filter in filter()) {
+    fn generated_topics_and_filters_are_valid(topic in topic(), filter in filter()) {
         let limits = Limits::default();
         prop_assert_eq!(check_name(&topic, &limits), Ok(()));
         prop_assert_eq!(check_filter(&filter, &limits), Ok(()));
@@ -154,7 +154,7 @@ proptest! {
     }
 
     #[test]
-    fn the_index_agrees_with_the_reference_through_any_history(
+    fn the_topic_index_agrees_with_the_reference_after_any_operations(
         ops in prop::collection::vec(op(), 1..80), seed in any::<u64>(),
     ) {
         let mut checked = Checked::new(seed);
@@ -164,7 +164,7 @@ proptest! {
     }
 
     #[test]
-    fn removing_everything_leaves_nothing_behind(
+    fn removing_all_subscriptions_frees_the_index(
         subs in prop::collection::vec((filter(), 0u16..3), 1..100), seed in any::<u64>(),
     ) {
         let mut checked = Checked::new(seed);
@@ -188,7 +188,7 @@ proptest! {
         for filter in &filters {
             interest.add(interest.key_of_filter(filter));
         }
-        // One is there twice and goes once: the other must still count.
+        // Add one filter twice and remove it once. It must still be counted.
         let again = interest.key_of_filter(&filters[removed % filters.len()]);
         interest.add(again);
         prop_assert!(!interest.remove(again));
@@ -206,7 +206,7 @@ proptest! {
 }
 
 #[test]
-fn lists_found_once_stay_valid_while_subscribers_join_and_leave() {
+fn matched_list_ids_stay_valid_while_subscribers_join_and_leave() {
     let mut index = TopicIndex::new(1);
     for filter in ["a/b", "a/+", "#"] {
         index.insert(filter, Sub { key: 0, value: 0 });
@@ -229,7 +229,7 @@ fn lists_found_once_stay_valid_while_subscribers_join_and_leave() {
     assert_ne!(index.generation(), generation);
 }
 
-/// The depth of a topic is data, never stack: far beyond any limit.
+/// Stack use must not grow with a topic's depth, even far beyond the configured limit.
 #[test]
 fn topics_of_ten_thousand_levels_are_matched_without_recursion() {
     let deep = "a/".repeat(10_000) + "a";
@@ -249,7 +249,7 @@ fn topics_of_ten_thousand_levels_are_matched_without_recursion() {
 }
 
 #[test]
-fn equal_histories_give_equal_results_whatever_the_order_of_memory() {
+fn the_same_operations_give_matches_in_the_same_order() {
     let run = || {
         let mut index = TopicIndex::new(42);
         for n in 0..2000u32 {

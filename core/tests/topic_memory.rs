@@ -1,4 +1,5 @@
-//! What the topic tables say they cost is what they took from the allocator. Alone in its file: it counts all of its process.
+//! Checks that the topic indexes' memory estimates match their real allocations. This is a separate binary, because it
+//! counts all allocations of its process.
 #![expect(unsafe_code, reason = "counts allocations")]
 
 use mast_core::topic::{RetainedIndex, Subscriber, TopicIndex};
@@ -34,21 +35,25 @@ impl Subscriber for Sub {
     }
 }
 
-/// The filter of a number.
-type Name = fn(u32) -> String;
+/// Builds the filter for a number.
+type MakeFilter = fn(u32) -> String;
 
-/// Builds a table and compares, to one part in `exact`.
-fn compare<T>(what: &str, exact: usize, build: impl Fn() -> T, said: impl Fn(&T) -> usize) {
+/// Builds a table and asserts that its estimate is within one part in `precision` of the memory allocated.
+fn compare<T>(what: &str, precision: usize, build: impl Fn() -> T, estimate: impl Fn(&T) -> usize) {
     let before = HEAP.load(Relaxed);
     let table = build();
-    let took = HEAP.load(Relaxed) - before;
-    assert!(said(&table).abs_diff(took) <= took / exact, "{what}: said {}, took {took}", said(&table));
+    let allocated = HEAP.load(Relaxed) - before;
+    assert!(
+        estimate(&table).abs_diff(allocated) <= allocated / precision,
+        "{what}: estimated {}, allocated {allocated}",
+        estimate(&table)
+    );
 }
 
-/// One test, so that nothing else allocates meanwhile.
+/// This is a single test, so that nothing else allocates concurrently.
 #[test]
-fn tables_cost_what_they_say() {
-    let filters: [(&str, Name, u32); 5] = [
+fn index_memory_estimates_match_real_allocations() {
+    let filters: [(&str, MakeFilter, u32); 5] = [
         ("short filters", |n| format!("site/{n}"), 1),
         ("long filters", |n| format!("a/site/with/a/name/that/is/very/long/indeed/{n}"), 1),
         ("wildcards", |n| format!("site/{n}/+"), 1),
@@ -68,11 +73,11 @@ fn tables_cost_what_they_say() {
     let build = || {
         let mut index = RetainedIndex::new(1);
         for n in 0..20_000u32 {
-            // In no order, as clients come.
+            // Insert out of order, as clients would.
             index.set(&format!("site/{}", n * 7919 % 20_000), n);
         }
         index
     };
-    // How full the nodes of its tree are is estimated.
+    // The tolerance is wider, because this estimate is less exact.
     compare("retained messages", 10, build, RetainedIndex::heap_bytes);
 }

@@ -1,4 +1,4 @@
-//! The retained index against a map, and its scans against the reference matcher while topics come and go.
+//! Compares the retained index with a map, and its scans with the reference matcher while topics are added and removed.
 
 use mast_core::topic::naive::naive_matches;
 use mast_core::topic::{RetainedCursor, RetainedIndex, ScanStep};
@@ -52,7 +52,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn a_scan_finds_exactly_the_matching_topics_at_any_pace(
+    fn a_scan_finds_exactly_the_matching_topics_with_any_step_budget(
         topics in prop::collection::btree_map(topic(), any::<u32>(), 0..80),
         filters in prop::collection::vec(filter(), 1..6), step in 1u32..9,
     ) {
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn a_scan_reports_once_what_stays_and_at_most_once_what_comes_or_goes(
+    fn a_scan_reports_unchanged_topics_once_and_changed_topics_at_most_once(
         topics in prop::collection::btree_set(topic(), 0..60),
         changes in prop::collection::vec((topic(), any::<bool>()), 0..60),
         filter in filter(), step in 1u32..6,
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn the_index_is_a_map(ops in prop::collection::vec((topic(), any::<bool>(), any::<u32>()), 0..200)) {
+    fn the_retained_index_behaves_like_a_map(ops in prop::collection::vec((topic(), any::<bool>(), any::<u32>()), 0..200)) {
         let (mut index, mut model) = (RetainedIndex::new(5), BTreeMap::new());
         for (topic, set, value) in ops {
             if set {
@@ -145,11 +145,11 @@ fn visits(index: &RetainedIndex<u32>, filter: &str) -> (usize, u32) {
     (out.len(), u32::MAX - budget)
 }
 
-/// Bounds on the names visited: what a subscription costs must follow what it can match.
+/// The number of names visited must be proportional to what the filter can match.
 #[test]
 fn a_scan_visits_no_unrelated_subtrees() {
     let index = devices();
-    // One name behind the end of a range tells that it is the end.
+    // The scan visits one name past a range to detect its end.
     assert_eq!(visits(&index, "site3/d13/s1"), (1, 1));
     assert_eq!(visits(&index, "site3/d13/#"), (10, 11));
     assert_eq!(visits(&index, "site3/d13/+"), (10, 11));
@@ -159,7 +159,7 @@ fn a_scan_visits_no_unrelated_subtrees() {
     // Each of the ten sites is entered once, found not to have the device, and left.
     let (found, visited) = visits(&index, "+/d13/s1");
     assert!(found == 1 && visited <= 120, "{visited}");
-    // Among ten topics of a device one matches: neighbours are stepped over, the rest jumped.
+    // One of each device's ten topics matches. The scan steps over nearby names and jumps over the rest.
     let (found, visited) = visits(&index, "site3/+/s5");
     assert!(found == 1000 && visited <= 11_000, "{visited}");
     let (found, visited) = visits(&index, "+");
@@ -167,7 +167,7 @@ fn a_scan_visits_no_unrelated_subtrees() {
 }
 
 #[test]
-fn a_scan_can_be_stopped_at_any_match_and_goes_on_behind_it() {
+fn a_scan_can_stop_at_any_match_and_resume_after_it() {
     let index = devices();
     let mut cursor = RetainedCursor::new("site3/#");
     let mut names = Vec::new();

@@ -1,11 +1,11 @@
-//! How many user properties a PUBLISH may have, and how long.
+//! Limits on the number and total size of a PUBLISH's user properties.
 
 use crate::shard_support::{Node, packet, text};
 use mast_core::codec::Version;
 use mast_core::settings::Settings;
 
 #[test]
-fn up_to_the_limits_they_pass_and_above_them_the_publish_is_refused() {
+fn a_publish_is_refused_if_its_user_properties_exceed_the_count_or_size_limit() {
     let limits = Settings { max_user_properties: 3, max_user_property_bytes: 12, ..Settings::default() };
     for (properties, passes) in [
         (vec![("a", "b"); 3], true),

@@ -1,4 +1,4 @@
-//! Shared by the codec tests: bytes from hex, decoding one whole packet.
+//! Helpers for the codec tests: parsing hex strings and decoding a single packet.
 
 pub mod model;
 
@@ -22,7 +22,7 @@ pub fn hex(text: &str) -> Vec<u8> {
 }
 
 /// Decodes `bytes`, which must be exactly one frame.
-pub fn one(bytes: &[u8], version: Version) -> Result<Packet<'_>, Violation> {
+pub fn decode_one(bytes: &[u8], version: Version) -> Result<Packet<'_>, Violation> {
     let frame = cut(bytes, u32::MAX)?.expect("a whole frame");
     assert_eq!(frame.total, bytes.len(), "test packet has a wrong remaining length");
     decode(&frame, version)

@@ -1,4 +1,5 @@
-//! Any packet as owned parts, for proptest: a flat model of which each packet type uses what it has.
+//! A proptest generator of valid packets. The model has owned values for all fields, and each packet type uses those
+//! that it needs.
 
 use mast_core::codec::*;
 use mast_core::message::QoS;
@@ -51,7 +52,7 @@ const KINDS: [PacketType; 15] = [
     PacketType::Auth,
 ];
 
-/// Table 2-4 of the specification, written down a second time.
+/// The allowed property identifiers, copied from table 2-4 of the specification independently of the codec.
 fn allowed(kind: PacketType, will: bool) -> &'static [u8] {
     match kind {
         PacketType::Connect if will => &[1, 2, 3, 8, 9, 24, 38],

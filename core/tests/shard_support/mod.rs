@@ -1,6 +1,6 @@
-//! A node for tests: real shards, a store that keeps a list and answers at once, and clients that are bytes.
+//! A test node: real shards, an in-memory store that responds immediately, and clients that exchange raw MQTT bytes.
 
-mod places;
+mod placement;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,29 +28,29 @@ use mast_core::time::{Mono, Now, Wall};
 
 const PARTITION: Partition = Partition(0);
 
-/// A connection: its shard and its slot there.
+/// A connection, identified by its shard and its slot on that shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Client {
     pub shard: u16,
     slot: u32,
 }
 
-/// A will: its payload is "will".
+/// A client's will. Its payload is always "will".
 #[derive(Clone, Debug)]
-pub struct WillOf {
+pub struct WillSpec {
     pub topic: String,
     pub qos: u8,
-    /// Seconds; of MQTT 5.
+    /// The Will Delay Interval in seconds. MQTT 5 only.
     pub delay: u32,
 }
 
-/// See the module.
+/// A simulated broker node. Tests set its public fields to configure new clients and to inject faults.
 pub struct Node {
     shards: Vec<Shard>,
     pub settings: Settings,
     seed: u64,
     pub now: Now,
-    /// Expiry of the proof of clients that connect from now on.
+    /// The credential expiry of clients that connect from now on.
     pub expires: Option<Wall>,
     /// The tenants of the node.
     pub tenancy: Tenancy,
@@ -59,64 +59,64 @@ pub struct Node {
     pub tenant: TenantId,
     /// User of clients that connect from now on.
     pub user: Option<Box<str>>,
-    /// What the proof of clients that connect from now on says besides.
+    /// The claims of clients that connect from now on.
     pub claims: Claims,
     /// Will of clients that connect from now on.
-    pub will: Option<WillOf>,
+    pub will: Option<WillSpec>,
     log: Vec<CommittedEntry>,
     keys: BTreeMap<Key, (bytes::Bytes, u64)>,
     head: u64,
     versions: BTreeMap<Client, Version>,
-    /// Bytes that each client received and has not looked at.
+    /// Bytes that each client has received and the test has not yet taken.
     inbox: BTreeMap<Client, Vec<u8>>,
-    /// Clients whose sockets take nothing.
+    /// Clients whose sockets accept no output.
     pub stalled: BTreeSet<Client>,
-    /// Payloads of messages that the store can never read again.
+    /// The payloads of messages that the store reports as damaged.
     pub damaged: BTreeSet<Vec<u8>>,
-    /// Most effects that one poll gave.
+    /// The largest number of effects that one poll has returned.
     pub longest_step: usize,
     /// Commits with an append so far.
     pub appends: usize,
     /// Authentication methods that are offered.
     pub auth_methods: Vec<Box<str>>,
-    /// Operations of questions about clients that authenticate again, in order.
-    pub asked: Vec<OpId>,
-    /// What a shard that does not read its mail has not read.
-    unread: BTreeMap<u16, Vec<Unread>>,
-    /// It shares its store with others.
+    /// The pending re-authentication requests, in order.
+    pub pending_auths: Vec<OpId>,
+    /// The queued messages of each shard whose mailbox is paused.
+    paused_mailboxes: BTreeMap<u16, Vec<MailboxMessage>>,
+    /// The cluster settings, if the node shares its store with other nodes.
     cluster: Option<ClusterConfig>,
-    /// The store takes no records of this kind.
-    pub refuses: Option<Space>,
-    /// Reads that the store has not come to, where it takes its time.
-    pub unanswered: Option<Vec<(u16, OpId, Read)>>,
-    /// The store gives no answer, and does nothing.
-    pub is_silent: bool,
-    /// Properties of the CONNECT of clients of MQTT 5 that connect from now on.
+    /// The store refuses commits that write a key in this space.
+    pub refused_space: Option<Space>,
+    /// If `Some`, reads are queued here until [`Node::resume_reads`].
+    pub delayed_reads: Option<Vec<(u16, OpId, Read)>>,
+    /// The store ignores all commits and reads.
+    pub store_unresponsive: bool,
+    /// Extra CONNECT properties of MQTT 5 clients that connect from now on.
     pub connect_props: Vec<u8>,
-    /// What shards told the log.
+    /// The events that the shards logged.
     pub logged: Vec<LogEvent>,
-    /// What shards wrote to other nodes.
-    pub letters: Vec<(NodeId, PeerMsg)>,
-    /// Up to where the log may go, by shard and tenant.
+    /// The messages that the shards sent to other nodes.
+    pub sent_to_nodes: Vec<(NodeId, PeerMsg)>,
+    /// The log low-water marks, by shard and tenant.
     pub floors: BTreeMap<(u16, TenantId), Position>,
 }
 
-/// Mail of a shard: what others and the store tell it.
-enum Unread {
+/// A message in a shard's mailbox, from another shard or from the store.
+enum MailboxMessage {
     Peer(ShardIx, PeerMsg),
     Committed(Arc<Committed>),
 }
 
-impl From<Unread> for Input<'_> {
-    fn from(mail: Unread) -> Self {
-        match mail {
-            Unread::Peer(from, msg) => Input::Peer { from, msg },
-            Unread::Committed(batch) => Input::Committed(batch),
+impl From<MailboxMessage> for Input<'_> {
+    fn from(message: MailboxMessage) -> Self {
+        match message {
+            MailboxMessage::Peer(from, msg) => Input::Peer { from, msg },
+            MailboxMessage::Committed(batch) => Input::Committed(batch),
         }
     }
 }
 
-/// A packet of 3.x or 5 from its first byte and what follows its length.
+/// Builds an MQTT packet from its first byte and the parts of its body.
 pub fn packet(first: u8, body: &[&[u8]]) -> Vec<u8> {
     let body = body.concat();
     let mut out = vec![first];
@@ -133,6 +133,7 @@ pub fn packet(first: u8, body: &[&[u8]]) -> Vec<u8> {
     out
 }
 
+/// Encodes an MQTT string.
 pub fn text(s: &str) -> Vec<u8> {
     [&(s.len() as u16).to_be_bytes(), s.as_bytes()].concat()
 }
@@ -142,7 +143,7 @@ impl Node {
         Node::in_cluster(shards, settings, None)
     }
 
-    /// A node that shares its store with others, which say nothing.
+    /// Creates a node that may be part of a cluster. The other nodes do nothing unless the test acts for them.
     pub fn in_cluster(shards: u16, settings: Settings, cluster: Option<ClusterConfig>) -> Node {
         let settings = Settings { sys_interval_ms: 0, ..settings };
         let mut node = Node {
@@ -170,15 +171,15 @@ impl Node {
             longest_step: 0,
             appends: 0,
             auth_methods: Vec::new(),
-            asked: Vec::new(),
-            unread: BTreeMap::new(),
+            pending_auths: Vec::new(),
+            paused_mailboxes: BTreeMap::new(),
             cluster,
-            refuses: None,
-            unanswered: None,
-            is_silent: false,
+            refused_space: None,
+            delayed_reads: None,
+            store_unresponsive: false,
             connect_props: Vec::new(),
             logged: Vec::new(),
-            letters: Vec::new(),
+            sent_to_nodes: Vec::new(),
             floors: BTreeMap::new(),
         };
         node.start(shards);
@@ -209,7 +210,7 @@ impl Node {
                     revision: Seq(*revision),
                 })
                 .collect();
-            // The last of each topic, unless that took it away.
+            // Restore each topic's last retained message, unless its empty payload deleted it.
             let mut last = BTreeMap::new();
             for entry in self.log.iter().filter(|e| e.append.retain) {
                 let message = &entry.append.message;
@@ -224,12 +225,12 @@ impl Node {
             records.extend(retained);
             records.push(Restored::End { head: Position::at(PARTITION, Seq(self.head)) });
             for record in records {
-                self.give(shard, Input::Restore(record));
+                self.feed(shard, Input::Restore(record));
             }
         }
     }
 
-    /// The process dies and starts again over what was stored.
+    /// Simulates a crash and a restart from the stored state.
     pub fn crash(&mut self) {
         let shards = self.shards.len() as u16;
         self.shards.clear();
@@ -238,12 +239,12 @@ impl Node {
         self.start(shards);
     }
 
-    /// Starts anew with the tenants as they are now: their places are fixed for the life of a process.
+    /// Restarts with the current tenants. This is needed because a tenant's placement is fixed while a process runs.
     pub fn restart_with_tenancy(&mut self) {
         self.crash();
     }
 
-    /// What the tenant of new clients uses, by shard.
+    /// The usage of the tenant `self.tenant` on each shard.
     pub fn usage(&self) -> Vec<TenantUsage> {
         let name = self.tenancy.registry.name(self.tenant);
         let of = |shard: &Shard| {
@@ -252,10 +253,10 @@ impl Node {
         self.shards.iter().map(of).collect()
     }
 
-    /// New settings come into force on all shards.
+    /// Applies new settings and the current tenancy on all shards.
     pub fn reconfigure(&mut self, settings: Settings) {
         for shard in 0..self.shards.len() as u16 {
-            self.give(
+            self.feed(
                 shard,
                 Input::Reconfigure { settings: Box::new(settings.clone()), tenancy: self.tenancy.clone() },
             );
@@ -263,13 +264,13 @@ impl Node {
         self.settings = settings;
     }
 
-    /// New rules come into force on all shards.
-    pub fn rules(&mut self, rules: mast_core::tenant::rules::Rules) {
+    /// Applies new rules on all shards.
+    pub fn set_rules(&mut self, rules: mast_core::tenant::rules::Rules) {
         self.tenancy.rules = rules;
         self.reconfigure(self.settings.clone());
     }
 
-    /// What clients were denied: client, action, topic, how often, why; in order.
+    /// The recorded denials, sorted, as (client, action, topic, count, reason).
     pub fn denials(&self) -> Vec<(String, &'static str, String, u64, String)> {
         let all = self.shards.iter().flat_map(Shard::denials).flat_map(|(_, denials)| denials.iter());
         let mut all: Vec<_> = all
@@ -281,19 +282,19 @@ impl Node {
         all
     }
 
-    /// Time passes, in steps in which timers run.
-    pub fn pass(&mut self, millis: u64) {
+    /// Advances both clocks in steps of 100 ms, and runs the timers after each step.
+    pub fn advance_ms(&mut self, millis: u64) {
         for _ in 0..millis.div_ceil(100) {
             self.now.mono = self.now.mono.after_millis(100);
             self.now.wall = Wall(self.now.wall.0 + 100);
             for shard in 0..self.shards.len() as u16 {
-                self.give(shard, Input::Tick);
+                self.feed(shard, Input::Tick);
             }
         }
     }
 
-    /// Nothing reaches the node for so long, and no timer goes off: its process stands still.
-    pub fn stand_still(&mut self, millis: u64) {
+    /// Simulates a stalled process: advances both clocks without delivering inputs or running timers.
+    pub fn stall(&mut self, millis: u64) {
         self.now.mono = self.now.mono.after_millis(millis);
         self.now.wall = Wall(self.now.wall.0 + millis);
     }
@@ -302,7 +303,8 @@ impl Node {
         self.shards.iter().map(Shard::counters).collect()
     }
 
-    fn give(&mut self, shard: u16, input: Input<'_>) {
+    /// Passes an input to a shard, polls it until it is idle and executes its effects.
+    fn feed(&mut self, shard: u16, input: Input<'_>) {
         let at = usize::from(shard);
         self.shards[at].handle(self.now, input);
         let mut outbox = Outbox::default();
@@ -322,61 +324,61 @@ impl Node {
         }
     }
 
-    /// What a shard answers.
+    /// Sends an admin request to a shard and returns the response.
     pub fn ask(&mut self, shard: u16, ask: Ask) -> Answer {
-        self.give(shard, Input::Ask { token: 1, ask });
+        self.feed(shard, Input::Ask { token: 1, ask });
         self.answer.take().expect("an answer")
     }
 
-    /// The shard reads its sockets from now on, but not its mail.
-    pub fn leave_mail(&mut self, shard: u16) {
-        self.unread.insert(shard, Vec::new());
+    /// Pauses a shard's mailbox. The shard still reads its sockets.
+    pub fn pause_mailbox(&mut self, shard: u16) {
+        self.paused_mailboxes.insert(shard, Vec::new());
     }
 
-    /// Pieces of mail that it has not read.
-    pub fn unread(&self, shard: u16) -> usize {
-        self.unread.get(&shard).map_or(0, Vec::len)
+    /// The number of messages in a shard's paused mailbox.
+    pub fn mailbox_len(&self, shard: u16) -> usize {
+        self.paused_mailboxes.get(&shard).map_or(0, Vec::len)
     }
 
-    /// The shard reads its mail again, in the order in which it came.
-    pub fn read_mail(&mut self, shard: u16) {
-        while let Some(unread) = self.unread.get_mut(&shard) {
+    /// Resumes a shard's mailbox and delivers the queued messages in order.
+    pub fn resume_mailbox(&mut self, shard: u16) {
+        while let Some(unread) = self.paused_mailboxes.get_mut(&shard) {
             if unread.is_empty() {
-                self.unread.remove(&shard);
+                self.paused_mailboxes.remove(&shard);
                 return;
             }
-            let mail = unread.remove(0);
-            self.give(shard, mail.into());
+            let message = unread.remove(0);
+            self.feed(shard, message.into());
         }
     }
 
-    fn mail(&mut self, shard: u16, mail: Unread) {
-        match self.unread.get_mut(&shard) {
-            Some(unread) => unread.push(mail),
-            None => self.give(shard, mail.into()),
+    fn post(&mut self, shard: u16, message: MailboxMessage) {
+        match self.paused_mailboxes.get_mut(&shard) {
+            Some(unread) => unread.push(message),
+            None => self.feed(shard, message.into()),
         }
     }
 
-    /// The same, of a shard that had much to do: it takes in all of it before it does what follows.
-    pub fn read_mail_at_once(&mut self, shard: u16) {
-        for mail in self.unread.remove(&shard).unwrap_or_default() {
-            self.shards[usize::from(shard)].handle(self.now, mail.into());
+    /// Like [`Node::resume_mailbox`], but as on a busy shard, all messages are handled before any effect is executed.
+    pub fn resume_mailbox_in_one_batch(&mut self, shard: u16) {
+        for message in self.paused_mailboxes.remove(&shard).unwrap_or_default() {
+            self.shards[usize::from(shard)].handle(self.now, message.into());
         }
-        self.give(shard, Input::Tick);
+        self.feed(shard, Input::Tick);
     }
 
-    /// The store comes to the reads that waited, and takes its time no more.
-    pub fn answer_reads(&mut self) {
-        for (shard, op, read) in self.unanswered.take().unwrap_or_default() {
+    /// Serves the queued reads, and stops delaying new ones.
+    pub fn resume_reads(&mut self) {
+        for (shard, op, read) in self.delayed_reads.take().unwrap_or_default() {
             let result = self.read(&read);
-            self.give(shard, Input::ReadDone { op, result });
+            self.feed(shard, Input::ReadDone { op, result });
         }
     }
 
-    /// Memory is short.
-    pub fn relieve(&mut self) {
+    /// Tells all shards that memory is low.
+    pub fn shed_load(&mut self) {
         for shard in 0..self.shards.len() as u16 {
-            self.give(shard, Input::Relieve);
+            self.feed(shard, Input::Relieve);
         }
     }
 
@@ -396,38 +398,38 @@ impl Node {
             Effect::Close { conn, .. } => {
                 self.flush(shard, conn);
                 self.versions.remove(&Client { shard, slot: conn.idx });
-                self.give(shard, Input::Closed { conn });
+                self.feed(shard, Input::Closed { conn });
             }
-            Effect::Peer { to, msg } => self.mail(to.0, Unread::Peer(ShardIx(shard), msg)),
-            Effect::Commit { .. } | Effect::Read { .. } if self.is_silent => {}
+            Effect::Peer { to, msg } => self.post(to.0, MailboxMessage::Peer(ShardIx(shard), msg)),
+            Effect::Commit { .. } | Effect::Read { .. } if self.store_unresponsive => {}
             Effect::Commit { op, writes, .. } => {
                 let result = self.commit(writes);
-                self.give(shard, Input::CommitDone { op, result });
+                self.feed(shard, Input::CommitDone { op, result });
             }
-            Effect::Read { op, read } => match &mut self.unanswered {
-                Some(unanswered) => unanswered.push((shard, op, read)),
+            Effect::Read { op, read } => match &mut self.delayed_reads {
+                Some(delayed_reads) => delayed_reads.push((shard, op, read)),
                 None => {
                     let result = self.read(&read);
-                    self.give(shard, Input::ReadDone { op, result });
+                    self.feed(shard, Input::ReadDone { op, result });
                 }
             },
-            Effect::Auth { op, .. } => self.asked.push(op),
+            Effect::Auth { op, .. } => self.pending_auths.push(op),
             Effect::Pause { .. } | Effect::Resume { .. } => {}
             Effect::Log(event) => self.logged.push(event),
             Effect::Floor { tenant, floor } => {
                 self.floors.insert((shard, tenant), floor);
             }
             Effect::Answer { answer, .. } => self.answer = Some(answer),
-            Effect::Cast(_) => assert!(self.cluster.is_some(), "mail to other nodes, where there are none"),
+            Effect::Cast(_) => assert!(self.cluster.is_some(), "inter-node message outside a cluster"),
             Effect::Letter { to, letter, .. } => {
-                assert!(self.cluster.is_some(), "mail to other nodes, where there are none");
-                self.letters.extend(letter.msg.map(|msg| (to, *msg)));
+                assert!(self.cluster.is_some(), "inter-node message outside a cluster");
+                self.sent_to_nodes.extend(letter.msg.map(|msg| (to, *msg)));
             }
         }
     }
 
-    /// Connects a client on the shard that its id belongs to; `expiry` is its Session Expiry Interval (in 3.1.1, 0
-    /// is a clean session).
+    /// Connects a client on the shard that its ID selects, and consumes the CONNACK. `expiry` is the Session Expiry
+    /// Interval; in 3.1.1, 0 requests a clean session.
     pub fn connect(&mut self, version: Version, client_id: &str, expiry: u32) -> Client {
         let client = self.try_connect(version, client_id, expiry);
         assert!(self.is_open(client));
@@ -437,7 +439,7 @@ impl Node {
         client
     }
 
-    /// The same, where the shard may refuse.
+    /// Like [`Node::connect`], but the connection may be refused, and the CONNACK is left for the caller.
     pub fn try_connect(&mut self, version: Version, client_id: &str, expiry: u32) -> Client {
         let mut machine = self.handshake();
         let (mut rng, mut out) = (Rng::new(1), Vec::new());
@@ -446,7 +448,7 @@ impl Node {
         let props = if v5 { [&[props.len() as u8][..], &props].concat() } else { Vec::new() };
         let mut flags = if expiry == 0 { 2 } else { 0 };
         let mut will = Vec::new();
-        if let Some(WillOf { topic, qos, delay }) = &self.will {
+        if let Some(WillSpec { topic, qos, delay }) = &self.will {
             flags |= 4 | qos << 3;
             if v5 {
                 will = [&[5, 0x18][..], &delay.to_be_bytes()].concat();
@@ -475,7 +477,7 @@ impl Node {
         Handshake::new(Arc::new(config), self.now.mono)
     }
 
-    /// Gives a client whose handshake is over to its shard.
+    /// Hands a client that has completed its handshake to its shard.
     pub fn admit(&mut self, version: Version, admission: Box<Admission>) -> Client {
         let shards = self.shards.len() as u16;
         let shard = shard_of(
@@ -490,32 +492,32 @@ impl Node {
         let client = Client { shard, slot };
         self.versions.insert(client, version);
         self.inbox.remove(&client);
-        self.give(shard, Input::Admit { conn: client.id(), admission });
+        self.feed(shard, Input::Admit { conn: client.id(), admission });
         client
     }
 
-    /// Answers the oldest question about a client of its shard that authenticates again.
-    pub fn answer(&mut self, client: Client, answer: AuthAnswer) {
-        assert!(!self.asked.is_empty(), "nothing was asked");
-        let op = self.asked.remove(0);
-        self.give(client.shard, Input::AuthDone { op, answer });
+    /// Completes the oldest pending re-authentication, which must be on the client's shard.
+    pub fn complete_auth(&mut self, client: Client, answer: AuthAnswer) {
+        assert!(!self.pending_auths.is_empty(), "no re-authentication is pending");
+        let op = self.pending_auths.remove(0);
+        self.feed(client.shard, Input::AuthDone { op, answer });
     }
 
-    /// A client reads again that took nothing.
-    pub fn take_output(&mut self, client: Client) {
+    /// Lets a stalled client read again, and flushes its output.
+    pub fn unstall(&mut self, client: Client) {
         self.stalled.remove(&client);
-        while self.waiting(client) > 0 {
+        while self.buffered_bytes(client) > 0 {
             self.flush(client.shard, client.id());
-            self.give(client.shard, Input::Tick);
+            self.feed(client.shard, Input::Tick);
         }
     }
 
-    /// Bytes that wait for a client's socket.
-    pub fn waiting(&mut self, client: Client) -> usize {
+    /// The bytes buffered for a client's socket.
+    pub fn buffered_bytes(&mut self, client: Client) -> usize {
         self.shards[usize::from(client.shard)].output(client.id()).map_or(0, |out| out.len())
     }
 
-    /// What each shard holds.
+    /// The object counts of each shard.
     pub fn census(&self) -> Vec<Census> {
         self.shards.iter().map(Shard::census).collect()
     }
@@ -525,18 +527,18 @@ impl Node {
     }
 
     pub fn send(&mut self, client: Client, bytes: &[u8]) {
-        self.give(client.shard, Input::Received { conn: client.id(), bytes });
+        self.feed(client.shard, Input::Received { conn: client.id(), bytes });
     }
 
-    /// The client sends nothing more.
-    pub fn end(&mut self, client: Client) {
-        self.give(client.shard, Input::Ended { conn: client.id() });
+    /// Half-closes the connection: the client sends nothing more.
+    pub fn half_close(&mut self, client: Client) {
+        self.feed(client.shard, Input::Ended { conn: client.id() });
     }
 
-    /// The client's socket ends.
-    pub fn cut(&mut self, client: Client) {
+    /// Drops the client's socket without a DISCONNECT.
+    pub fn drop_socket(&mut self, client: Client) {
         self.versions.remove(&client);
-        self.give(client.shard, Input::Closed { conn: client.id() });
+        self.feed(client.shard, Input::Closed { conn: client.id() });
     }
 
     pub fn subscribe(&mut self, client: Client, filter: &str, qos: u8) {
@@ -547,12 +549,12 @@ impl Node {
         assert_eq!((got[0][0], code), (0x90, qos), "{got:02x?}");
     }
 
-    /// Sends a PUBLISH under packet id 7; what the client gets upon it.
+    /// Sends a PUBLISH with packet ID 7, and returns the packets that the client receives.
     pub fn publish(&mut self, client: Client, topic: &str, payload: &[u8], qos: u8) -> Vec<Vec<u8>> {
         self.publish_with(client, 0x30 | qos << 1, topic, payload)
     }
 
-    /// As [`Node::publish`] with the first byte as it is.
+    /// Like [`Node::publish`], with an explicit first byte.
     pub fn publish_with(&mut self, client: Client, first: u8, topic: &str, payload: &[u8]) -> Vec<Vec<u8>> {
         let v5 = self.versions.get(&client) == Some(&Version::V5);
         let id: &[u8] = if first & 6 == 0 { &[] } else { &[0, 7] };
@@ -561,7 +563,7 @@ impl Node {
         self.take(client)
     }
 
-    /// The packets that came since the last look.
+    /// Takes the packets that the client has received since the last call.
     pub fn take(&mut self, client: Client) -> Vec<Vec<u8>> {
         let bytes = self.inbox.remove(&client).unwrap_or_default();
         let mut rest = &bytes[..];
@@ -574,7 +576,7 @@ impl Node {
         all
     }
 
-    /// Payloads of the PUBLISH packets that came, each acknowledged if it has QoS 1.
+    /// Takes the payloads of all received PUBLISH packets, and sends a PUBACK for each that has a packet ID.
     pub fn messages(&mut self, client: Client) -> Vec<String> {
         let version = self.versions.get(&client).copied().unwrap_or(Version::V5);
         let mut texts = Vec::new();

@@ -1,6 +1,6 @@
-//! The store of a [`Node`]: a list of messages and a map of keys, which answer at once.
+//! The in-memory store of a [`Node`]: a list of messages and a map of keys.
 
-use super::{Node, PARTITION, Unread};
+use super::{MailboxMessage, Node, PARTITION};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{
     CommitResult, Committed, CommittedEntry, CommittedRecord, Expect, LogEntry, LogFilter, LogPage, LogRead,
@@ -11,29 +11,29 @@ use mast_core::topic;
 use std::sync::Arc;
 
 impl Node {
-    /// Records of a kind turn into something that nobody can read.
-    pub fn spoil(&mut self, space: Space) {
-        let spoilt = self.keys.iter_mut().filter(|(key, _)| key.space() == Some(space));
-        spoilt.for_each(|(_, (value, _))| *value = bytes::Bytes::from_static(&[0xFF]));
+    /// Replaces the value of every key in `space` with undecodable bytes.
+    pub fn corrupt_records(&mut self, space: Space) {
+        let records = self.keys.iter_mut().filter(|(key, _)| key.space() == Some(space));
+        records.for_each(|(_, (value, _))| *value = bytes::Bytes::from_static(&[0xFF]));
     }
 
-    /// The store loses all records of a kind.
-    pub fn lose(&mut self, space: Space) {
+    /// Deletes every key in `space` without notifying the shards.
+    pub fn delete_records(&mut self, space: Space) {
         self.keys.retain(|key, _| key.space() != Some(space));
     }
 
-    /// Whether the store has records of a kind.
-    pub fn keeps(&self, space: Space) -> bool {
+    /// Whether the store has any key in `space`.
+    pub fn has_records(&self, space: Space) -> bool {
         self.keys.keys().any(|key| key.space() == Some(space))
     }
 
-    /// Keys of the store.
-    pub fn stored(&self) -> usize {
+    /// The number of stored keys.
+    pub fn key_count(&self) -> usize {
         self.keys.len()
     }
 
     pub(super) fn commit(&mut self, writes: Vec<Write>) -> CommitResult {
-        let is_refused = |w: &Write| matches!(w, Write::Put { key, .. } if self.refuses.is_some() && key.space() == self.refuses);
+        let is_refused = |w: &Write| matches!(w, Write::Put { key, .. } if self.refused_space.is_some() && key.space() == self.refused_space);
         if writes.iter().any(is_refused) {
             return CommitResult::Refused(Refusal::Unavailable);
         }
@@ -66,35 +66,35 @@ impl Node {
             }
         }
         let upto = Seq(self.head);
-        // As a real store, which tells them of those alone that concern all nodes.
+        // Like the real store, announce only the records that all nodes share.
         records
             .retain(|r| self.cluster.is_some() && r.key.split().is_some_and(|(space, ..)| space.is_shared()));
         let committed = Arc::new(Committed { partition: PARTITION, entries, records, upto });
         for shard in 0..self.shards.len() as u16 {
-            self.mail(shard, Unread::Committed(Arc::clone(&committed)));
+            self.post(shard, MailboxMessage::Committed(Arc::clone(&committed)));
         }
         CommitResult::Done { last: upto }
     }
 
-    /// Another node writes a record.
+    /// Writes a record as another node would.
     pub fn write_elsewhere(&mut self, key: Key, value: bytes::Bytes) {
         self.commit(vec![Write::Put { key, value, expect: Expect::Any }]);
     }
 
-    /// The records of a kind.
+    /// The records in `space`.
     pub fn records(&self, space: Space) -> Vec<(Key, bytes::Bytes)> {
         let of_space = self.keys.iter().filter(|(key, _)| key.space() == Some(space));
         of_space.map(|(key, (value, _))| (key.clone(), value.clone())).collect()
     }
 
-    /// Another node deletes the keys that contain `part`.
+    /// Deletes the keys that contain `part`, as another node would.
     pub fn delete_elsewhere(&mut self, part: &str) {
         let gone = |key: &&Key| key.as_bytes().windows(part.len()).any(|w| w == part.as_bytes());
         let gone: Vec<Key> = self.keys.keys().filter(gone).cloned().collect();
         self.commit(gone.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }).collect());
     }
 
-    fn wanted(&self, read: &LogRead) -> Vec<LogEntry> {
+    fn matching_entries(&self, read: &LogRead) -> Vec<LogEntry> {
         let is_spilled = |e: &CommittedEntry| {
             e.append
                 .spill
@@ -118,7 +118,7 @@ impl Node {
         self.log.iter().filter(for_session).map(entry).collect()
     }
 
-    /// A page without what is damaged.
+    /// Builds a page in which damaged messages are reported as lost.
     fn page(&self, mut entries: Vec<LogEntry>) -> LogPage {
         let is_lost = |e: &LogEntry| self.damaged.contains(e.message.payload());
         let lost = entries.iter().filter(|e| is_lost(e)).map(|e| e.seq).collect();
@@ -129,7 +129,7 @@ impl Node {
     pub(super) fn read(&self, read: &Read) -> ReadResult {
         match read {
             Read::Log(read) => {
-                let mut entries = self.wanted(read);
+                let mut entries = self.matching_entries(read);
                 let left = entries.split_off(entries.len().min(read.max_entries as usize));
                 let mut page = self.page(entries);
                 if let Some(next) = left.first() {
@@ -138,7 +138,7 @@ impl Node {
                 ReadResult::Page(page)
             }
             Read::At { seqs, .. } => {
-                // As in a real store, what is only retained is not in the log.
+                // As in the real store, a message that is only retained is not in the log.
                 let found = self.log.iter().filter(|e| e.append.log && seqs.contains(&e.seq));
                 let entry = |e: &CommittedEntry| LogEntry {
                     seq: e.seq,
@@ -148,7 +148,7 @@ impl Node {
                 ReadResult::Page(self.page(found.map(entry).collect()))
             }
             Read::Bound { read, max_count, max_bytes } => {
-                let mut kept = self.wanted(read);
+                let mut kept = self.matching_entries(read);
                 let bytes = |all: &[LogEntry]| all.iter().map(|e| e.message.size() as u64).sum::<u64>();
                 let (mut floor, mut dropped, mut dropped_bytes) = (Seq(0), 0, 0);
                 while kept.len() as u64 > *max_count || bytes(&kept) > *max_bytes {
@@ -167,7 +167,7 @@ impl Node {
                 }
             }
             Read::Barrier if self.cluster.is_some() => ReadResult::Barrier { at: Seq(self.head) },
-            // No other node has a session that could be taken.
+            // There is no other node whose session could be taken over.
             Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {
                 ReadResult::Failed(Refusal::Unavailable)
             }

@@ -1,4 +1,5 @@
-//! When memory is short, consumers to whom nothing is owed are cut, those with most waiting bytes first (H24).
+//! Load shedding (H24): when memory is low, the broker disconnects consumers that have no delivery guarantee, starting
+//! with the largest output buffer.
 
 use crate::shard_support::{Client, Node};
 use mast_core::codec::Version;
@@ -21,7 +22,7 @@ fn stalled(filters: &[(&str, &str, u8, u32)]) -> (Node, Vec<Client>) {
 }
 
 #[test]
-fn the_largest_qos_0_consumer_is_cut_and_whoever_is_owed_something_is_not() {
+fn load_shedding_disconnects_the_largest_qos_0_consumer_first_and_spares_qos_1_consumers() {
     let (mut node, clients) =
         stalled(&[("a", "t/#", 0, 0), ("b", "t/big/#", 0, 0), ("c", "t/#", 1, 0), ("d", "t/#", 1, 100)]);
     let publisher = node.connect(Version::V5, "p", 0);
@@ -30,35 +31,35 @@ fn the_largest_qos_0_consumer_is_cut_and_whoever_is_owed_something_is_not() {
         node.publish(publisher, topic, &body, 0);
     }
     for gone in [0, 1] {
-        node.relieve();
+        node.shed_load();
         for (n, client) in clients.iter().enumerate() {
-            assert_eq!(node.is_open(*client), n > gone, "client {n} after cut {gone}");
+            assert_eq!(node.is_open(*client), n > gone, "client {n} after round {gone}");
         }
     }
-    node.relieve();
+    node.shed_load();
     assert!(node.is_open(clients[2]) && node.is_open(clients[3]) && node.is_open(publisher));
     assert_eq!(node.counters()[0].cuts[Cut::Memory as usize], 2);
 }
 
 #[test]
-fn an_eighth_is_cut_at_a_time_and_small_buffers_are_left_alone() {
+fn load_shedding_disconnects_an_eighth_at_a_time_and_ignores_small_buffers() {
     let ids: Vec<String> = (0..20).map(|n| format!("c{n}")).collect();
     let all: Vec<_> = ids.iter().map(|id| (id.as_str(), "t", 0, 0)).collect();
     let (mut node, clients) = stalled(&all);
     let publisher = node.connect(Version::V5, "p", 0);
     node.publish(publisher, "t", &[b'x'; 1000], 0);
-    node.relieve();
+    node.shed_load();
     let open = |node: &Node| clients.iter().filter(|c| node.is_open(**c)).count();
     assert_eq!(open(&node), 20);
     node.publish(publisher, "t", &[b'x'; 20_000], 0);
-    node.relieve();
+    node.shed_load();
     assert_eq!(open(&node), 17);
-    node.relieve();
+    node.shed_load();
     assert_eq!(open(&node), 14);
 }
 
 #[test]
-fn a_client_that_reads_no_answers_is_read_no_further_until_it_does() {
+fn reading_from_a_client_pauses_while_it_does_not_read_its_responses() {
     for expiry in [0, 100] {
         let mut node = Node::new(1, Settings::default());
         let client = node.connect(Version::V5, "c", expiry);
@@ -67,17 +68,17 @@ fn a_client_that_reads_no_answers_is_read_no_further_until_it_does() {
         for _ in 0..100 {
             node.send(client, &pings);
         }
-        let waiting = node.waiting(client);
-        assert!((1 << 20..2 << 20).contains(&waiting), "{waiting} bytes of answers wait");
-        node.take_output(client);
+        let waiting = node.buffered_bytes(client);
+        assert!((1 << 20..2 << 20).contains(&waiting), "{waiting} bytes of responses are buffered");
+        node.unstall(client);
         let answers: usize = node.take(client).len();
         assert_eq!(answers, 5_000_000, "all are answered in the end");
-        // One that never does is cut, whatever its session would be owed.
+        // A client that never reads is disconnected, even if its session is persistent.
         node.stalled.insert(client);
         for _ in 0..20 {
             node.send(client, &pings);
         }
-        node.pass(200_000);
+        node.advance_ms(200_000);
         assert!(!node.is_open(client));
         assert_eq!(node.counters()[0].cuts[Cut::Stall as usize], 1);
     }

@@ -1,4 +1,5 @@
-//! The ledger of drops: whoever did not get something, or sent what nobody got, is named with the topic.
+//! Drop statistics: each dropped message is recorded with its reason, its topic and the affected subscriber or
+//! publisher.
 
 use crate::shard_support::Node;
 use mast_core::ask::{Answer, Ask};
@@ -13,15 +14,15 @@ fn dropped(node: &mut Node, shards: u16, tenant: u32) -> Vec<Dropped> {
     let mut all = Vec::new();
     for shard in 0..shards {
         let Answer::Drops(drops) = node.ask(shard, Ask::Drops { tenant: TenantId(tenant) }) else {
-            panic!("another answer")
+            panic!("unexpected response")
         };
         all.extend(drops.iter().flat_map(|d| d.iter().cloned()));
     }
     all
 }
 
-/// Reason, role, client, topic, how many.
-fn shown(all: &[Dropped]) -> Vec<(Drop, &str, &str, &str, u64)> {
+/// The sorted (reason, role, client, topic, count) of each entry.
+fn summarize(all: &[Dropped]) -> Vec<(Drop, &str, &str, &str, u64)> {
     let mut all: Vec<_> =
         all.iter().map(|d| (d.reason, d.role.as_str(), &*d.client, &*d.topic, d.count)).collect();
     all.sort_unstable();
@@ -29,7 +30,7 @@ fn shown(all: &[Dropped]) -> Vec<(Drop, &str, &str, &str, u64)> {
 }
 
 #[test]
-fn each_loss_names_its_client_and_topic_in_the_ledger_of_its_tenant_alone() {
+fn each_drop_is_recorded_with_its_client_and_topic_for_its_tenant_only() {
     for shards in [1, 3] {
         let offline =
             OfflineLimits { max_messages: 100, max_bytes: u64::MAX, when_full: WhenFull::DropOldest };
@@ -45,7 +46,7 @@ fn each_loss_names_its_client_and_topic_in_the_ledger_of_its_tenant_alone() {
             node.stalled.insert(slow);
             let away = node.connect(Version::V5, &name("away"), 1000);
             node.subscribe(away, "kept/#", 1);
-            node.cut(away);
+            node.drop_socket(away);
             for _ in 0..5 {
                 node.publish(sender, &format!("live/{tenant}"), &[b'x'; 100], 0);
             }
@@ -59,11 +60,11 @@ fn each_loss_names_its_client_and_topic_in_the_ledger_of_its_tenant_alone() {
             let all = dropped(&mut node, shards, tenant);
             let (slow, away, live) =
                 (format!("slow{tenant}"), format!("away{tenant}"), format!("live/{tenant}"));
-            let due = [
+            let expected = [
                 (Drop::SlowConsumerQos0, "receiver", &*slow, &*live, 4),
                 (Drop::OfflineLimit, "receiver", &*away, "", 3),
             ];
-            assert_eq!(shown(&all), due, "{shards} shards");
+            assert_eq!(summarize(&all), expected, "{shards} shards");
             assert_eq!(all.iter().map(|d| d.bytes).max(), Some(400));
         }
         let counted: u64 = node.counters().iter().flat_map(|c| c.drops).sum();
@@ -72,19 +73,19 @@ fn each_loss_names_its_client_and_topic_in_the_ledger_of_its_tenant_alone() {
 }
 
 #[test]
-fn what_was_too_large_for_an_absent_client_is_not_offered_again_after_a_crash() {
+fn a_queued_message_dropped_as_too_large_is_not_delivered_after_a_crash() {
     let mut node = Node::new(1, Settings::default());
     let sender = node.connect(Version::V5, "sender", 0);
     let away = node.connect(Version::V5, "away", 1000);
     node.subscribe(away, "t", 1);
-    node.cut(away);
+    node.drop_socket(away);
     node.publish(sender, "t", &[b'x'; 100], 1);
     // Maximum Packet Size.
     node.connect_props = vec![0x27, 0, 0, 0, 50];
     let away = node.connect(Version::V5, "away", 1000);
     assert_eq!(node.messages(away), [""; 0]);
-    assert_eq!(shown(&dropped(&mut node, 1, 0)), [(Drop::TooLargeForClient, "receiver", "away", "t", 1)]);
-    node.pass(3000);
+    assert_eq!(summarize(&dropped(&mut node, 1, 0)), [(Drop::TooLargeForClient, "receiver", "away", "t", 1)]);
+    node.advance_ms(3000);
     node.crash();
     node.connect_props.clear();
     let away = node.connect(Version::V5, "away", 1000);
@@ -92,7 +93,7 @@ fn what_was_too_large_for_an_absent_client_is_not_offered_again_after_a_crash() 
 }
 
 #[test]
-fn live_qos_0_reaches_a_clean_session_that_has_older_messages_to_acknowledge() {
+fn qos_0_is_delivered_to_a_clean_session_whose_window_is_full() {
     let settings =
         Settings { keep_qos0: true, max_inflight_out: 1, queue_messages: 2, ..Settings::default() };
     let mut node = Node::new(1, settings);
@@ -108,11 +109,11 @@ fn live_qos_0_reaches_a_clean_session_that_has_older_messages_to_acknowledge() {
     assert!(got.len() == 1 && got[0].ends_with(b"live"), "{got:02x?}");
 }
 
-/// Three bytes of a topic alias are more than a topic of one letter.
+/// A topic alias takes three bytes, which is more than a one-letter topic.
 #[test]
-fn a_message_that_fits_without_a_topic_alias_is_sent_without_one() {
+fn the_topic_alias_is_omitted_if_it_would_make_the_packet_too_large() {
     let mut node = Node::new(1, Settings { topic_alias_out_max: 2, ..Settings::default() });
-    // Maximum Packet Size, as the longest message below has it, and Topic Alias Maximum.
+    // A Maximum Packet Size that just fits the longest message below, and a Topic Alias Maximum.
     node.connect_props = vec![0x27, 0, 0, 0, 16, 0x22, 0, 2];
     let receiver = node.connect(Version::V5, "receiver", 0);
     node.subscribe(receiver, "#", 0);

@@ -1,4 +1,4 @@
-//! Questions of administration: what they tell, what they leave out, and how a tenant ends.
+//! Admin requests to a shard: listing and removing sessions and retained messages, usage counters, and tenant deletion.
 
 use crate::shard_support::{Client, Node};
 use mast_core::ask::{Answer, Ask, SessionFilter};
@@ -12,12 +12,12 @@ const B: TenantId = TenantId(1);
 
 fn node(shards: u16) -> Node {
     let mut node = Node::new(shards, Settings::default());
-    node.tenancy.registry = node.tenancy.registry.with("b").expect("a good name");
+    node.tenancy.registry = node.tenancy.registry.with("b").expect("a valid tenant name");
     node.reconfigure(node.settings.clone());
     node
 }
 
-fn of(node: &mut Node, tenant: TenantId, id: &str, expiry: u32) -> Client {
+fn connect_as(node: &mut Node, tenant: TenantId, id: &str, expiry: u32) -> Client {
     node.tenant = tenant;
     node.connect(Version::V5, id, expiry)
 }
@@ -37,13 +37,13 @@ fn clients(node: &mut Node, tenant: TenantId, filter: &SessionFilter, max: u32) 
 }
 
 #[test]
-fn sessions_are_listed_page_by_page_and_of_one_tenant_alone() {
+fn sessions_are_listed_in_pages_and_only_for_the_requested_tenant() {
     let mut node = node(1);
     for n in 0..7 {
-        let client = of(&mut node, A, &format!("a{n}"), 100);
-        of(&mut node, B, &format!("b{n}"), 100);
+        let client = connect_as(&mut node, A, &format!("a{n}"), 100);
+        connect_as(&mut node, B, &format!("b{n}"), 100);
         if n % 2 == 0 {
-            node.cut(client);
+            node.drop_socket(client);
         }
     }
     let all = SessionFilter::default();
@@ -59,9 +59,9 @@ fn sessions_are_listed_page_by_page_and_of_one_tenant_alone() {
 }
 
 #[test]
-fn one_session_tells_its_connection_and_its_subscriptions_in_pages() {
+fn a_session_can_be_inspected_disconnected_and_deleted() {
     let mut node = node(1);
-    let client = of(&mut node, A, "c", 60);
+    let client = connect_as(&mut node, A, "c", 60);
     for filter in ["x/1", "x/2", "x/3"] {
         node.subscribe(client, filter, 1);
     }
@@ -83,21 +83,21 @@ fn one_session_tells_its_connection_and_its_subscriptions_in_pages() {
         reason: Reason::ADMINISTRATIVE_ACTION,
     };
     let end = || Ask::EndSession { tenant: A, client: "c".into() };
-    assert!(matches!(node.ask(0, end()), Answer::Busy), "only an absent session is ended");
+    assert!(matches!(node.ask(0, end()), Answer::Busy), "only an offline session can be deleted");
     node.take(client);
     assert!(matches!(node.ask(0, disconnect("c")), Answer::Done));
     assert_eq!(node.take(client), [vec![0xE0, 1, 0x98]]);
     assert!(matches!(node.ask(0, disconnect("c")), Answer::Missing));
-    assert!(node.stored() > 0);
+    assert!(node.key_count() > 0);
     assert!(matches!(node.ask(0, end()), Answer::Done));
     assert!(matches!(node.ask(0, Ask::Session { tenant: A, client: "c".into() }), Answer::Missing));
-    assert_eq!(node.stored(), 0);
+    assert_eq!(node.key_count(), 0);
 }
 
 #[test]
-fn retained_messages_are_listed_by_filter_and_removed_one_by_one() {
+fn retained_messages_are_listed_by_filter_and_removed_by_topic() {
     let mut node = node(1);
-    let (a, b) = (of(&mut node, A, "p", 0), of(&mut node, B, "p", 0));
+    let (a, b) = (connect_as(&mut node, A, "p", 0), connect_as(&mut node, B, "p", 0));
     for topic in ["r/1", "r/2", "r/3", "s/1"] {
         node.publish_with(a, 0x33, topic, topic.as_bytes());
     }
@@ -126,12 +126,12 @@ fn retained_messages_are_listed_by_filter_and_removed_one_by_one() {
 }
 
 #[test]
-fn messages_and_their_bytes_are_counted_for_the_tenant_of_each_client() {
+fn message_and_byte_counts_are_kept_per_tenant() {
     let mut node = node(1);
-    let receiver = of(&mut node, A, "receiver", 0);
+    let receiver = connect_as(&mut node, A, "receiver", 0);
     node.subscribe(receiver, "#", 1);
     for (tenant, payload) in [(A, "one"), (B, "three"), (A, "four")] {
-        let sender = of(&mut node, tenant, payload, 0);
+        let sender = connect_as(&mut node, tenant, payload, 0);
         node.publish(sender, "t", payload.as_bytes(), 1);
     }
     for (tenant, received, bytes, sent) in [(A, 2, 7, 2), (B, 1, 5, 0)] {
@@ -141,46 +141,46 @@ fn messages_and_their_bytes_are_counted_for_the_tenant_of_each_client() {
 }
 
 #[test]
-fn a_tenant_ends_with_its_sessions_groups_and_retained_messages_and_without_wills() {
+fn deleting_a_tenant_removes_its_sessions_groups_and_retained_messages() {
     for shards in [1, 3] {
         let mut node = node(shards);
-        let other = of(&mut node, A, "c1", 100);
+        let other = connect_as(&mut node, A, "c1", 100);
         node.subscribe(other, "#", 1);
         node.publish_with(other, 0x33, "kept", b"of a");
-        let kept = node.stored();
+        let kept = node.key_count();
         let mut gone = Vec::new();
         for n in 0..9 {
-            let client = of(&mut node, B, &format!("c{n}"), 100);
+            let client = connect_as(&mut node, B, &format!("c{n}"), 100);
             node.subscribe(client, "$share/g/t/#", 1);
             node.subscribe(client, "u/#", 1);
             node.publish_with(client, 0x33, &format!("kept/{n}"), b"of b");
             gone.push(client);
         }
-        node.cut(gone[0]);
+        node.drop_socket(gone[0]);
         node.tenancy.registry = node.tenancy.registry.without(B);
         node.reconfigure(node.settings.clone());
         for shard in 0..shards {
             let mut rounds = 0;
             while !matches!(node.ask(shard, Ask::EndTenant { tenant: B }), Answer::Left { count: 0 }) {
                 rounds += 1;
-                assert!(rounds < 20, "it does not end");
+                assert!(rounds < 20, "the deletion does not finish");
             }
         }
         for shard in 0..shards {
             assert!(matches!(node.ask(shard, Ask::ForgetTenant { tenant: B }), Answer::Done));
         }
         assert!(gone.iter().all(|client| !node.is_open(*client)));
-        assert!(node.is_open(other) && node.stored() == kept, "{} keys, {kept} before", node.stored());
+        assert!(node.is_open(other) && node.key_count() == kept, "{} keys, {kept} before", node.key_count());
         let Answer::Session(info) = node.ask(other.shard, Ask::Session { tenant: A, client: "c1".into() })
         else {
             panic!("the other tenant's session is gone")
         };
         assert_eq!(info.subscriptions, 1);
-        let late = node.tenancy.registry.with("b").expect("a good name");
+        let late = node.tenancy.registry.with("b").expect("a valid tenant name");
         node.tenancy.registry = late;
         node.reconfigure(node.settings.clone());
-        let client = of(&mut node, TenantId(2), "c1", 100);
+        let client = connect_as(&mut node, TenantId(2), "c1", 100);
         node.subscribe(client, "#", 1);
-        assert!(node.messages(client).is_empty(), "the new tenant of the old name is empty");
+        assert!(node.messages(client).is_empty(), "a new tenant with the same name starts empty");
     }
 }

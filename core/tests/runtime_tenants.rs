@@ -1,4 +1,4 @@
-//! Tenants that come and go while the shards run.
+//! Adding and removing tenants while the shards are running.
 
 use crate::shard_support::{Client, Node};
 use mast_core::codec::Version;
@@ -6,31 +6,31 @@ use mast_core::ids::TenantId;
 use mast_core::settings::Settings;
 use mast_core::tenant::registry::Registry;
 
-/// Puts another registry in force on all shards.
-fn retenant(node: &mut Node, registry: Registry) {
+/// Applies a new tenant registry on all shards.
+fn set_registry(node: &mut Node, registry: Registry) {
     node.tenancy.registry = registry;
     node.reconfigure(node.settings.clone());
 }
 
-fn of(node: &mut Node, tenant: TenantId, id: &str) -> Client {
+fn connect_as(node: &mut Node, tenant: TenantId, id: &str) -> Client {
     node.tenant = tenant;
     node.connect(Version::V5, id, 100)
 }
 
 #[test]
-fn a_tenant_that_comes_while_running_has_its_own_topics_on_every_shard() {
+fn a_tenant_added_at_runtime_has_isolated_topics_on_every_shard() {
     let mut node = Node::new(3, Settings::default());
-    let old = of(&mut node, TenantId(0), "old");
+    let old = connect_as(&mut node, TenantId(0), "old");
     node.subscribe(old, "#", 1);
-    let registry = node.tenancy.registry.with_placed("late", true).expect("a good name");
+    let registry = node.tenancy.registry.with_placed("late", true).expect("a valid tenant name");
     let late = registry.id("late").expect("late");
-    retenant(&mut node, registry);
-    let clients: Vec<Client> = (0..9).map(|n| of(&mut node, late, &format!("c{n}"))).collect();
+    set_registry(&mut node, registry);
+    let clients: Vec<Client> = (0..9).map(|n| connect_as(&mut node, late, &format!("c{n}"))).collect();
     assert!((0..3).all(|shard| clients.iter().any(|c| c.shard == shard)), "clients on every shard");
     for client in &clients {
         node.subscribe(*client, "a/#", 1);
     }
-    let publisher = of(&mut node, late, "publisher");
+    let publisher = connect_as(&mut node, late, "publisher");
     node.publish(publisher, "a/b", b"x", 1);
     for client in &clients {
         assert_eq!(node.messages(*client), ["x"], "{client:?}");
@@ -39,19 +39,19 @@ fn a_tenant_that_comes_while_running_has_its_own_topics_on_every_shard() {
 }
 
 #[test]
-fn nobody_of_a_removed_tenant_is_let_in_and_its_name_begins_empty() {
+fn a_removed_tenant_refuses_clients_and_starts_empty_when_recreated() {
     let mut node = Node::new(2, Settings::default());
-    let both = node.tenancy.registry.with("b").expect("a good name");
-    retenant(&mut node, both);
-    let publisher = of(&mut node, TenantId(1), "p");
+    let both = node.tenancy.registry.with("b").expect("a valid tenant name");
+    set_registry(&mut node, both);
+    let publisher = connect_as(&mut node, TenantId(1), "p");
     node.publish_with(publisher, 0x33, "kept", b"old");
-    node.cut(publisher);
+    node.drop_socket(publisher);
     let without = node.tenancy.registry.without(TenantId(1));
-    retenant(&mut node, without.clone());
+    set_registry(&mut node, without.clone());
     let refused = node.try_connect(Version::V5, "p", 0);
     assert!(!node.is_open(refused));
-    retenant(&mut node, without.with("b").expect("a good name"));
-    let client = of(&mut node, TenantId(2), "p");
+    set_registry(&mut node, without.with("b").expect("a valid tenant name"));
+    let client = connect_as(&mut node, TenantId(2), "p");
     node.subscribe(client, "#", 1);
     assert!(node.messages(client).is_empty(), "nothing retained is left");
 }

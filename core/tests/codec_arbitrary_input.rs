@@ -1,12 +1,12 @@
-//! Hostile bytes: nothing panics, and what is accepted is understood completely.
+//! Feeds arbitrary bytes to the decoder. It must not panic, and every packet that it accepts must round-trip.
 
+use crate::codec_support::decode_one;
 use crate::codec_support::model::model;
-use crate::codec_support::one;
 use mast_core::codec::*;
 use proptest::prelude::*;
 
-/// Decodes as every version; what passes is walked in full, encoded again and decodes to the same.
-fn swallow(bytes: &[u8]) {
+/// Decodes `bytes` in every version. Each accepted packet is formatted, re-encoded and must decode to the same value.
+fn check_decoding(bytes: &[u8]) {
     for version in Version::ALL {
         let Ok(Some(frame)) = cut(bytes, u32::MAX) else { return };
         let Ok(packet) = decode(&frame, version) else { continue };
@@ -15,7 +15,7 @@ fn swallow(bytes: &[u8]) {
         let mut again = Vec::new();
         assert_eq!(packet.encode(version, &mut again), Ok(()));
         assert!(again.len() <= frame.total, "encoding is the shortest form");
-        assert_eq!(one(&again, version), Ok(packet));
+        assert_eq!(decode_one(&again, version), Ok(packet));
     }
 }
 
@@ -23,19 +23,19 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_bodies_of_every_type(first in 0x10u8.., body in prop::collection::vec(any::<u8>(), 0..64)) {
+    fn random_bodies_of_every_packet_type_are_rejected_or_round_trip(first in 0x10u8.., body in prop::collection::vec(any::<u8>(), 0..64)) {
         let mut bytes = vec![first, body.len() as u8];
         bytes.extend(body);
-        swallow(&bytes);
+        check_decoding(&bytes);
     }
 
     #[test]
-    fn random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
-        swallow(&bytes);
+    fn random_bytes_are_rejected_or_round_trip(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+        check_decoding(&bytes);
     }
 
     #[test]
-    fn mutated_packets(
+    fn mutated_packets_are_rejected_or_round_trip(
         model in model(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..3u8), 1..4),
     ) {
@@ -48,13 +48,13 @@ proptest! {
                 _ => bytes[at] = bytes[at].wrapping_add(1),
             }
         }
-        swallow(&bytes);
+        check_decoding(&bytes);
     }
 }
 
 #[test]
-fn a_claimed_length_costs_nothing() {
-    // Each claims far more than it brings; none may be accepted.
+fn a_length_field_that_exceeds_the_packet_is_rejected() {
+    // Each body declares far more bytes than it contains.
     for version in Version::ALL {
         for first in [0x10, 0x20, 0x30, 0x32, 0x82, 0xA2, 0x90, 0xB0, 0xE0, 0xF0, 0x40] {
             for body in
