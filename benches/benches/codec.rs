@@ -1,5 +1,4 @@
-//! The codec alone: the packets of a broker's day, encoded into a buffer that is kept and decoded from it, for
-//! MQTT 3.1.1 and 5.
+//! Benchmarks encoding and decoding of typical packets in MQTT 3.1.1 and 5. The output buffer is reused.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use mast_core::codec::{
@@ -11,7 +10,7 @@ use std::hint::black_box;
 
 const VERSIONS: [(Version, &str); 2] = [(Version::V311, "v311"), (Version::V5, "v5")];
 
-fn both_ways(c: &mut Criterion, name: &str, version: (Version, &str), packet: &Packet<'_>) {
+fn bench_encode_and_decode(c: &mut Criterion, name: &str, version: (Version, &str), packet: &Packet<'_>) {
     let (version, label) = version;
     let mut bytes = Vec::new();
     packet.encode(version, &mut bytes).expect("encodes");
@@ -25,7 +24,7 @@ fn both_ways(c: &mut Criterion, name: &str, version: (Version, &str), packet: &P
             black_box(&out);
         });
     });
-    // As a shard does with what a client sends.
+    // The same steps that a shard takes for a client's packet.
     group.bench_function(BenchmarkId::new("cut_decode_check", label), |b| {
         b.iter(|| {
             let frame = cut(black_box(&bytes), u32::MAX).expect("well-formed").expect("whole");
@@ -37,7 +36,7 @@ fn both_ways(c: &mut Criterion, name: &str, version: (Version, &str), packet: &P
     group.finish();
 }
 
-/// Properties in MQTT 5, none before.
+/// Builds the property list for MQTT 5, and an empty one for earlier versions.
 fn props(version: Version, list: &[Property<'_>]) -> PropsBuf {
     let mut buf = PropsBuf::new();
     for property in list.iter().filter(|_| version.is_v5()) {
@@ -70,7 +69,7 @@ fn connect(c: &mut Criterion) {
             username: Some("device-004711"),
             password: Some(b"a password of usual length"),
         });
-        both_ways(c, "connect", version, &packet);
+        bench_encode_and_decode(c, "connect", version, &packet);
     }
 }
 
@@ -89,7 +88,7 @@ fn publish(c: &mut Criterion) {
                     payload: &payload,
                 })
             };
-            both_ways(c, name, version, &packet(Props::EMPTY));
+            bench_encode_and_decode(c, name, version, &packet(Props::EMPTY));
         }
         let rich = props(
             Version::V5,
@@ -108,7 +107,7 @@ fn publish(c: &mut Criterion) {
             props: rich.as_props(),
             payload: &payload,
         });
-        both_ways(c, name, (Version::V5, "v5_three_properties"), &packet);
+        bench_encode_and_decode(c, name, (Version::V5, "v5_three_properties"), &packet);
     }
 }
 
@@ -124,7 +123,7 @@ fn subscribe(c: &mut Criterion) {
             props: id.as_props(),
             filters: filters.as_filters(),
         });
-        both_ways(c, "subscribe_3_filters", version, &packet);
+        bench_encode_and_decode(c, "subscribe_3_filters", version, &packet);
     }
 }
 

@@ -1,5 +1,5 @@
-//! One publish to 1, 100 and 1000 sessions of a shard: the route, the queues, the encoding, and for QoS 1 the
-//! acknowledgements of all. Time per delivery is what should stay level.
+//! Benchmarks one publish to 1, 100 and 1,000 sessions of a shard: routing, queueing, encoding and, at QoS 1, all
+//! acknowledgements. The time per delivery should stay constant.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use mast_benches::{Bench, NOW, acknowledge, publishes};
@@ -10,8 +10,8 @@ use std::hint::black_box;
 
 const TOPIC: &str = "site/7/line/3/state";
 
-/// A publisher and so many subscribers, half of them by a wildcard.
-fn crowd(sessions: u64, qos: QoS) -> (Bench, ConnId, Vec<ConnId>) {
+/// Connects a publisher and `sessions` subscribers, half of which use a wildcard filter.
+fn connect_clients(sessions: u64, qos: QoS) -> (Bench, ConnId, Vec<ConnId>) {
     let mut bench = Bench::default();
     let subscribers = (0..sessions)
         .map(|n| bench.connect(Some((if n % 2 == 0 { TOPIC } else { "site/+/line/#" }, qos))))
@@ -25,7 +25,7 @@ fn fan_out(c: &mut Criterion) {
     for sessions in [1, 100, 1000] {
         group.throughput(Throughput::Elements(sessions));
         group.bench_function(BenchmarkId::new("qos0", sessions), |b| {
-            let (mut bench, publisher, _) = crowd(sessions, QoS::AtMostOnce);
+            let (mut bench, publisher, _) = connect_clients(sessions, QoS::AtMostOnce);
             let bytes = publishes(TOPIC, QoS::AtMostOnce, 1);
             b.iter(|| {
                 bench.shard.handle(NOW, Input::Received { conn: publisher, bytes: &bytes });
@@ -34,7 +34,7 @@ fn fan_out(c: &mut Criterion) {
             });
         });
         group.bench_function(BenchmarkId::new("qos1_acknowledged", sessions), |b| {
-            let (mut bench, publisher, subscribers) = crowd(sessions, QoS::AtLeastOnce);
+            let (mut bench, publisher, subscribers) = connect_clients(sessions, QoS::AtLeastOnce);
             let bytes = publishes(TOPIC, QoS::AtLeastOnce, 1);
             let mut acks = Vec::new();
             b.iter(|| {

@@ -1,5 +1,5 @@
-//! What a shard costs per delivery, without sockets: whole turns (bytes in, poll, bytes out, acknowledgements)
-//! of the three shapes that decide a broker's CPU.
+//! Benchmarks a shard's CPU cost per delivery, without sockets, for point-to-point, fan-in and fan-out traffic. Each
+//! turn includes input, polling, output and acknowledgements.
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use mast_benches::{Bench, NOW, acknowledge, publishes};

@@ -1,6 +1,6 @@
-//! Sessions that come and go in the embedded store, in a temporary directory: records and a filter are put, a
-//! message is appended, the cursor moves, all keys are deleted. Many sessions are under way at once, as group
-//! commit expects it; class synced pays for the disk's sync, class stored does not.
+//! Benchmarks session churn in the embedded store, in a temporary directory. Each session stores its record and a
+//! subscription, appends a message, updates its cursor and deletes its keys. Many sessions run concurrently, so that
+//! commits are batched. The `synced` variant includes the disk sync and the `stored` variant does not.
 
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
@@ -17,14 +17,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 const TENANT: &str = "bench";
-/// Sessions that are under way at once.
+/// The number of concurrent sessions.
 const SESSIONS: u64 = 256;
 
-/// Commits done and commits failed.
+/// Counts successful and failed commits.
 #[derive(Clone, Default)]
-struct Answers(Arc<(Mutex<(u64, u64)>, Condvar)>);
+struct CommitCounter(Arc<(Mutex<(u64, u64)>, Condvar)>);
 
-impl Sink for Answers {
+impl Sink for CommitCounter {
     fn deliver(&mut self, events: Vec<Event>) {
         let mut counts = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         for event in events {
@@ -39,8 +39,8 @@ impl Sink for Answers {
     }
 }
 
-impl Answers {
-    /// Waits for so many answers and forgets them.
+impl CommitCounter {
+    /// Waits for `count` results, asserts that all succeeded and resets the counts.
     fn take(&self, count: u64) {
         let mut counts = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         while counts.0 + counts.1 < count {
@@ -51,27 +51,27 @@ impl Answers {
     }
 }
 
-/// A store in a directory of its own, which goes with it.
-struct Place {
+/// A store in a temporary directory, which is removed on drop.
+struct TempStore {
     dir: PathBuf,
     store: Option<Store>,
     client: StoreClient,
-    answers: Answers,
+    results: CommitCounter,
 }
 
-impl Place {
-    fn new(name: &str) -> Place {
+impl TempStore {
+    fn new(name: &str) -> TempStore {
         let dir = std::env::temp_dir().join(format!("mast-store-churn-{name}-{}", std::process::id()));
-        let answers = Answers::default();
+        let results = CommitCounter::default();
         let mut options = StoreOptions::new(Arc::new(|| Wall(1)), 1);
-        // Segments are freed and written over while it runs.
+        // Small enough for segments to be freed and reused during the run.
         options.trim.retention_bytes = 64 << 20;
         let files = OsFiles::new(&dir).expect("the directory can be used");
-        let registry = Registry::new(&[TENANT]).expect("a good name");
-        let sinks: Vec<Box<dyn Sink>> = vec![Box::new(answers.clone())];
+        let registry = Registry::new(&[TENANT]).expect("a valid tenant name");
+        let sinks: Vec<Box<dyn Sink>> = vec![Box::new(results.clone())];
         let (store, _) = Store::open(options, Arc::new(files), registry, sinks).expect("the store opens");
         let client = store.client();
-        Place { dir, store: Some(store), client, answers }
+        TempStore { dir, store: Some(store), client, results }
     }
 
     fn commit(&self, session: u64, writes: Vec<Write>, class: Durability) {
@@ -79,16 +79,16 @@ impl Place {
         self.client.commit(ShardIx(0), op, writes, class).expect("the queue has room");
     }
 
-    /// Every session does one step, then all wait for all.
+    /// Submits one commit per session and waits for all of them.
     fn step(&self, class: Durability, writes: impl Fn(u64) -> Vec<Write>) {
         for session in 0..SESSIONS {
             self.commit(session, writes(session), class);
         }
-        self.answers.take(SESSIONS);
+        self.results.take(SESSIONS);
     }
 }
 
-impl Drop for Place {
+impl Drop for TempStore {
     fn drop(&mut self) {
         if let Some(store) = self.store.take() {
             store.shutdown();
@@ -121,13 +121,12 @@ fn append(session: u64) -> Write {
     Write::Append(Append { message, partition: Partition(0), log: true, retain: false, spill: None })
 }
 
-fn lives(place: &Place, class: Durability) {
+fn run_session_lifecycles(temp: &TempStore, class: Durability) {
     let filter: &[&[u8]] = &[b"site/+/line/#"];
-    place
-        .step(class, |s| vec![put(key(Space::Session, s, &[]), 100), put(key(Space::Filter, s, filter), 16)]);
-    place.step(class, |s| vec![append(s)]);
-    place.step(class, |s| vec![put(key(Space::Cursor, s, &[]), 40)]);
-    place.step(class, |s| {
+    temp.step(class, |s| vec![put(key(Space::Session, s, &[]), 100), put(key(Space::Filter, s, filter), 16)]);
+    temp.step(class, |s| vec![append(s)]);
+    temp.step(class, |s| vec![put(key(Space::Cursor, s, &[]), 40)]);
+    temp.step(class, |s| {
         [key(Space::Filter, s, filter), key(Space::Cursor, s, &[]), key(Space::Session, s, &[])]
             .map(|key| Write::Delete { key, expect: Expect::Any })
             .to_vec()
@@ -139,8 +138,8 @@ fn churn(c: &mut Criterion) {
     group.throughput(Throughput::Elements(SESSIONS)).sample_size(20);
     for (name, class) in [("stored", Durability::Stored), ("synced", Durability::Synced)] {
         group.bench_function(BenchmarkId::new("256_sessions_open_commit_end", name), |b| {
-            let place = Place::new(name);
-            b.iter(|| lives(&place, class));
+            let temp = TempStore::new(name);
+            b.iter(|| run_session_lifecycles(&temp, class));
         });
     }
     group.finish();

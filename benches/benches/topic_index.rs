@@ -1,10 +1,10 @@
-//! The topic indexes at 10k and 10^6 filters: heap per filter by a counting allocator, time to build, match,
-//! cancel and scan.
+//! Benchmarks the topic indexes with 10,000 and 1,000,000 filters: heap per filter, measured with a counting allocator,
+//! and the time to insert, match, remove and scan.
 //!
-//! The mix: 60 % exact filters, 25 % `a/x/+/s`, 10 % `…/#`, 5 % `+/x/s`, 20 bytes on average; every topic
-//! looked up matches at least one of them.
+//! The filters average 20 bytes: 60% exact, 25% `a/x/+/s`, 10% `…/#` and 5% `+/x/s`. Every topic that is looked up
+//! matches at least one of them.
 
-// A counting allocator cannot be written without it; it only adds to the system's.
+// A counting allocator needs unsafe code. It only wraps the system allocator.
 #![allow(unsafe_code)]
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
@@ -38,7 +38,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// 16 bytes, as a shard's record of a subscriber.
+/// A 16-byte subscriber, the same size as in a shard.
 #[derive(Clone, Copy)]
 struct Sub {
     key: u64,
@@ -129,7 +129,7 @@ fn index(c: &mut Criterion) {
     }
 }
 
-/// The longest single insert while an index grows to `filters`: tables double now and then.
+/// The slowest single insert while an index grows to `filters`. It occurs when a table doubles.
 fn longest_insert(filters: u64) -> std::time::Duration {
     let mut index = TopicIndex::new(17);
     let mut longest = std::time::Duration::ZERO;
@@ -142,7 +142,7 @@ fn longest_insert(filters: u64) -> std::time::Duration {
     longest
 }
 
-#[allow(clippy::disallowed_methods)] // a bench measures
+#[allow(clippy::disallowed_methods)] // a benchmark needs the real clock
 fn now() -> std::time::Instant {
     std::time::Instant::now()
 }

@@ -1,5 +1,5 @@
-//! A shard without sockets for the benches: connections that are admitted at once, bytes in, bytes out, and a
-//! subscriber that acknowledges what waits for it.
+//! A shard without sockets, for benchmarks. It admits connections immediately, takes and returns raw bytes, and can
+//! acknowledge a subscriber's deliveries.
 
 use mast_core::codec::{
     AckKind, Connect, FiltersBuf, Packet, Props, PublishHead, SubOptions, Subscribe, Version, cut, put_ack,
@@ -19,12 +19,12 @@ use mast_core::tenant::registry::Registry;
 use mast_core::time::Now;
 use std::sync::Arc;
 
-/// The time of all that happens.
+/// The fixed time of every input.
 pub const NOW: Now = Now { mono: mast_core::time::Mono(1), wall: mast_core::time::Wall(1) };
-/// Payload of the messages, bytes.
-const PAYLOAD: usize = 64;
+/// The payload size of each message.
+const PAYLOAD_BYTES: usize = 64;
 
-/// One shard and what its driver holds.
+/// One shard and its driver's state.
 pub struct Bench {
     /// The shard.
     pub shard: Shard,
@@ -35,7 +35,7 @@ pub struct Bench {
 
 impl Default for Bench {
     fn default() -> Bench {
-        let registry = Registry::new(&["default"]).expect("a good name");
+        let registry = Registry::new(&["default"]).expect("a valid tenant name");
         let settings = Settings { sys_interval_ms: 0, ..Settings::default() };
         let handshake = Arc::new(HandshakeConfig {
             settings: Arc::new(settings.clone()),
@@ -76,7 +76,7 @@ impl Bench {
         bytes
     }
 
-    /// Admits a client, which subscribes if it has a filter.
+    /// Connects a client and subscribes it to `filter`, if given.
     ///
     /// # Panics
     /// If the shard refuses it.
@@ -100,12 +100,14 @@ impl Bench {
         let mut machine = Handshake::new(Arc::clone(&self.handshake), NOW.mono);
         let mut out = Vec::new();
         let mut rng = Rng::new(1);
-        let Progress::Ask(_) = machine.receive(&bytes, &mut rng, &mut out) else { panic!("asks") };
+        let Progress::Ask(_) = machine.receive(&bytes, &mut rng, &mut out) else {
+            panic!("expected an authentication request")
+        };
         let identity = Identity::new(TenantId(0), None);
         let Progress::Admit(admission) =
             machine.authenticated(AuthAnswer::Accept { identity, data: None }, &mut out)
         else {
-            panic!("admits")
+            panic!("expected admission")
         };
         self.shard.handle(NOW, Input::Admit { conn: id, admission });
         if let Some((filter, qos)) = filter {
@@ -144,15 +146,15 @@ pub fn publishes(topic: &str, qos: QoS, count: u16) -> Vec<u8> {
             expiry: None,
             sub_ids: &[],
             props: &[],
-            payload_len: PAYLOAD,
+            payload_len: PAYLOAD_BYTES,
         };
         put_publish_head(&head, Version::V5, &mut bytes).expect("fits");
-        bytes.extend_from_slice(&[7; PAYLOAD]);
+        bytes.extend_from_slice(&[7; PAYLOAD_BYTES]);
     }
     bytes
 }
 
-/// Puts the subscriber's acknowledgements of what waits for it into `acks`.
+/// Fills `acks` with a PUBACK for each QoS 1 message in a subscriber's output.
 pub fn acknowledge(bench: &mut Bench, id: ConnId, acks: &mut Vec<u8>) {
     acks.clear();
     if let Some(out) = bench.shard.output(id) {

@@ -1,8 +1,9 @@
-//! The gate of the embedded store: churn, its CPU, the bytes it writes, the longest commit, and a restart with
-//! a million queued messages. Each figure stands beside its goal and beside what the disk's sync costs.
+//! Checks the embedded store against its performance goals: throughput under churn, CPU time, bytes written, the
+//! slowest commit, and a restart with a million queued messages. Each result is printed with its goal, and the disk's
+//! sync time is printed for comparison.
 //!
-//! `store_gate [directory] [messages] [window]`; the directory (default: the system's temporary one) should lie on
-//! the disk to be judged.
+//! Usage: `store_gate [directory] [messages] [window]`. The directory should be on the disk under test, and defaults to
+//! the system's temporary directory.
 
 use bytes::Bytes;
 use mast::store::files::Files;
@@ -25,7 +26,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const TENANT: &str = "bench";
 const TOPICS: u64 = 2000;
 const SESSIONS: u64 = 200;
-const PAYLOAD: usize = 256;
+const PAYLOAD_BYTES: usize = 256;
 /// Messages that stay queued during churn.
 const BACKLOG: u64 = 20_000;
 
@@ -57,9 +58,9 @@ struct Progress {
 }
 
 #[derive(Clone, Default)]
-struct Shard(Arc<(Mutex<Progress>, Condvar)>);
+struct ProgressSink(Arc<(Mutex<Progress>, Condvar)>);
 
-impl Sink for Shard {
+impl Sink for ProgressSink {
     fn deliver(&mut self, events: Vec<Event>) {
         let mut p = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         let at = now();
@@ -96,7 +97,7 @@ impl Sink for Shard {
     }
 }
 
-impl Shard {
+impl ProgressSink {
     fn wait(&self, until: impl Fn(&Progress) -> bool) -> std::sync::MutexGuard<'_, Progress> {
         let mut p = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         while !until(&p) {
@@ -106,14 +107,14 @@ impl Shard {
     }
 }
 
-fn open(dir: &Path, shard: &Shard) -> (Store, Vec<Restored>) {
+fn open(dir: &Path, sink: &ProgressSink) -> (Store, Vec<Restored>) {
     let entropy = u64::from(std::process::id()) << 32 | wall().0 & 0xFFFF_FFFF;
     let mut options = StoreOptions::new(Arc::new(wall), entropy);
-    // Small enough for segments to be freed and written over while it runs.
+    // Small enough for segments to be freed and reused during the run.
     options.trim.retention_bytes = 256 << 20;
     let files = OsFiles::new(dir).expect("the directory can be used");
-    let registry = Registry::new(&[TENANT]).expect("a good name");
-    Store::open(options, Arc::new(files), registry, vec![Box::new(shard.clone())]).expect("the store opens")
+    let registry = Registry::new(&[TENANT]).expect("a valid tenant name");
+    Store::open(options, Arc::new(files), registry, vec![Box::new(sink.clone())]).expect("the store opens")
 }
 
 fn append(i: u64, payload: &[u8], topics: &[String]) -> Write {
@@ -134,34 +135,35 @@ fn topics() -> Vec<String> {
     (0..TOPICS).map(|n| format!("site/{}/device-{n}/state", n % 20)).collect()
 }
 
-/// Publishes `count` messages with `window` commits outstanding; with `churn`, sessions acknowledge.
-fn publish(client: &StoreClient, shard: &Shard, count: u64, window: u64, churn: bool) {
-    let (payload, topics) = (vec![0x5A; PAYLOAD], topics());
-    let base = shard.wait(|_| true).done;
-    let mut asked = 0;
-    shard.wait(|_| true).sent = vec![None; window as usize * 2];
+/// Publishes `count` messages with up to `window` commits outstanding. With `churn`, it also writes cursors and
+/// advances the low-water mark.
+fn publish(client: &StoreClient, sink: &ProgressSink, count: u64, window: u64, churn: bool) {
+    let (payload, topics) = (vec![0x5A; PAYLOAD_BYTES], topics());
+    let base = sink.wait(|_| true).done;
+    let mut submitted = 0;
+    sink.wait(|_| true).sent = vec![None; window as usize * 2];
     let mut slot = 0u32;
-    let mut send = |writes: Vec<Write>, asked: &mut u64| {
+    let mut send = |writes: Vec<Write>, submitted: &mut u64| {
         slot = (slot + 1) % (window as u32 * 2);
-        shard.wait(|_| true).sent[slot as usize] = Some(now());
+        sink.wait(|_| true).sent[slot as usize] = Some(now());
         let op = OpId { idx: slot, generation: 0 };
         client.commit(ShardIx(0), op, writes, Durability::Synced).expect("the queue has room");
-        *asked += 1;
+        *submitted += 1;
     };
     let mut i = 0;
     while i < count {
-        let p = shard.wait(|p| asked < window || base + asked - p.done <= window / 2);
-        let room = window - (base + asked - p.done);
+        let p = sink.wait(|p| submitted < window || base + submitted - p.done <= window / 2);
+        let room = window - (base + submitted - p.done);
         let last = p.last;
         drop(p);
         for _ in 0..room.min(count - i) {
-            send(vec![append(i, &payload, &topics)], &mut asked);
+            send(vec![append(i, &payload, &topics)], &mut submitted);
             i += 1;
             if churn && i.is_multiple_of(100) {
                 let name = format!("client-{:06}", i / 100 % SESSIONS);
                 let key = Key::new(Space::Cursor, TENANT, &[name.as_bytes()]);
                 let value = Bytes::from(vec![0u8; 40]);
-                send(vec![Write::Put { key, value, expect: Expect::Any }], &mut asked);
+                send(vec![Write::Put { key, value, expect: Expect::Any }], &mut submitted);
             }
         }
         if churn && last > BACKLOG {
@@ -169,11 +171,11 @@ fn publish(client: &StoreClient, shard: &Shard, count: u64, window: u64, churn: 
             client.set_floor(ShardIx(0), TenantId(0), Some(floor));
         }
     }
-    let p = shard.wait(|p| p.done >= base + asked);
+    let p = sink.wait(|p| p.done >= base + submitted);
     assert_eq!(p.failed, 0, "commits failed");
 }
 
-/// Median of syncing 32 KiB that were written over an earlier segment, in microseconds.
+/// The median time to sync 32 KiB that overwrite existing data, in microseconds.
 fn sync_median(dir: &Path) -> u64 {
     let files = OsFiles::new(dir).expect("the directory can be used");
     let file = files.create("probe").expect("a file");
@@ -194,40 +196,45 @@ fn sync_median(dir: &Path) -> u64 {
     times[times.len() / 2]
 }
 
-fn line(name: &str, value: String, goal: &str, good: bool) {
+fn print_result(name: &str, value: String, goal: &str, good: bool) {
     println!("{name:<44} {value:>16}   goal {goal:<14} {}", if good { "ok" } else { "MISSED" });
 }
 
 fn churn(dir: &Path, count: u64, window: u64) {
-    let shard = Shard::default();
-    let (store, _) = open(dir, &shard);
+    let sink = ProgressSink::default();
+    let (store, _) = open(dir, &sink);
     let client = store.client();
-    // Warm up: segments to recycle, pages of the file cached.
-    publish(&client, &shard, count / 10, window, true);
+    // Warm up, so that there are segments to recycle and the files' pages are cached.
+    publish(&client, &sink, count / 10, window, true);
     let before = client.stats();
     {
-        let mut p = shard.wait(|_| true);
+        let mut p = sink.wait(|_| true);
         p.latencies.clear();
         p.slowest = Duration::ZERO;
     }
     let (start, cpu) = (now(), cpu_seconds());
-    publish(&client, &shard, count, window, true);
+    publish(&client, &sink, count, window, true);
     let (took, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu);
     let stats = client.stats();
-    let mut p = shard.wait(|_| true);
+    let mut p = sink.wait(|_| true);
     p.latencies.sort_unstable();
     let at = |q: f64| p.latencies[((p.latencies.len() - 1) as f64 * q) as usize];
     let written = stats.journal_bytes + stats.state_bytes - before.journal_bytes - before.state_bytes;
-    let payload = count * (PAYLOAD as u64 + topics()[0].len() as u64);
+    let payload = count * (PAYLOAD_BYTES as u64 + topics()[0].len() as u64);
     let rate = count as f64 / took;
     let per_message = cpu / count as f64 * 1e6;
     let ratio = written as f64 / payload as f64;
-    println!("churn: {count} messages of {PAYLOAD} B, {window} commits outstanding");
-    line("messages/s", format!("{rate:.0}"), ">= 100,000", rate >= 100_000.0);
-    line("CPU µs/message, publisher included", format!("{per_message:.2}"), "<= 4", per_message <= 4.0);
-    line("bytes written / bytes published", format!("{ratio:.2}"), "<= 2", ratio <= 2.0);
+    println!("churn: {count} messages of {PAYLOAD_BYTES} B, {window} commits outstanding");
+    print_result("messages/s", format!("{rate:.0}"), ">= 100,000", rate >= 100_000.0);
+    print_result(
+        "CPU µs/message, publisher included",
+        format!("{per_message:.2}"),
+        "<= 4",
+        per_message <= 4.0,
+    );
+    print_result("bytes written / bytes published", format!("{ratio:.2}"), "<= 2", ratio <= 2.0);
     let slowest = p.slowest.as_secs_f64() * 1e3;
-    line("longest commit, ms", format!("{slowest:.1}"), "<= 100", slowest <= 100.0);
+    print_result("longest commit, ms", format!("{slowest:.1}"), "<= 100", slowest <= 100.0);
     println!("  commit p50 {} µs, p99 {} µs, p99.9 {} µs", at(0.5), at(0.99), at(0.999));
     let syncs = (stats.syncs - before.syncs).max(1);
     println!(
@@ -252,19 +259,19 @@ fn churn(dir: &Path, count: u64, window: u64) {
 }
 
 fn fill(dir: &Path, count: u64) -> Store {
-    let shard = Shard::default();
-    let (store, _) = open(dir, &shard);
-    publish(&store.client(), &shard, count, 1024, false);
+    let sink = ProgressSink::default();
+    let (store, _) = open(dir, &sink);
+    publish(&store.client(), &sink, count, 1024, false);
     let stats = store.client().stats();
     println!("filled: index {:.1} B/message", stats.index_bytes as f64 / stats.log_entries as f64);
     store
 }
 
 /// Reads the whole log in pages, and returns the number of messages.
-fn drain(client: &StoreClient, shard: &Shard) -> u64 {
+fn drain(client: &StoreClient, sink: &ProgressSink) -> u64 {
     let (mut after, mut total) = (0, 0);
     loop {
-        shard.wait(|_| true).page = None;
+        sink.wait(|_| true).page = None;
         let filters = [LogFilter { filter: "site/#".into(), start: Position::start() }];
         let read = LogRead {
             tenant: TenantId(0),
@@ -277,7 +284,7 @@ fn drain(client: &StoreClient, shard: &Shard) -> u64 {
             now: wall(),
         };
         client.read(ShardIx(0), OpId { idx: 0, generation: 1 }, Read::Log(read)).expect("the store runs");
-        let (entries, upto) = shard.wait(|p| p.page.is_some()).page.unwrap_or_default();
+        let (entries, upto) = sink.wait(|p| p.page.is_some()).page.unwrap_or_default();
         total += entries as u64;
         if entries == 0 || upto == after {
             return total;
@@ -287,15 +294,17 @@ fn drain(client: &StoreClient, shard: &Shard) -> u64 {
 }
 
 fn restart(dir: &Path, count: u64, how: &str) {
-    let shard = Shard::default();
+    let sink = ProgressSink::default();
     let (start, cpu) = (now(), cpu_seconds());
-    let (store, restored) = open(dir, &shard);
+    let (store, restored) = open(dir, &sink);
     let (took, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu);
-    line(&format!("restart after {how}, s"), format!("{took:.2}"), "< 2", took < 2.0);
-    let Some(Restored::End { head }) = restored.last() else { panic!("no end was told") };
+    print_result(&format!("restart after {how}, s"), format!("{took:.2}"), "< 2", took < 2.0);
+    let Some(Restored::End { head }) = restored.last() else {
+        panic!("the restored state has no end marker")
+    };
     println!("  CPU {cpu:.2} s, head {}", head.get(Partition(0)).0);
     let (start, cpu) = (now(), cpu_seconds());
-    let total = drain(&store.client(), &shard);
+    let total = drain(&store.client(), &sink);
     let (took, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu);
     let per_message = cpu / total.max(1) as f64 * 1e6;
     println!("  drained {total} messages in {took:.2} s, {per_message:.2} µs CPU each");
@@ -303,7 +312,7 @@ fn restart(dir: &Path, count: u64, how: &str) {
     store.shutdown();
 }
 
-/// Fills in a process of its own, which is killed once it says that it is done.
+/// Fills the store in a child process, and kills it once it reports that it has finished.
 fn fill_and_kill(dir: &Path, count: u64) {
     let program = std::env::current_exe().expect("a program");
     let mut command = std::process::Command::new(program);

@@ -1,4 +1,5 @@
-//! The roofline: forwards PUBLISH packets without topics, sessions, queues or limits.
+//! The roofline for benchmarks: a minimal server that forwards PUBLISH packets without topics, sessions, queues or
+//! limits. It gives an upper bound on any broker's throughput.
 //!
 //! CONNECT and SUBSCRIBE get constant responses. At QoS 1 it sends PUBACK itself, passes the packet id
 //! through and ignores the subscriber's PUBACK. A client's number is the digits that end its client ID.
