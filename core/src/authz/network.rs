@@ -26,11 +26,9 @@ impl fmt::Display for NetworkError {
             NetworkError::Address => {
                 f.write_str("not a network, such as \"10.0.0.0/8\" or \"2001:db8::/32\"")
             }
-            NetworkError::Bits => {
-                f.write_str("behind the / stands a number of bits: up to 32, IPv6 up to 128")
-            }
+            NetworkError::Bits => f.write_str("invalid prefix length: expected at most 32, or 128 for IPv6"),
             NetworkError::HostBits(meant) => {
-                write!(f, "the address has bits behind those that count; the network is \"{meant}\"")
+                write!(f, "the address has bits set after the prefix; the network is \"{meant}\"")
             }
         }
     }

@@ -72,7 +72,7 @@ impl Policy<'_> {
         let mut out = String::new();
         let name = |list: Option<&RuleList>| {
             let rule = verdict.rule.and_then(|n| list?.rules().get(n as usize));
-            rule.map_or_else(|| String::from("a rule that is gone"), |r| alloc::format!("rule {}", r.name))
+            rule.map_or_else(|| String::from("a deleted rule"), |r| alloc::format!("rule {}", r.name))
         };
         match verdict.layer {
             Layer::Open => out.push_str("there are no rules"),

@@ -50,7 +50,7 @@ impl fmt::Display for TemplateError {
         match self {
             TemplateError::Unknown(c) => write!(
                 f,
-                "\"%{}\" is no placeholder; there are %c, %u, %t and ${{attribute}}, and %% is a percent sign",
+                "\"%{}\" is not a placeholder: expected %c, %u, %t, ${{attribute}}, or %% for a percent sign",
                 c.escape_debug()
             ),
             TemplateError::Ends => f.write_str("a percent sign is written as %%"),

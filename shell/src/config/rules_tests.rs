@@ -41,7 +41,7 @@ fn rules_keep_their_file_order_and_record_their_origin() {
 fn every_rule_error_gives_its_location_and_a_hint() {
     let rule = |keys: &str| errors(&format!("[[rule]]\neffect = \"deny\"\n{keys}\n"));
     for (keys, location, words) in [
-        ("topics = [\"a/%x\"]", "mast.toml:3: `rule.1.topics`", "\"%x\" is no placeholder"),
+        ("topics = [\"a/%x\"]", "mast.toml:3: `rule.1.topics`", "\"%x\" is not a placeholder"),
         ("topics = [\"a/#/b\"]", "`rule.1.topics`", "is not a valid topic filter"),
         ("topics = [\"\"]", "`rule.1.topics`", "is not a valid topic filter"),
         ("topics = [\"$share/g/a\"]", "`rule.1.topics`", "omit the $share prefix"),

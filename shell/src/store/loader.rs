@@ -87,7 +87,7 @@ impl Loader {
             .map_or_else(|refusal| Some(CommitResult::Refused(refusal)), |()| self.results.try_recv().ok())
         {
             Some(CommitResult::Done { last }) if last == self.last => Ok(()),
-            other => Err(io::Error::other(format!("the store did not take the data: {other:?}"))),
+            other => Err(io::Error::other(format!("failed to write to the store: {other:?}"))),
         }
     }
 

@@ -429,8 +429,7 @@ fn write_loaded(db: &Database, loaded: &Loaded) -> Result<(), redb::Error> {
 /// Turns a panic in redb into an error. redb does not verify the pages that it reads or updates, and panics on an
 /// invalid one.
 pub(super) fn catch_redb_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
-        .map_err(|_| "a page of it is damaged".to_owned())
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).map_err(|_| "a page is damaged".to_owned())
 }
 
 fn read_format(db: &Database) -> Result<u64, redb::Error> {
