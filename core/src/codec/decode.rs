@@ -18,7 +18,7 @@ use crate::message::QoS;
 const TYPE_ZERO: Violation = Violation::malformed("packet type 0 is reserved", "");
 const AUTH_BEFORE_V5: Violation = Violation::malformed("packet type 15 is reserved before MQTT 5", "");
 const FLAGS: Violation =
-    Violation::malformed("fixed header flags have not their fixed value", "MQTT-2.1.3-1");
+    Violation::malformed("fixed header flags do not have their required value", "MQTT-2.1.3-1");
 const QOS_THREE: Violation = Violation::malformed("PUBLISH with QoS 3", "MQTT-3.3.1-4");
 const DUP_QOS_0: Violation = Violation::malformed("PUBLISH with DUP and QoS 0", "MQTT-3.3.1-2");
 const NO_TOPIC: Violation =
@@ -26,7 +26,7 @@ const NO_TOPIC: Violation =
 const ID_ZERO: Violation = Violation::protocol("packet identifier is 0", "MQTT-2.2.1-3");
 const ACK_FLAGS: Violation = Violation::malformed("reserved CONNACK flags are set", "MQTT-3.2.2-1");
 const PRESENT_AND_ERROR: Violation =
-    Violation::protocol("CONNACK refuses and says session present", "MQTT-3.2.2-6");
+    Violation::protocol("CONNACK has both an error code and Session Present", "MQTT-3.2.2-6");
 const CONNACK_CODE: Violation = Violation::protocol("code is not one of CONNACK's", "MQTT-3.2.2-8");
 const PUBACK_CODE: Violation = Violation::protocol("reason code is not one of PUBACK's", "MQTT-3.4.2-1");
 const PUBREC_CODE: Violation = Violation::protocol("reason code is not one of PUBREC's", "MQTT-3.5.2-1");

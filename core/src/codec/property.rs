@@ -122,7 +122,7 @@ pub enum Property<'a> {
     SharedAvailable(bool),
 }
 
-const BAD_BOOL: Violation = Violation::protocol("property of value 0 or 1 has another value", "");
+const BAD_BOOL: Violation = Violation::protocol("property value must be 0 or 1", "");
 const ZERO: Violation = Violation::protocol("property must not be 0", "");
 const ZERO_ALIAS: Violation =
     Violation::new(Reason::TOPIC_ALIAS_INVALID, "topic alias must not be 0", "MQTT-3.3.2-8");

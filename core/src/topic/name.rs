@@ -56,7 +56,7 @@ impl TopicError {
         match self {
             TopicError::Empty => "the topic is empty",
             TopicError::Wildcard => "a topic name must not contain '+' or '#'",
-            TopicError::Control => "the topic contains a control character, or one that is none",
+            TopicError::Control => "the topic contains a control character or a Unicode noncharacter",
             TopicError::TooLong => "the topic is too long",
             TopicError::TooDeep => "the topic has too many levels",
             TopicError::TooManyWildcards => "the filter has too many '+' wildcards",
