@@ -75,7 +75,8 @@ struct Opening<'a> {
     torn: bool,
 }
 
-fn io_at<T>(
+/// Adds the file's path and the failed operation to an I/O error.
+pub(super) fn io_at<T>(
     files: &dyn Files,
     name: &str,
     what: &'static str,

@@ -12,6 +12,7 @@ pub(crate) use losses::Findings;
 
 use super::error::StoreError;
 use super::files::{Files, Lock};
+use super::open::io_at;
 use checkpoint::Rebuild;
 use std::io;
 use std::sync::Arc;
@@ -30,15 +31,6 @@ pub struct SalvageReport {
     pub missing: Vec<(u64, u64)>,
     /// The checkpoint could not be read: keys and retained messages are only those that the journal still holds.
     pub state_lost: bool,
-}
-
-fn io_at<T>(
-    files: &dyn Files,
-    name: &str,
-    what: &'static str,
-    result: io::Result<T>,
-) -> Result<T, StoreError> {
-    result.map_err(|source| StoreError::Io { place: files.describe(name), what, source })
 }
 
 fn locked(files: &dyn Files) -> Result<Box<dyn Lock>, StoreError> {
