@@ -85,7 +85,7 @@ fn h15_guesses_at_a_name_keep_nobody_out_who_was_in_before() {
 
 #[test]
 fn h15_the_names_that_strangers_say_are_not_kept() {
-    runs_once("it measures what the whole broker holds");
+    runs_once("it measures the whole broker's memory");
     let mut broker = Broker::prepared();
     // A cheap hash: this is about memory.
     let hash = "$6$AQIDBAUGBwgJCgsM$XtaqFTpVqKCBusKxL7SramYPpHVSOw+CXtRUIv0PpX6q57MW1a1RUVsLMxkhMn6XOYi3uYMZcGrMAEzcnh9EoA==";

@@ -386,7 +386,7 @@ fn every_limit_only_counts_in_5_when_it_is_observed() {
 
 #[test]
 fn a_reload_puts_limits_in_force_and_counts_hold_over_a_crash() {
-    runs_once("it counts by metrics of the whole broker");
+    runs_once("it reads broker-wide metrics");
     let mut broker = Broker::with("[tenant.default.limits]\n");
     for id in ["a", "b"] {
         let mut client = Connect::v5(id).lasting().open(&broker);

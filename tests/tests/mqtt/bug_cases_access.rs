@@ -1,5 +1,5 @@
-//! Bugs that other brokers had, by the ids of `tests/bug-cases.tsv`: shared subscriptions, backpressure, keep
-//! alive, rules, credentials, hijacked client ids, tenants.
+//! Regression cases from other brokers' bugs, with the IDs of `tests/bug-cases.tsv`: shared subscriptions,
+//! backpressure, keep alive, authorization, credentials, session hijacking and tenants.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use mast_tests::{
 const BOTH: [Version; 2] = [Version::V311, Version::V5];
 const MIB: u64 = 1 << 20;
 
-/// A broker with users `a` and `b`, whose passwords are `pa` and `pb`, and more configuration.
+/// Starts a broker with users `a` and `b` (passwords `pa` and `pb`), an optional ACL file and extra configuration.
 fn with_users(acl: Option<&str>, config: &str) -> Broker {
     let mut broker = Broker::prepared();
     broker.add_user("a", "pa");
@@ -35,9 +35,9 @@ fn with_users(acl: Option<&str>, config: &str) -> Broker {
 }
 
 #[test]
-fn bo_20_a_dead_members_messages_come_back_or_go_to_the_others() {
+fn bo_20_a_lost_group_members_messages_are_redelivered_to_it_or_to_other_members() {
     let broker = Broker::start();
-    for returns in [true, false] {
+    for reconnects in [true, false] {
         let connect = |n: usize| Connect::v5(&format!("m{n}")).resume().prop(Property::SessionExpiry(5));
         let mut members: Vec<Client> = (0..3).map(|n| connect(n).open(&broker)).collect();
         for m in &mut members {
@@ -48,7 +48,7 @@ fn bo_20_a_dead_members_messages_come_back_or_go_to_the_others() {
             p.publish("t", n.to_string(), 1);
         }
         let mut owner: BTreeMap<String, usize> = BTreeMap::new();
-        // Member 0 acknowledges nothing, the others everything.
+        // Member 0 acknowledges nothing; the others acknowledge everything.
         for (n, m) in members.iter_mut().enumerate() {
             m.assert_quiet_but_publishes();
             for message in m.waiting() {
@@ -58,9 +58,9 @@ fn bo_20_a_dead_members_messages_come_back_or_go_to_the_others() {
                 }
             }
         }
-        assert!(owner.len() < 30, "member 0 has some");
+        assert!(owner.len() < 30, "member 0 should hold some messages");
         members.remove(0).reset();
-        if returns {
+        if reconnects {
             std::thread::sleep(Duration::from_secs(2));
             members.push(connect(0).open(&broker));
         }
@@ -73,7 +73,7 @@ fn bo_20_a_dead_members_messages_come_back_or_go_to_the_others() {
                     assert!(owner.insert(message.text().to_owned(), 9).is_none(), "{message:?} twice");
                 }
             }
-            assert!(Instant::now() < end, "only {} of 30 came", owner.len());
+            assert!(Instant::now() < end, "only {} of 30 arrived", owner.len());
         }
         for m in members {
             m.disconnect();
@@ -85,7 +85,7 @@ fn bo_20_a_dead_members_messages_come_back_or_go_to_the_others() {
 }
 
 #[test]
-fn bo_21_a_groups_messages_wait_for_whoever_comes_first() {
+fn bo_21_messages_for_an_offline_shared_group_wait_until_a_member_connects() {
     let broker = Broker::start();
     let connect = |n: usize| Connect::v5(&format!("m{n}")).lasting();
     let mut one = connect(1).open(&broker);
@@ -117,14 +117,14 @@ fn bo_21_a_groups_messages_wait_for_whoever_comes_first() {
                 second.push(m.text().parse::<u32>().expect("a number"));
             }
         }
-        assert!(Instant::now() < end, "{} of the second hundred came", second.len());
+        assert!(Instant::now() < end, "{} of the second hundred arrived", second.len());
     }
     second.sort_unstable();
     assert_eq!(second, (100..200).collect::<Vec<_>>());
 }
 
 #[test]
-fn bo_34_a_stalled_qos0_subscriber_costs_bounded_memory_and_hinders_nobody() {
+fn bo_34_a_stalled_qos0_subscriber_uses_bounded_memory_and_does_not_block_others() {
     let broker = Broker::with("[limits]\nstall_timeout = \"3s\"\n");
     let mut stalled = Connect::v5("stalled").open(&broker);
     stalled.subscribe("#", 0);
@@ -150,7 +150,7 @@ fn bo_34_a_stalled_qos0_subscriber_costs_bounded_memory_and_hinders_nobody() {
         match healthy.read(Duration::from_secs(5)) {
             Event::Packet(_) => got += 1,
             Event::Nothing => break,
-            Event::Closed => panic!("the healthy subscriber was cut"),
+            Event::Closed => panic!("the healthy subscriber was disconnected"),
         }
     }
     for p in publishers {
@@ -164,14 +164,14 @@ fn bo_34_a_stalled_qos0_subscriber_costs_bounded_memory_and_hinders_nobody() {
         let drops = body.lines().filter(|l| l.starts_with("mast_dropped_total{"));
         drops.filter_map(|l| l.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>() > 0.0
     });
-    broker.until("the cut of the stalled subscriber", || {
+    broker.until("the stalled subscriber to be disconnected", || {
         broker.metric("mast_disconnects_total") >= 1.0
             && broker.metric("mast_tenant_connections{tenant=\"default\"}") <= 1.0
     });
 }
 
 #[test]
-fn bo_35_limits_of_offline_sessions_hold_and_payloads_are_shared() {
+fn bo_35_offline_queue_limits_apply_and_payloads_are_stored_once() {
     let broker = Broker::with("[offline]\nmax_messages = 100\nmax_bytes = \"1MiB\"\n");
     let sessions = 300;
     let connect = |n: usize| Connect::v5(&format!("s{n}")).lasting();
@@ -187,7 +187,8 @@ fn bo_35_limits_of_offline_sessions_hold_and_payloads_are_shared() {
         assert_eq!(p.publish("t", &body, 1), 0);
     }
     let after = broker.rss();
-    // 300 sessions x 1 MiB would be 300 MiB; the log holds 6.4 MB once, and its ring at most 64 MiB.
+    // A copy for each of 300 sessions would take 300 MiB. The log holds the 6.4 MB once, and its cache is at most 64
+    // MiB.
     assert!(after < before + 128 * MIB, "{before} -> {after}");
     for n in [0, sessions - 1] {
         let mut s = connect(n).open(&broker);
@@ -207,13 +208,13 @@ fn bo_35_limits_of_offline_sessions_hold_and_payloads_are_shared() {
 }
 
 #[test]
-fn bo_36_slow_and_boastful_connects_are_cut_and_cost_little() {
+fn bo_36_slow_or_oversized_connects_are_closed_and_use_little_memory() {
     let broker = Broker::with("[limits]\nconnect_timeout = \"2s\"\nmax_unauthenticated_percent = 100\n");
     let before = broker.rss();
     let mut idle = Vec::new();
     for n in 0..500 {
         let mut c = Client::on(broker.tcp(), Version::V5);
-        // Half announce 200 MB, half a size that is allowed and then crawl.
+        // Half of the clients announce 200 MB. The others announce an allowed size and then stall.
         c.send_bytes(if n % 2 == 0 {
             &[0x10, 0x80, 0x84, 0xAF, 0x5F]
         } else {
@@ -233,7 +234,7 @@ fn bo_36_slow_and_boastful_connects_are_cut_and_cost_little() {
 }
 
 #[test]
-fn bo_37_keep_alive_counts_what_the_client_sends_and_nothing_else() {
+fn bo_37_only_packets_from_the_client_reset_the_keep_alive_timer() {
     let broker = Broker::with("[mqtt]\nkeep_alive_off = true\n");
     let mut watcher = Connect::v5("watcher").keep_alive(0).open(&broker);
     watcher.subscribe("w/#", 0);
@@ -244,7 +245,7 @@ fn bo_37_keep_alive_counts_what_the_client_sends_and_nothing_else() {
     let mut busy = Connect::v5("busy").keep_alive(2).open(&broker);
     let start = Instant::now();
     for n in 0..8 {
-        // Half the keep alive apart, so that a loaded machine does not decide.
+        // Publish at half the keep alive interval, to leave a margin on a busy machine.
         busy.publish("feed", n.to_string(), 0);
         std::thread::sleep(Duration::from_millis(1000));
     }
@@ -258,7 +259,7 @@ fn bo_37_keep_alive_counts_what_the_client_sends_and_nothing_else() {
 }
 
 #[test]
-fn bo_46_a_will_needs_the_right_to_publish_at_connect_and_when_it_is_sent() {
+fn bo_46_a_will_is_authorized_at_connect_and_again_when_it_is_published() {
     let acl = "user a\ntopic write a/#\nuser b\ntopic read #\n";
     let broker = with_users(Some(acl), "");
     let mut watcher = Connect::v5("watcher").login("b", "pb").open(&broker);
@@ -275,7 +276,7 @@ fn bo_46_a_will_needs_the_right_to_publish_at_connect_and_when_it_is_sent() {
     let client = will("a/x").open(&broker);
     broker.write("acl", "user a\ntopic write z/#\nuser b\ntopic read #\n");
     assert!(broker.reload());
-    // The rules reach the shards in order with everything else that is said to them.
+    // Shards apply new rules in order with their other inputs, so one denial shows that the rules are active.
     let mut other = Connect::v5("y").login("a", "pa").open(&broker);
     broker.until("the new rules", || other.publish("a/x", "no", 1) == 0x87);
     client.reset();
@@ -284,7 +285,7 @@ fn bo_46_a_will_needs_the_right_to_publish_at_connect_and_when_it_is_sent() {
 }
 
 #[test]
-fn bo_47_wildcards_deliver_only_what_the_rules_allow() {
+fn bo_47_wildcard_subscriptions_deliver_only_topics_that_the_acl_allows() {
     let acl = "user a\ntopic readwrite #\nuser b\ntopic read a/#\n";
     let broker = with_users(Some(acl), "");
     let mut p = Connect::v5("p").login("a", "pa").open(&broker);
@@ -312,9 +313,9 @@ fn bo_47_wildcards_deliver_only_what_the_rules_allow() {
 }
 
 #[test]
-fn bo_48_a_qos2_message_whose_right_was_revoked_before_pubrel() {
-    // QoS 2 goes onward when it is stored, so the right at PUBLISH decides: the message was delivered before the
-    // revocation, and the PUBREL that follows delivers nothing more.
+fn bo_48_a_qos2_exchange_completes_if_permission_is_revoked_before_pubrel() {
+    // A QoS 2 message is forwarded once it is stored, so it is authorized at PUBLISH. It was delivered before the
+    // revocation, and the later PUBREL delivers nothing more.
     let open = "user a\ntopic readwrite #\nuser b\ntopic read #\n";
     let broker = with_users(Some(open), "");
     let mut s = Connect::v5("s").login("b", "pb").open(&broker);
@@ -337,7 +338,7 @@ fn bo_48_a_qos2_message_whose_right_was_revoked_before_pubrel() {
 }
 
 #[test]
-fn bo_49_wrong_credentials_of_every_form() {
+fn bo_49_every_form_of_wrong_credentials_is_refused() {
     let broker = with_users(None, "");
     for version in BOTH {
         let (bad, none) = if version.is_v5() { ([0x86, 0x87], 0x87) } else { ([4, 5], 5) };
@@ -361,7 +362,8 @@ fn bo_49_wrong_credentials_of_every_form() {
         connect.clone().login("a", "pa").open(&broker).ping();
     }
     Connect::v5("c").password(b"pa").expect_refusal(&broker, 0x87);
-    // In 3.1.1 a password without a user name breaks the protocol; a field without its flag does everywhere.
+    // In MQTT 3.1.1, a password without a user name is a protocol error. A field without its flag is an error in every
+    // version.
     let password_alone = raw::connect(4, 0x42, &raw::cat(&[&raw::field("c"), &raw::field("pa")]));
     let unflagged =
         raw::connect(4, 0x82, &raw::cat(&[&raw::field("c"), &raw::field("a"), &raw::field("pa")]));
@@ -373,7 +375,7 @@ fn bo_49_wrong_credentials_of_every_form() {
 }
 
 #[test]
-fn bo_50_broken_password_and_rule_files_let_nobody_in() {
+fn bo_50_empty_or_invalid_password_and_acl_files_grant_no_access() {
     runs_once("the broker does not start");
     let config = "[auth]\npassword_file = \"{dir}/users\"\nallow_anonymous = false\n";
     for (file, starts) in
@@ -435,7 +437,7 @@ fn bo_51_a_session_cannot_be_taken_by_another_user() {
 
 #[test]
 fn bo_52_tenants_do_not_see_each_other() {
-    runs_once("it has two tenants already");
+    runs_once("it configures two tenants itself");
     let broker = Broker::with(
         "[mqtt]\nsys_interval = \"1s\"\n[tenants]\nnames = [\"t1\", \"t2\"]\ndefault = \"\"\n\
          [listener.one]\nbind = [\"{ip}\"]\nport = 1883\ntenant = \"t1\"\n\
@@ -466,14 +468,15 @@ fn bo_52_tenants_do_not_see_each_other() {
     for spy in &mut spies {
         spy.assert_quiet();
     }
-    // The same client id is another session there; retained messages and $SYS are the tenant's own.
-    let mut namesake = two(Connect::v5("reader").lasting());
-    assert!(!namesake.connack().session_present());
-    namesake.subscribe("#", 1);
-    namesake.assert_quiet();
+    // In the other tenant, the same client ID names a different session. Retained messages and `$SYS` are also per
+    // tenant.
+    let mut same_id_client = two(Connect::v5("reader").lasting());
+    assert!(!same_id_client.connack().session_present());
+    same_id_client.subscribe("#", 1);
+    same_id_client.assert_quiet();
     reader.ping();
     reader.subscribe("$SYS/broker/retained messages/count", 0);
-    namesake.subscribe("$SYS/broker/retained messages/count", 0);
+    same_id_client.subscribe("$SYS/broker/retained messages/count", 0);
     let count = |c: &mut Client, expected: &str| {
         let end = Instant::now() + DEADLINE;
         while {
@@ -485,5 +488,5 @@ fn bo_52_tenants_do_not_see_each_other() {
         }
     };
     count(&mut reader, "2");
-    count(&mut namesake, "0");
+    count(&mut same_id_client, "0");
 }

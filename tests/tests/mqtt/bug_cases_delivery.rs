@@ -1,5 +1,5 @@
-//! Bugs that other brokers had, by the ids of `tests/bug-cases.tsv`: retained messages, Wills, sessions, QoS 2,
-//! order, packet ids.
+//! Regression cases from other brokers' bugs, with the IDs of `tests/bug-cases.tsv`: retained messages, wills,
+//! sessions, QoS 2, ordering and packet IDs.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn options(max_qos: u8) -> SubOptions {
 }
 
 #[test]
-fn bo_01_the_live_copy_is_not_retained_the_stored_one_is() {
+fn bo_01_the_retain_flag_is_cleared_on_live_delivery_and_set_on_retained_delivery() {
     let broker = Broker::start();
     for version in BOTH {
         let topic = format!("t/{version:?}");
@@ -31,7 +31,7 @@ fn bo_01_the_live_copy_is_not_retained_the_stored_one_is() {
 }
 
 #[test]
-fn bo_02_retain_handling_over_repeated_subscribes() {
+fn bo_02_retain_handling_applies_to_each_repeated_subscribe() {
     let broker = Broker::start();
     broker.client("p").retain("t", "x", 1);
     let mut s = broker.client("s");
@@ -69,7 +69,7 @@ fn bo_03_a_retained_will_replaces_the_stored_message() {
 }
 
 #[test]
-fn bo_04_retained_qos2_to_subscribers_of_qos_0_and_2() {
+fn bo_04_a_retained_qos2_message_is_delivered_at_each_subscribers_qos() {
     let broker = Broker::start();
     broker.client("p").retain("t", "x", 2);
     let mut a = broker.client("a");
@@ -87,7 +87,7 @@ fn bo_04_retained_qos2_to_subscribers_of_qos_0_and_2() {
 }
 
 #[test]
-fn bo_05_the_will_comes_when_the_session_ends_before_its_delay() {
+fn bo_05_a_will_is_published_when_the_session_expires_before_the_will_delay() {
     let broker = Broker::start();
     let mut watcher = broker.client("watcher");
     watcher.subscribe("w", 1);
@@ -105,7 +105,7 @@ fn bo_05_the_will_comes_when_the_session_ends_before_its_delay() {
 }
 
 #[test]
-fn bo_06_a_takeover_publishes_the_will_of_the_old_connection_alone() {
+fn bo_06_a_takeover_publishes_only_the_old_connections_will() {
     let broker = Broker::start();
     for version in BOTH {
         let mut watcher = broker.client("watcher");
@@ -147,7 +147,7 @@ fn bo_07_a_delayed_will_is_cancelled_by_resuming_and_sent_by_a_clean_start() {
 }
 
 #[test]
-fn bo_08_a_session_ends_at_its_expiry_after_a_normal_disconnect() {
+fn bo_08_a_session_expires_after_a_normal_disconnect() {
     let broker = Broker::start();
     let mut p = broker.client("p");
     let connect = Connect::v5("s").resume().prop(Property::SessionExpiry(3));
@@ -173,7 +173,7 @@ fn bo_09_an_empty_client_id_with_clean_session_0_is_refused_and_closed() {
 }
 
 #[test]
-fn bo_10_a_session_that_is_cut_while_it_drains_loses_nothing_and_clean_start_clears_it() {
+fn bo_10_a_reconnect_during_backlog_delivery_loses_nothing_and_clean_start_clears_the_session() {
     let broker = Broker::start();
     let mut p = broker.client("p");
     for version in BOTH {
@@ -194,7 +194,7 @@ fn bo_10_a_session_that_is_cut_while_it_drains_loses_nothing_and_clean_start_cle
         while seen.len() + last.len() < 200 {
             last.push(s.message());
         }
-        // What was acknowledged just before the cut may come once more with DUP (QoS 1 alone).
+        // A QoS 1 message that was acknowledged just before the reset may arrive again with DUP.
         let known: Vec<_> = seen.iter().map(|m| (m.topic.clone(), m.payload.clone())).collect();
         while let Some(at) = last.iter().position(|m| known.contains(&(m.topic.clone(), m.payload.clone()))) {
             let m = last.remove(at);
@@ -224,7 +224,7 @@ fn bo_10_a_session_that_is_cut_while_it_drains_loses_nothing_and_clean_start_cle
 }
 
 #[test]
-fn bo_11_five_copies_of_a_qos2_publish_are_one_message() {
+fn bo_11_a_qos2_publish_sent_five_times_is_delivered_once() {
     let broker = Broker::start();
     for version in BOTH {
         let mut s = broker.client_of(version, "s");
@@ -245,7 +245,7 @@ fn bo_11_five_copies_of_a_qos2_publish_are_one_message() {
 }
 
 #[test]
-fn bo_12_after_pubrec_the_resume_begins_with_pubrel() {
+fn bo_12_a_session_resumed_after_pubrec_receives_pubrel_first() {
     let broker = Broker::start();
     let mut p = broker.client("p");
     for version in BOTH {
@@ -268,7 +268,7 @@ fn bo_12_after_pubrec_the_resume_begins_with_pubrel() {
 }
 
 #[test]
-fn bo_13_nothing_is_resent_while_the_connection_lives() {
+fn bo_13_nothing_is_resent_while_the_connection_stays_open() {
     let broker = Broker::start();
     let mut p = broker.client("p");
     for q in [1, 2] {
@@ -291,7 +291,7 @@ fn bo_13_nothing_is_resent_while_the_connection_lives() {
 }
 
 #[test]
-fn bo_14_a_drain_during_publishing_keeps_the_order() {
+fn bo_14_order_is_kept_when_a_backlog_is_delivered_during_publishing() {
     let broker = Broker::start();
     let connect = Connect::v5("s").lasting().prop(Property::ReceiveMaximum(20));
     let mut s = connect.open(&broker);
@@ -344,7 +344,7 @@ fn bo_15_pubrel_as_the_first_packet_after_a_resume_releases_the_message() {
 fn bo_16_the_packet_ids_of_both_directions_are_independent() {
     let broker = Broker::start();
     let mut p = broker.client("p");
-    for cut in [false, true] {
+    for reconnect in [false, true] {
         let connect = Connect::v5("c").lasting();
         let mut c = connect.open(&broker);
         c.subscribe("t", 1);
@@ -354,7 +354,7 @@ fn bo_16_the_packet_ids_of_both_directions_are_independent() {
             let out = Out { topic: "own", payload: b"x", qos: q, id: m.id, ..Out::default() };
             assert!(c.publish_out(&out) < 0x80);
         }
-        if cut {
+        if reconnect {
             c.reset();
             c = connect.open(&broker);
             let again = c.expect_publish();
@@ -371,7 +371,7 @@ fn bo_16_the_packet_ids_of_both_directions_are_independent() {
 }
 
 #[test]
-fn bo_17_one_more_than_receive_maximum_ends_the_connection() {
+fn bo_17_exceeding_receive_maximum_by_one_closes_the_connection() {
     let broker = Broker::with("[mqtt]\nreceive_maximum = 4\n");
     let mut c = broker.client("c");
     let r = c.connack().props().receive_maximum().expect("announced");
@@ -409,7 +409,7 @@ fn bo_19_alias_mappings_end_with_the_connection_and_can_be_changed() {
 }
 
 #[test]
-fn bo_38_message_expiry_counts_down_in_store_and_queue_also_over_a_restart() {
+fn bo_38_expiry_of_retained_and_queued_messages_counts_down_across_a_restart() {
     let mut broker = Broker::start();
     for restart in [false, true] {
         let connect = Connect::v5("s").lasting();
@@ -449,14 +449,14 @@ fn bo_39_a_wills_message_expiry_begins_when_it_is_published() {
         watcher.subscribe(&topic, 1);
         watcher.disconnect();
         let props = [Property::WillDelay(2), Property::MessageExpiry(3)];
-        let dies = Connect::v5("dies").lasting().will_with(&topic, "gone", 1, true, &props);
-        dies.open(&broker).reset();
+        let with_will = Connect::v5("dies").lasting().will_with(&topic, "gone", 1, true, &props);
+        with_will.open(&broker).reset();
         std::thread::sleep(Duration::from_secs(wait));
         let mut watcher = watch.open(&broker);
         let mut late = broker.client("late");
         late.subscribe(&topic, 1);
         if wait == 3 {
-            // Published after 2 s and valid until about 5 s; a slow machine may be past that.
+            // The will is published after 2 s and expires at about 5 s. On a slow machine it may already have expired.
             for c in [&mut watcher, &mut late] {
                 c.assert_quiet_but_publishes();
                 for m in c.waiting() {

@@ -1,5 +1,5 @@
-//! Bugs that other brokers had, by the ids of `tests/bug-cases.tsv`: aliases, filters, strings, malformed packets,
-//! packet sizes.
+//! Regression cases from other brokers' bugs, with the IDs of `tests/bug-cases.tsv`: topic aliases, filters, strings,
+//! malformed packets and packet sizes.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ fn options(max_qos: u8) -> SubOptions {
 }
 
 #[test]
-fn bo_18_wrong_topic_aliases_end_the_connection_and_nothing_else() {
+fn bo_18_an_invalid_topic_alias_closes_only_the_senders_connection() {
     let broker = Broker::start();
     let mut other = broker.client("other");
     let max = other.connack().props().topic_alias_maximum().unwrap_or(0);
@@ -54,7 +54,7 @@ fn bo_22_malformed_shared_filters_match_nothing() {
     for mut c in clients {
         c.assert_quiet();
     }
-    // A topic that looks like a shared filter is refused or goes to nobody.
+    // A publish to a topic that looks like a shared filter is refused or not delivered.
     p.send_publish(&Out { topic: "$share/ab", payload: b"x", qos: 1, ..Out::default() });
     match p.read(DEADLINE) {
         Event::Packet(got) => {
@@ -80,7 +80,7 @@ fn bo_23_overlapping_subscriptions_never_lower_the_qos() {
 }
 
 #[test]
-fn bo_24_subscription_identifiers_do_not_cross_clients() {
+fn bo_24_each_client_receives_only_its_own_subscription_identifiers() {
     let broker = Broker::start();
     let (mut a, mut b) = (broker.client("a"), broker.client("b"));
     a.subscribe_all(&[("foo", options(1))], &[Property::SubscriptionId(1)]);
@@ -92,7 +92,7 @@ fn bo_24_subscription_identifiers_do_not_cross_clients() {
 }
 
 #[test]
-fn bo_25_subscription_identifiers_where_they_must_not_be() {
+fn bo_25_misplaced_zero_or_repeated_subscription_identifiers_are_protocol_errors() {
     let broker = Broker::start();
     let mut watcher = broker.client("watcher");
     watcher.subscribe("#", 0);
@@ -109,7 +109,7 @@ fn bo_25_subscription_identifiers_where_they_must_not_be() {
 }
 
 #[test]
-fn bo_26_wildcards_do_not_reach_dollar_topics() {
+fn bo_26_leading_wildcards_do_not_match_dollar_topics() {
     let broker = Broker::with("[mqtt]\nsys_interval = \"1s\"\n");
     let mut first = broker.client("first");
     for filter in ["#", "+/x", "+/#"] {
@@ -130,7 +130,7 @@ fn bo_26_wildcards_do_not_reach_dollar_topics() {
 }
 
 #[test]
-fn bo_27_wildcards_in_topics_and_malformed_filters_and_wills() {
+fn bo_27_misplaced_wildcards_in_topics_filters_and_wills_are_refused() {
     let broker = Broker::start();
     for version in BOTH {
         for topic in ["a/+", "a/#"] {
@@ -162,7 +162,7 @@ fn bo_27_wildcards_in_topics_and_malformed_filters_and_wills() {
 }
 
 #[test]
-fn bo_28_nul_in_every_string_closes_the_connection() {
+fn bo_28_nul_in_any_string_closes_the_connection() {
     let broker = Broker::start();
     let mut watcher = broker.client("watcher");
     watcher.subscribe("#", 0);
@@ -214,7 +214,7 @@ fn bo_29_topics_are_neither_normalised_nor_stripped() {
             c.assert_quiet();
         }
     }
-    // Control characters and U+FFFF: the same answer for both ways.
+    // Control characters and U+FFFF: SUBSCRIBE and PUBLISH must both accept them or both refuse them.
     for odd in ["a\u{1}b", "a\u{7f}", "a\u{FFFF}"] {
         let mut c = broker.client("odd");
         let accepted = c.subscribe(odd, 1) < 0x80;
@@ -228,7 +228,7 @@ fn bo_29_topics_are_neither_normalised_nor_stripped() {
 }
 
 #[test]
-fn bo_30_cut_packets_are_malformed_and_cost_no_memory() {
+fn bo_30_truncated_packets_are_malformed_and_leak_no_memory() {
     let broker = Broker::start();
     let cases = |version: Version| {
         let v5 = version.is_v5();
@@ -262,7 +262,7 @@ fn bo_30_cut_packets_are_malformed_and_cost_no_memory() {
 }
 
 #[test]
-fn bo_31_nothing_but_connect_opens_a_connection() {
+fn bo_31_a_first_packet_other_than_connect_closes_the_connection() {
     let broker = Broker::start();
     let sub = raw::subscribe(0x82, 1, None, &[(b"t", 0)]);
     let unsub = raw::unsubscribe(0xA2, 1, None, &[b"t"]);
@@ -291,7 +291,7 @@ fn bo_31_nothing_but_connect_opens_a_connection() {
 }
 
 #[test]
-fn bo_32_malformed_subscribes_and_unsubscribes() {
+fn bo_32_malformed_subscribe_and_unsubscribe_packets_close_the_connection() {
     let broker = Broker::start();
     for version in BOTH {
         let props: Option<&[u8]> = if version.is_v5() { Some(&[]) } else { None };
@@ -349,7 +349,7 @@ fn bo_33_ten_thousand_user_properties_are_refused_quickly() {
             }
         }
     }
-    // Within the limit they pass in order.
+    // User properties within the limit are forwarded in order.
     let mut s = broker.client("s");
     s.subscribe("t", 1);
     let names: Vec<String> = (0..60).map(|n| format!("k{}", n % 7)).collect();
@@ -360,7 +360,7 @@ fn bo_33_ten_thousand_user_properties_are_refused_quickly() {
 }
 
 #[test]
-fn bo_40_packets_at_the_clients_maximum_size() {
+fn bo_40_packets_up_to_the_clients_maximum_size_are_sent_and_larger_ones_are_skipped() {
     let broker = Broker::start();
     let mut p = broker.client("p");
     for max in [100usize, 129] {
@@ -368,7 +368,7 @@ fn bo_40_packets_at_the_clients_maximum_size() {
         c.subscribe("t", 2);
         for q in 0..3 {
             let id = usize::from(q > 0) * 2;
-            // A header has 2 bytes up to 129 in all and 3 from 131 on; no packet has 130.
+            // The fixed header is 2 bytes for packets of up to 129 bytes, and 3 from 131. No packet is 130 bytes long.
             let above = if max == 129 { 131 } else { max + 1 };
             for total in [max - 1, max, above] {
                 let header = if total < 130 { 2 } else { 3 };
@@ -387,7 +387,7 @@ fn bo_40_packets_at_the_clients_maximum_size() {
 }
 
 #[test]
-fn bo_53_topics_with_characters_that_mean_something_elsewhere() {
+fn bo_53_topics_with_nats_and_url_special_characters_are_delivered_unchanged() {
     let broker = Broker::start();
     let long = "x/".repeat(120) + "end";
     let topics = [

@@ -1,4 +1,5 @@
-//! Bugs that other brokers had, by the ids of `tests/bug-cases.tsv`: WebSocket, TLS, PROXY.
+//! Regression cases from other brokers' bugs, with the IDs of `tests/bug-cases.tsv`: WebSocket, TLS and the PROXY
+//! protocol.
 
 use std::{
     io::{Read, Write},
@@ -17,7 +18,7 @@ const WS: &str = "[listener.main]\nbind = [\"{ip}\"]\nport = 1883\n\
     [listener.ws]\nkind = \"ws\"\nbind = [\"{ip}\"]\nport = 8083\n";
 
 #[test]
-fn bo_41_websocket_subprotocols_and_text_frames() {
+fn bo_41_websocket_requires_the_mqtt_subprotocol_and_binary_frames() {
     let broker = Broker::with(WS);
     let mut ws = Ws::open(ws::tcp(broker.at(8083)), "/mqtt");
     ws.raw(&ws::frame(0x80 | opcode::TEXT, &Connect::v5("c").bytes()));
@@ -29,13 +30,17 @@ fn bo_41_websocket_subprotocols_and_text_frames() {
     ] {
         let mut tcp = ws::tcp(broker.at(8083));
         let head = ws::upgrade(&mut tcp, "/mqtt", headers);
-        let told = head.to_lowercase().contains("sec-websocket-protocol: mqtt\r\n");
-        assert_eq!((head.starts_with("HTTP/1.1 101"), told), (accepted, accepted), "{headers:?}: {head}");
+        let selects_mqtt = head.to_lowercase().contains("sec-websocket-protocol: mqtt\r\n");
+        assert_eq!(
+            (head.starts_with("HTTP/1.1 101"), selects_mqtt),
+            (accepted, accepted),
+            "{headers:?}: {head}"
+        );
     }
 }
 
 #[test]
-fn bo_42_broken_websocket_frames() {
+fn bo_42_invalid_or_incomplete_websocket_frames_close_the_connection() {
     let broker = Broker::with(&format!("{WS}[mqtt]\nkeep_alive_max = \"2s\"\n"));
     let open = || {
         let mut ws = Ws::open(ws::tcp(broker.at(8083)), "/mqtt");
@@ -44,9 +49,9 @@ fn bo_42_broken_websocket_frames() {
         assert_eq!((first, payload[0]), (0x82, 0x20));
         ws
     };
-    // 4,096 bytes announced, 3 sent: waits until keep alive ends it.
+    // A frame announces 4,096 bytes but sends 3. The broker waits until the keep alive expires.
     let mut ws = open();
-    // Unmasked: the header of a PUBLISH of 4,093 bytes.
+    // After unmasking, the payload is the header of a 4,093-byte PUBLISH.
     ws.raw(&[0x82, 0xFE, 0x10, 0x00, 1, 2, 3, 4, 0x30 ^ 1, 0xFD ^ 2, 0x1F ^ 3]);
     let start = Instant::now();
     while ws.read_frame().is_ok_and(|f| f.is_some_and(|(first, _)| first != 0x88)) {}
@@ -85,8 +90,8 @@ fn tls_broker() -> (Broker, Authority) {
 }
 
 #[test]
-fn bo_43_certificates_are_replaced_without_a_drop() {
-    runs_once("its certificates are made anew by each process");
+fn bo_43_replacing_the_certificate_keeps_existing_connections_open() {
+    runs_once("each process generates its own certificates");
     let (broker, first) = tls_broker();
     let open = |authority: &Authority, id: &str| {
         let config = certs::client_config(&authority.pem, None);
@@ -111,8 +116,8 @@ fn bo_43_certificates_are_replaced_without_a_drop() {
 }
 
 #[test]
-fn bo_44_silent_and_broken_tls_handshakes_end_and_hinder_nobody() {
-    runs_once("its certificates are made anew by each process");
+fn bo_44_stalled_and_invalid_tls_handshakes_are_closed_and_do_not_block_others() {
+    runs_once("each process generates its own certificates");
     let mut broker = Broker::prepared();
     let authority = Authority::new("ca");
     certs::write(broker.dir(), "s", &authority.server(broker.address().ip()));
@@ -148,7 +153,7 @@ fn bo_44_silent_and_broken_tls_handshakes_end_and_hinder_nobody() {
 }
 
 #[test]
-fn bo_45_proxy_headers_of_every_form() {
+fn bo_45_every_valid_form_of_proxy_header_is_accepted() {
     let broker = Broker::with(
         "[listener.main]\nbind = [\"{ip}\"]\nport = 1883\n[listener.proxied]\nbind = [\"{ip}\"]\nport = 1884\n\
          [listener.proxied.proxy]\nmode = \"required\"\ntrusted = [\"127.0.0.0/8\"]\n",
@@ -176,7 +181,7 @@ fn bo_45_proxy_headers_of_every_form() {
     ];
     for header in &headers {
         let connect = Connect::v5("c");
-        // Together in one segment.
+        // The header and CONNECT in one TCP segment.
         let mut c = Client::on(ws::tcp(broker.at(1884)), Version::V5);
         c.send_bytes(&raw::cat(&[header, &connect.bytes()]));
         assert_eq!(c.recv().reason(), 0, "{header:02x?}");
@@ -189,7 +194,7 @@ fn bo_45_proxy_headers_of_every_form() {
         c.send_bytes(&connect.bytes());
         assert_eq!(c.recv().reason(), 0, "{header:02x?}");
     }
-    // No header, no service.
+    // A connection without the header is closed.
     let mut c = Connect::v5("c").start_on(ws::tcp(broker.at(1884)));
     assert!(c.expect_closed().is_empty());
 }

@@ -1,9 +1,12 @@
-//! CONNECT and CONNACK: what is accepted, what is refused and how (MQTT 5, 3.1 and 3.2; MQTT 3.1.1 likewise).
+//! CONNECT and CONNACK: which connections are accepted, and how others are refused (sections 3.1 and 3.2 of MQTT 5 and
+//! 3.1.1).
 
 use mast_core::codec::PacketType;
 use mast_tests::{Broker, Client, Connect, Property, Version, covers, raw};
 
-fn refused_bytes(broker: &Broker, version: Version, bytes: &[u8], codes: &[u8]) {
+/// Sends `bytes` as the first packet. The broker must close the connection, after at most a CONNACK with one of
+/// `codes`.
+fn assert_refused(broker: &Broker, version: Version, bytes: &[u8], codes: &[u8]) {
     let mut client = Client::on(broker.tcp(), version);
     client.send_bytes(bytes);
     let seen = client.expect_closed();
@@ -18,14 +21,14 @@ fn refused_bytes(broker: &Broker, version: Version, bytes: &[u8], codes: &[u8]) 
     }
 }
 
-/// A minimal CONNECT of a level: flags, then client id "c" (and empty properties before it in MQTT 5).
-fn minimal(level: u8, flags: u8, tail: &[u8]) -> Vec<u8> {
+/// Builds a minimal CONNECT with client ID "c", followed by `tail`. In MQTT 5, its properties are empty.
+fn minimal_connect(level: u8, flags: u8, tail: &[u8]) -> Vec<u8> {
     let props: &[u8] = if level == 5 { &[0] } else { &[] };
     raw::connect(level, flags, &raw::cat(&[props, &raw::field("c"), tail]))
 }
 
 #[test]
-fn every_version_is_answered_with_a_connack_of_success_and_nothing_else_first() {
+fn the_first_packet_from_the_broker_is_a_successful_connack_in_every_version() {
     covers!["MQTT-3.1.4-5", "MQTT-3.2.0-1", "MQTT-3.2.0-2", "MQTT-3.2.2-1", "MQTT-3.2.2-2", "MQTT-3.2.2-8"];
     covers!["v311:MQTT-3.1.4-4", "v311:MQTT-3.2.0-1", "v311:MQTT-3.2.2-1"];
     let broker = Broker::start();
@@ -43,7 +46,7 @@ fn every_version_is_answered_with_a_connack_of_success_and_nothing_else_first() 
 }
 
 #[test]
-fn the_connack_of_mqtt_311_is_these_four_bytes() {
+fn a_successful_mqtt311_connack_is_exactly_four_bytes() {
     covers!["v311:MQTT-3.2.0-1", "v311:MQTT-2.2.2-1", "v311:MQTT-7.0.0-2"];
     let broker = Broker::start();
     let client = Connect::v311("a").open(&broker);
@@ -51,7 +54,7 @@ fn the_connack_of_mqtt_311_is_these_four_bytes() {
 }
 
 #[test]
-fn anything_but_connect_as_the_first_packet_closes_the_connection_without_an_answer() {
+fn a_first_packet_other_than_connect_closes_the_connection_without_a_response() {
     covers!["MQTT-3.1.0-1", "v311:MQTT-3.1.0-1", "MQTT-3.14.0-1", "MQTT-3.2.0-1"];
     let broker = Broker::start();
     let publish = raw::publish3(0x30, b"t", None, b"x");
@@ -81,16 +84,16 @@ fn a_wrong_protocol_name_is_not_processed_as_mqtt() {
     for name in ["MQTX", "mqtt", "MQIsdX", ""] {
         for level in [3, 4, 5] {
             let body = raw::cat(&[&raw::field(name), &[level, 2, 0, 60], &raw::field("c")]);
-            // Nothing, or "unacceptable protocol version" in the form of that level.
+            // The broker may send nothing, or "unacceptable protocol version" in that level's format.
             let (version, code) = if level == 5 { (Version::V5, 0x84) } else { (Version::V311, 1) };
-            refused_bytes(&broker, version, &raw::packet(0x10, &body), &[code]);
+            assert_refused(&broker, version, &raw::packet(0x10, &body), &[code]);
         }
     }
     broker.client("still alive").ping();
 }
 
 #[test]
-fn an_unknown_level_is_told_so_before_the_close() {
+fn an_unknown_protocol_level_gets_an_unsupported_version_connack_before_the_close() {
     covers!["MQTT-3.1.2-2", "v311:MQTT-3.1.2-2", "v311:MQTT-3.2.2-4", "v311:MQTT-3.2.2-5", "MQTT-3.2.2-7"];
     let broker = Broker::start();
     for level in [0u8, 1, 2, 6, 127] {
@@ -98,14 +101,14 @@ fn an_unknown_level_is_told_so_before_the_close() {
         let body = raw::cat(&[&raw::field("MQTT"), &[level, 2, 0, 60], &raw::field("c")]);
         client.send_bytes(&raw::packet(0x10, &body));
         let seen = client.expect_closed();
-        // What a client of an unknown level understands is unknown: 0x01 is the must of 3.1.1, 0x84 the MQTT 5 form.
+        // Either format is acceptable for an unknown level: MQTT 3.1.1 requires 0x01, and MQTT 5 uses 0x84.
         let bytes: Vec<u8> = seen.iter().flat_map(|g| g.bytes.clone()).collect();
         assert!(bytes == [0x20, 2, 0, 1] || bytes == [0x20, 3, 0, 0x84, 0], "level {level}: {bytes:02x?}");
     }
 }
 
 #[test]
-fn versions_that_the_operator_turned_off_are_refused_as_unsupported() {
+fn disabled_protocol_versions_are_refused_as_unsupported() {
     covers!["MQTT-3.1.2-2", "v311:MQTT-3.1.2-2"];
     let broker = Broker::with("[mqtt]\naccept_v3 = false\n");
     Connect::v311("c").expect_refusal(&broker, 1);
@@ -121,7 +124,7 @@ fn the_reserved_connect_flag_closes_the_connection() {
     covers!["MQTT-3.1.2-3", "v311:MQTT-3.1.2-3", "MQTT-3.1.4-1", "v311:MQTT-3.1.4-1"];
     let broker = Broker::start();
     for (version, level) in [(Version::V31, 3), (Version::V311, 4), (Version::V5, 5)] {
-        refused_bytes(&broker, version, &minimal(level, 0b11, &[]), &[0x81]);
+        assert_refused(&broker, version, &minimal_connect(level, 0b11, &[]), &[0x81]);
     }
 }
 
@@ -147,13 +150,13 @@ fn will_flags_that_contradict_each_other_are_malformed() {
             (0b0000_0010, &will[..], "a will without its flag"),
         ] {
             println!("{what}");
-            refused_bytes(&broker, version, &minimal(level, flags, tail), &[0x81, 0x82]);
+            assert_refused(&broker, version, &minimal_connect(level, flags, tail), &[0x81, 0x82]);
         }
     }
 }
 
 #[test]
-fn user_name_and_password_follow_their_flags() {
+fn user_name_and_password_fields_must_match_their_flags() {
     covers!["MQTT-3.1.2-16", "MQTT-3.1.2-17", "MQTT-3.1.2-18", "MQTT-3.1.2-19", "MQTT-3.1.3-1"];
     covers!["v311:MQTT-3.1.2-18", "v311:MQTT-3.1.2-19", "v311:MQTT-3.1.2-20", "v311:MQTT-3.1.2-21"];
     covers!["v311:MQTT-3.1.2-22", "v311:MQTT-3.1.3-1"];
@@ -164,30 +167,30 @@ fn user_name_and_password_follow_their_flags() {
             (0b0000_0010, name.clone(), "a user name without its flag"),
             (0b1100_0010, name.clone(), "a password flag without the field"),
             (0b1000_0010, raw::cat(&[&name, &password]), "a password without its flag"),
-            (0b1100_0010, raw::cat(&[&name, &password, b"x"]), "bytes behind the last field"),
+            (0b1100_0010, raw::cat(&[&name, &password, b"x"]), "bytes after the last field"),
         ] {
             println!("{version:?}: {what}");
-            // MQTT 3.1 asks servers to let a client pass whose flags announce fields that are not there.
+            // MQTT 3.1 asks servers to accept a CONNECT whose flags announce fields that are missing.
             if version != Version::V31 || !what.ends_with("without the field") {
-                refused_bytes(&broker, version, &minimal(level, flags, &tail), &[0x81]);
+                assert_refused(&broker, version, &minimal_connect(level, flags, &tail), &[0x81]);
             }
         }
     }
-    refused_bytes(&broker, Version::V5, &minimal(5, 0b1000_0010, &[]), &[0x81]);
-    // A password needs a user name before MQTT 5 and not in it.
-    refused_bytes(&broker, Version::V311, &minimal(4, 0b0100_0010, &password), &[]);
-    // In MQTT 5 it is well-formed; whether it is enough is the authenticator's business.
+    assert_refused(&broker, Version::V5, &minimal_connect(5, 0b1000_0010, &[]), &[0x81]);
+    // Before MQTT 5, a password requires a user name.
+    assert_refused(&broker, Version::V311, &minimal_connect(4, 0b0100_0010, &password), &[]);
+    // In MQTT 5, a password alone is well-formed; the authenticator decides whether to accept it.
     let (_, connack) = Connect::v5("pw").password(b"secret").attempt(&broker);
     assert!([0, 0x87].contains(&connack.reason()), "{connack:?}");
     Connect::v311("up").login("u", "p").open(&broker).ping();
 }
 
 #[test]
-fn the_client_id_comes_first_and_is_always_there() {
+fn a_connect_without_a_client_id_field_is_refused() {
     covers!["MQTT-3.1.3-1", "MQTT-3.1.3-3", "v311:MQTT-3.1.3-3", "v311:MQTT-3.1.3-1"];
     let broker = Broker::start();
-    refused_bytes(&broker, Version::V311, &raw::connect(4, 2, &[]), &[]);
-    refused_bytes(&broker, Version::V5, &raw::connect(5, 2, &[0]), &[0x81]);
+    assert_refused(&broker, Version::V311, &raw::connect(4, 2, &[]), &[]);
+    assert_refused(&broker, Version::V5, &raw::connect(5, 2, &[0]), &[0x81]);
 }
 
 #[test]
@@ -210,7 +213,7 @@ fn strings_of_connect_must_be_valid_utf8_without_nul() {
             let user = raw::connect(level, 0x82, &raw::cat(&[props, &id, &bad]));
             let will = raw::connect(level, 6, &raw::cat(&[props, &id, props, &bad, &raw::field("x")]));
             for bytes in [client_id, user, will] {
-                refused_bytes(&broker, version, &bytes, &[0x81, 0x85, 0x90]);
+                assert_refused(&broker, version, &bytes, &[0x81, 0x85, 0x90]);
             }
         }
     }
@@ -229,7 +232,7 @@ fn client_ids_of_1_to_23_letters_and_digits_are_accepted_and_longer_ones_too() {
 }
 
 #[test]
-fn an_empty_client_id_gets_a_unique_one_which_mqtt5_is_told() {
+fn an_empty_client_id_is_replaced_by_a_unique_one_that_the_mqtt5_connack_returns() {
     covers!["MQTT-3.1.3-6", "MQTT-3.1.3-7", "MQTT-3.2.2-16", "v311:MQTT-3.1.3-6"];
     let broker = Broker::start();
     let first = Connect::v5("").lasting().open(&broker);
@@ -238,7 +241,7 @@ fn an_empty_client_id_gets_a_unique_one_which_mqtt5_is_told() {
     let (a, b) = (id(&first), id(&second));
     assert!(!a.is_empty() && a != b, "{a:?} {b:?}");
     first.disconnect();
-    // It is a client id like any other.
+    // The assigned ID resumes the session like any other client ID.
     let again = Connect::v5(&a).resume().open(&broker);
     assert!(again.connack().session_present());
     let mut x = Connect::v311("").open(&broker);
@@ -261,7 +264,7 @@ fn an_empty_client_id_with_clean_session_0_is_refused_in_mqtt311() {
 }
 
 #[test]
-fn a_client_id_that_is_not_accepted_is_refused_by_name() {
+fn a_rejected_client_id_gets_the_invalid_client_id_reason_code() {
     covers!["MQTT-3.1.3-8", "v311:MQTT-3.1.3-9", "MQTT-3.2.2-6", "MQTT-3.2.2-7"];
     let broker = Broker::with("[mqtt]\nassign_client_id = false\n");
     Connect::v5("").expect_refusal(&broker, 0x85);
@@ -270,11 +273,11 @@ fn a_client_id_that_is_not_accepted_is_refused_by_name() {
 }
 
 #[test]
-fn wrong_credentials_are_refused_and_nothing_behind_them_is_processed() {
+fn wrong_credentials_are_refused_and_pipelined_packets_are_not_processed() {
     covers!["MQTT-3.1.4-2", "MQTT-3.1.4-6", "MQTT-3.2.2-6", "MQTT-3.2.2-7", "MQTT-3.14.0-1", "MQTT-4.13.2-1"];
     covers!["v311:MQTT-3.1.4-5", "v311:MQTT-3.2.2-4", "v311:MQTT-3.2.2-5"];
     let mut broker = Broker::prepared();
-    // $7$: PBKDF2 of "right", made with mosquitto_passwd's scheme, is tested elsewhere; here no login succeeds but the listener's.
+    // The password file is empty, so every login fails. The watcher uses the anonymous listener.
     broker.write("users", "");
     broker.configure(
         "[auth]\npassword_file = \"{dir}/users\"\n[listener.open]\nbind = [\"{ip}\"]\nport = 1884\n\
@@ -303,7 +306,7 @@ fn wrong_credentials_are_refused_and_nothing_behind_them_is_processed() {
 }
 
 #[test]
-fn packets_sent_right_behind_connect_are_processed_after_the_connack() {
+fn packets_pipelined_after_connect_are_processed_after_the_connack() {
     covers!["MQTT-3.2.0-1", "v311:MQTT-3.2.0-1"];
     let broker = Broker::start();
     for version in [Version::V311, Version::V5] {
@@ -317,7 +320,7 @@ fn packets_sent_right_behind_connect_are_processed_after_the_connack() {
 }
 
 #[test]
-fn an_authentication_method_that_is_not_offered_is_refused_as_such() {
+fn an_unsupported_authentication_method_is_refused_as_bad_authentication_method() {
     covers!["MQTT-4.12.0-1", "MQTT-4.12.0-4", "MQTT-3.1.2-30", "MQTT-3.2.2-7"];
     let broker = Broker::start();
     Connect::v5("c")
@@ -327,7 +330,7 @@ fn an_authentication_method_that_is_not_offered_is_refused_as_such() {
 }
 
 #[test]
-fn without_an_authentication_method_the_broker_speaks_of_none_and_takes_no_auth() {
+fn without_an_authentication_method_connack_names_none_and_auth_is_a_protocol_error() {
     covers!["MQTT-4.12.0-6", "MQTT-4.12.0-7"];
     let broker = Broker::start();
     let mut client = broker.client("c");
@@ -343,11 +346,11 @@ fn authentication_data_without_a_method_is_a_protocol_error() {
     let broker = Broker::start();
     let props = [0x16, 0, 1, b'x'];
     let bytes = raw::connect(5, 2, &raw::cat(&[&[4], &props, &raw::field("c")]));
-    refused_bytes(&broker, Version::V5, &bytes, &[0x82]);
+    assert_refused(&broker, Version::V5, &bytes, &[0x82]);
 }
 
 #[test]
-fn a_property_that_stands_twice_or_in_the_wrong_packet_is_refused() {
+fn a_repeated_invalid_or_misplaced_connect_property_is_refused() {
     covers!["MQTT-3.1.4-1", "MQTT-4.13.1-1", "MQTT-2.2.2-1"];
     let broker = Broker::start();
     for props in [
@@ -357,16 +360,16 @@ fn a_property_that_stands_twice_or_in_the_wrong_packet_is_refused() {
         &[0x17, 2],                                // request problem information 2
         &[0x23, 0, 1],                             // topic alias in CONNECT
         &[0x7F, 0],                                // no such property
-        &[0x11, 0, 0],                             // cut off
+        &[0x11, 0, 0],                             // truncated
     ] {
         let length = [props.len() as u8];
         let bytes = raw::connect(5, 2, &raw::cat(&[&length, props, &raw::field("c")]));
-        refused_bytes(&broker, Version::V5, &bytes, &[0x81, 0x82]);
+        assert_refused(&broker, Version::V5, &bytes, &[0x81, 0x82]);
     }
 }
 
 #[test]
-fn the_connack_announces_the_limits_that_the_operator_set() {
+fn the_connack_announces_the_configured_limits() {
     covers!["MQTT-3.2.2-9", "MQTT-3.2.2-14", "MQTT-3.2.2-15", "MQTT-3.2.2-17"];
     let broker = Broker::with(
         "[mqtt]\nmax_qos = 1\nretain_available = false\nreceive_maximum = 7\nmax_packet_size = \"4KiB\"\n\
@@ -389,7 +392,7 @@ fn the_connack_announces_the_limits_that_the_operator_set() {
 }
 
 #[test]
-fn the_clients_keep_alive_counts_unless_the_broker_names_its_own() {
+fn the_clients_keep_alive_applies_unless_the_broker_overrides_it() {
     covers!["MQTT-3.2.2-21", "MQTT-3.2.2-22", "MQTT-3.1.2-20", "MQTT-3.1.2-21", "MQTT-3.1.2-22"];
     covers!["v311:MQTT-3.1.2-23", "v311:MQTT-3.1.2-24"];
     let broker = Broker::with("[mqtt]\nkeep_alive_max = \"5s\"\n");
@@ -398,7 +401,7 @@ fn the_clients_keep_alive_counts_unless_the_broker_names_its_own() {
     let connect = Connect::v5("own").keep_alive(1).will("w/own", "gone", 0, false);
     let mut own = connect.open(&broker);
     assert_eq!(own.connack().props().server_keep_alive(), None);
-    // 3.1.1 cannot be informed, but the configured maximum applies to it too.
+    // MQTT 3.1.1 has no Server Keep Alive, but the configured maximum still applies.
     let mut long = Connect::v311("long").keep_alive(300).open(&broker);
     let mut server = Connect::v5("server").keep_alive(0).will("w/server", "gone", 0, false).open(&broker);
     assert_eq!(server.connack().props().server_keep_alive(), Some(5));
@@ -416,7 +419,7 @@ fn the_clients_keep_alive_counts_unless_the_broker_names_its_own() {
 }
 
 #[test]
-fn a_pinging_client_is_never_cut() {
+fn a_client_that_keeps_pinging_stays_connected() {
     covers!["MQTT-3.12.4-1", "v311:MQTT-3.12.4-1", "MQTT-3.1.2-20", "v311:MQTT-3.1.2-23"];
     let broker = Broker::start();
     for version in [Version::V311, Version::V5] {
@@ -440,7 +443,7 @@ fn response_information_is_returned_only_when_asked_for() {
 }
 
 #[test]
-fn a_will_of_a_qos_or_retain_that_is_not_offered_is_refused() {
+fn a_will_with_unsupported_qos_or_retain_is_refused() {
     covers!["MQTT-3.2.2-12", "MQTT-3.2.2-13"];
     let broker = Broker::with("[mqtt]\nmax_qos = 1\nretain_available = false\n");
     Connect::v5("c").will("w", "x", 2, false).expect_refusal(&broker, 0x9B);
@@ -449,7 +452,7 @@ fn a_will_of_a_qos_or_retain_that_is_not_offered_is_refused() {
 }
 
 #[test]
-fn the_same_client_id_again_takes_over_and_the_old_connection_is_told() {
+fn a_connect_with_the_same_client_id_takes_over_and_disconnects_the_old_client() {
     covers!["MQTT-3.1.4-3", "v311:MQTT-3.1.4-2", "MQTT-3.1.3-2", "v311:MQTT-3.1.3-2"];
     let broker = Broker::start();
     for old in Version::ALL {
@@ -463,7 +466,7 @@ fn the_same_client_id_again_takes_over_and_the_old_connection_is_told() {
 }
 
 #[test]
-fn a_refusal_for_which_mqtt311_has_no_code_is_a_close_without_connack() {
+fn a_refusal_without_an_mqtt311_return_code_closes_without_connack() {
     covers!["v311:MQTT-3.2.2-6"];
     let broker = Broker::start();
     for version in [Version::V31, Version::V311] {

@@ -1,4 +1,5 @@
-//! What both sides may ask of each other: packet size, receive maximum, topic aliases, problem information.
+//! Limits that client and broker announce to each other: packet size, Receive Maximum, topic aliases and problem
+//! information.
 
 use mast_core::codec::{AckKind, PacketType, prop_id};
 use mast_tests::{
@@ -13,7 +14,7 @@ fn a_packet_above_the_clients_maximum_is_not_sent_and_counts_as_delivered() {
     let mut client = Connect::v5("c").prop(Property::MaximumPacketSize(100)).open(&broker);
     client.subscribe("t", 2);
     for q in 0..3 {
-        // Two header bytes, topic 3, id 2 from QoS 1 on, property length 1.
+        // Overhead: 2 bytes of header, 3 of topic, 2 of packet ID (QoS 1 and 2) and 1 of property length.
         let frame = 2 + 3 + usize::from(q > 0) * 2 + 1;
         for size in [99, 100, 101, 5000] {
             publisher.publish("t", vec![b'x'; size - frame], q);
@@ -31,7 +32,7 @@ fn a_packet_above_the_clients_maximum_is_not_sent_and_counts_as_delivered() {
 }
 
 #[test]
-fn the_size_limit_holds_for_messages_from_the_log_too() {
+fn the_clients_maximum_packet_size_also_applies_to_queued_messages() {
     covers!["MQTT-3.1.2-24", "MQTT-3.1.2-25"];
     let broker = Broker::start();
     let connect =
@@ -48,7 +49,7 @@ fn the_size_limit_holds_for_messages_from_the_log_too() {
 }
 
 #[test]
-fn every_answer_fits_a_tiny_maximum_packet_size() {
+fn every_response_fits_a_small_maximum_packet_size() {
     covers!["MQTT-3.2.2-19", "MQTT-3.2.2-20", "MQTT-3.4.2-2", "MQTT-3.4.2-3", "MQTT-3.5.2-2", "MQTT-3.5.2-3"];
     covers!["MQTT-3.6.2-2", "MQTT-3.6.2-3", "MQTT-3.7.2-2", "MQTT-3.7.2-3", "MQTT-3.9.2-1", "MQTT-3.9.2-2"];
     covers![
@@ -63,7 +64,7 @@ fn every_answer_fits_a_tiny_maximum_packet_size() {
     broker.write("acl", "topic readwrite t\ntopic read nothing\n");
     broker.configure("[auth]\nacl_file = \"{dir}/acl\"\n");
     broker.launch();
-    // The CONNACK itself is larger than the answers: its limit is what its properties need.
+    // The CONNACK is larger than the other responses, so the limit must at least fit it.
     let plain = broker.client("size").connack().bytes.len() as u32;
     let max = plain.max(40);
     let mut client = Connect::v5("c").prop(Property::MaximumPacketSize(max)).open(&broker);
@@ -96,10 +97,10 @@ fn every_answer_fits_a_tiny_maximum_packet_size() {
 }
 
 #[test]
-fn a_disconnect_that_does_not_fit_is_left_out() {
+fn a_packet_that_exceeds_the_clients_maximum_is_omitted_when_closing() {
     covers!["MQTT-3.1.2-24", "MQTT-3.14.2-3"];
     let broker = Broker::start();
-    // A CONNACK cannot be sent to a client that takes two bytes, so nothing at all is.
+    // Not even a CONNACK fits into two bytes, so the broker sends nothing.
     let mut client = Connect::v5("c").prop(Property::MaximumPacketSize(2)).start_on(broker.tcp());
     for got in client.expect_closed() {
         assert!(got.bytes.len() <= 2, "{got:?}");
@@ -107,7 +108,7 @@ fn a_disconnect_that_does_not_fit_is_left_out() {
 }
 
 #[test]
-fn without_problem_information_answers_carry_no_text() {
+fn responses_have_no_reason_string_when_problem_information_is_not_requested() {
     covers!["MQTT-3.1.2-29"];
     let mut broker = Broker::prepared();
     broker.write("acl", "topic readwrite t\ntopic read nothing\n");
@@ -126,7 +127,7 @@ fn without_problem_information_answers_carry_no_text() {
     }
     client.ack(AckKind::PubRel, 99);
     assert!(!client.expect(PacketType::PubComp).has_problem_information());
-    // PUBLISH may: user properties of messages are the publisher's.
+    // PUBLISH is exempt: its user properties come from the publisher.
     client.subscribe("t", 0);
     let props = [Property::UserProperty("a", "b")];
     client.publish_out(&Out { topic: "t", payload: b"x", props: &props, ..Out::default() });
@@ -134,7 +135,7 @@ fn without_problem_information_answers_carry_no_text() {
 }
 
 #[test]
-fn a_packet_above_the_brokers_maximum_ends_the_connection_before_its_body_came() {
+fn a_packet_above_the_brokers_maximum_closes_the_connection_before_its_body_arrives() {
     covers!["MQTT-3.2.2-15"];
     let broker = Broker::with("[mqtt]\nmax_packet_size = \"1KiB\"\n");
     let mut client = broker.client("c");
@@ -177,7 +178,7 @@ fn the_broker_keeps_within_the_clients_receive_maximum() {
 }
 
 #[test]
-fn a_full_window_delays_nothing_but_publish() {
+fn a_full_receive_window_delays_only_qos_1_and_2_publishes() {
     covers!["MQTT-3.3.4-10", "MQTT-3.3.4-8", "MQTT-4.9.0-3"];
     let broker = Broker::start();
     let mut publisher = broker.client("p");
@@ -190,7 +191,7 @@ fn a_full_window_delays_nothing_but_publish() {
     assert_eq!(client.subscribe("u", 1), 1);
     client.unsubscribe(&["u"]);
     assert!(client.publish("v", "x", 1) < 0x80);
-    // QoS 0 needs no window.
+    // QoS 0 does not count against the window.
     publisher.publish("t", "zero", 0);
     assert_eq!(client.expect_publish().text(), "zero");
     // PUBREC does not free the window, PUBCOMP does.
@@ -240,7 +241,7 @@ fn a_client_may_use_every_alias_up_to_the_announced_maximum() {
 }
 
 #[test]
-fn wrong_aliases_end_the_connection() {
+fn invalid_topic_aliases_close_the_connection() {
     covers!["MQTT-3.3.2-8", "MQTT-3.3.2-9", "MQTT-3.2.2-17", "MQTT-3.2.2-18", "MQTT-3.3.2-7"];
     let broker = Broker::start();
     let max = broker.client("max").connack().props().topic_alias_maximum().expect("aliases are offered");
@@ -260,7 +261,7 @@ fn wrong_aliases_end_the_connection() {
 }
 
 #[test]
-fn the_brokers_own_aliases_keep_within_what_the_client_allows() {
+fn the_broker_stays_within_the_clients_topic_alias_maximum() {
     covers![
         "MQTT-3.1.2-26",
         "MQTT-3.1.2-27",

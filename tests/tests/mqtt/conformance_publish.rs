@@ -14,7 +14,7 @@ fn options(max_qos: u8) -> SubOptions {
 }
 
 #[test]
-fn a_publish_is_answered_as_its_qos_demands_with_its_own_id() {
+fn a_publish_is_acknowledged_according_to_its_qos_with_the_same_packet_id() {
     covers!["MQTT-3.3.4-1", "MQTT-2.2.1-5", "MQTT-4.3.2-4", "MQTT-4.3.3-8", "MQTT-4.3.3-11", "MQTT-2.2.1-2"];
     covers![
         "v311:MQTT-3.3.4-1",
@@ -69,7 +69,7 @@ fn deliveries_follow_the_sender_rules_of_their_qos() {
 }
 
 #[test]
-fn an_id_means_a_new_message_once_its_exchange_is_over() {
+fn a_packet_id_can_be_reused_once_its_exchange_is_complete() {
     covers!["MQTT-4.3.2-5", "MQTT-4.3.3-12", "MQTT-2.2.1-3", "v311:MQTT-2.3.1-2", "v311:MQTT-4.3.2-2"];
     let broker = Broker::start();
     for version in BOTH {
@@ -140,7 +140,7 @@ fn dup_from_the_publisher_is_not_passed_on() {
 }
 
 #[test]
-fn acknowledgements_of_unknown_ids_are_answered_or_ignored_and_close_nothing() {
+fn acknowledgements_of_unknown_packet_ids_do_not_close_the_connection() {
     covers!["MQTT-3.6.2-1", "MQTT-3.7.2-1", "MQTT-4.3.3-4", "MQTT-4.3.3-11"];
     let broker = Broker::start();
     for version in BOTH {
@@ -162,16 +162,16 @@ fn acknowledgements_of_unknown_ids_are_answered_or_ignored_and_close_nothing() {
 }
 
 #[test]
-fn every_acknowledgement_has_a_code_that_is_defined_for_it() {
+fn acknowledgements_must_use_a_reason_code_defined_for_their_packet_type() {
     covers!["MQTT-3.4.2-1", "MQTT-3.5.2-1", "MQTT-3.6.2-1", "MQTT-3.7.2-1", "MQTT-3.14.2-1"];
     let broker = Broker::start();
     let mut client = broker.client("c");
-    // With nobody subscribed 0x10 is as good as 0x00.
+    // Without subscribers, both 0x00 and 0x10 (no matching subscribers) are valid.
     for q in [1, 2] {
         assert!([0, 0x10].contains(&client.publish("nobody/here", "x", q)));
     }
     for (ty, code) in [(0x40, 0x55), (0x50, 0x55), (0x62, 0x10), (0x70, 0x10)] {
-        // The codec of a receiver refuses codes that the packet does not have.
+        // The broker must refuse a reason code that is not defined for the packet type.
         let mut client = broker.client("wrong");
         client.send_bytes(&raw::packet(ty, &[0, 1, code]));
         client.expect_end_any(&[0x81, 0x82]);
@@ -179,7 +179,7 @@ fn every_acknowledgement_has_a_code_that_is_defined_for_it() {
 }
 
 #[test]
-fn retain_stores_replaces_and_removes() {
+fn retained_publishes_store_replace_and_delete_the_retained_message() {
     covers!["MQTT-3.3.1-5", "MQTT-3.3.1-6", "MQTT-3.3.1-7", "MQTT-3.3.1-8", "MQTT-3.3.1-12"];
     covers![
         "v311:MQTT-3.3.1-5",
@@ -196,7 +196,7 @@ fn retain_stores_replaces_and_removes() {
         let mut publisher = broker.client_of(version, "publisher");
         let late = |expected: Option<(&str, u8)>| {
             let mut late = broker.client_of(version, "late");
-            // An acknowledged commit follows the earlier ones to every shard.
+            // Commits reach every shard in order, so after this acknowledgement all shards have the earlier ones.
             late.retain("barrier", "x", 1);
             late.subscribe("t", 2);
             match expected {
@@ -226,7 +226,7 @@ fn retain_stores_replaces_and_removes() {
         publisher.retain("t", "", 1);
         live("", 1);
         late(None);
-        // Removing what is not there stores nothing either.
+        // An empty payload stores nothing, even if there is no message to delete.
         publisher.retain("t", "", 0);
         live("", 0);
         late(None);
@@ -234,7 +234,7 @@ fn retain_stores_replaces_and_removes() {
 }
 
 #[test]
-fn retained_delivery_has_the_lower_of_both_qos() {
+fn retained_messages_are_delivered_at_the_lower_of_published_and_granted_qos() {
     covers!["MQTT-3.8.4-8", "v311:MQTT-3.8.4-6"];
     let broker = Broker::start();
     for version in BOTH {
@@ -243,7 +243,7 @@ fn retained_delivery_has_the_lower_of_both_qos() {
         let mut publisher = broker.client_of(version, "publisher");
         for (published, granted) in [(0, 2), (1, 0), (1, 1), (2, 1), (2, 2)] {
             publisher.retain("t", "x", published);
-            // QoS 0 is not acknowledged: that it was heard says that it is stored.
+            // QoS 0 has no acknowledgement; its delivery to the watcher shows that it is stored.
             while watcher.message().qos != published {}
             let mut late = broker.client_of(version, "late");
             late.subscribe("t", granted);
@@ -253,7 +253,7 @@ fn retained_delivery_has_the_lower_of_both_qos() {
 }
 
 #[test]
-fn retain_as_published_decides_about_the_flag_of_forwarded_messages() {
+fn retain_as_published_controls_the_retain_flag_of_forwarded_messages() {
     covers!["MQTT-3.3.1-12", "MQTT-3.3.1-13"];
     let broker = Broker::start();
     let mut publisher = broker.client("publisher");
@@ -269,7 +269,7 @@ fn retain_as_published_decides_about_the_flag_of_forwarded_messages() {
 }
 
 #[test]
-fn retain_handling_decides_about_retained_messages_at_subscribe() {
+fn retain_handling_controls_whether_subscribe_sends_retained_messages() {
     covers!["MQTT-3.3.1-9", "MQTT-3.3.1-10", "MQTT-3.3.1-11", "MQTT-3.8.4-3", "MQTT-3.8.4-4"];
     let broker = Broker::start();
     broker.client("publisher").retain("t", "kept", 1);
@@ -310,7 +310,7 @@ fn forwarded_properties_are_unchanged_and_in_order() {
     covers!["MQTT-3.3.2-19", "MQTT-3.3.2-20", "MQTT-1.5.7-1"];
     let broker = Broker::start();
     let mut reader = broker.client("reader");
-    let mut lasting = Connect::v5("lasting").lasting().open(&broker);
+    let mut persistent = Connect::v5("lasting").lasting().open(&broker);
     let mut publisher = broker.client("publisher");
     let props = [
         Property::UserProperty("z", "1"),
@@ -323,7 +323,7 @@ fn forwarded_properties_are_unchanged_and_in_order() {
         Property::UserProperty("", "ключ"),
     ];
     for q in 0..3 {
-        for client in [&mut reader, &mut lasting] {
+        for client in [&mut reader, &mut persistent] {
             client.subscribe("t", 2);
         }
         publisher.publish_out(&Out {
@@ -333,7 +333,7 @@ fn forwarded_properties_are_unchanged_and_in_order() {
             props: &props,
             ..Out::default()
         });
-        for client in [&mut reader, &mut lasting] {
+        for client in [&mut reader, &mut persistent] {
             let m = client.message();
             assert_eq!(m.text(), "ü");
             let p = m.props;
@@ -365,7 +365,7 @@ fn properties_do_not_reach_clients_of_older_versions() {
         ..Out::default()
     });
     assert_eq!((old.message().text(), new.message().props.user.len()), ("x", 1));
-    // And a message from an old client carries none.
+    // A message from an MQTT 3.1.1 client has no properties.
     broker.client_of(Version::V311, "q").publish("t", "y", 1);
     assert_eq!(new.message().props, Default::default());
     assert_eq!(old.message().text(), "y");
@@ -410,7 +410,7 @@ fn a_message_expires_while_it_waits_and_its_interval_counts_down() {
 }
 
 #[test]
-fn a_begun_qos2_exchange_is_finished_though_the_message_expired() {
+fn a_started_qos2_exchange_completes_even_if_the_message_expires() {
     covers!["MQTT-4.3.3-7", "MQTT-4.3.3-13"];
     let broker = Broker::start();
     let connect = Connect::v5("s").lasting();
@@ -429,7 +429,8 @@ fn a_begun_qos2_exchange_is_finished_though_the_message_expired() {
     publisher.expect_ack(PacketType::PubRec, 4, 0);
     let begun = session.expect_publish();
     std::thread::sleep(std::time::Duration::from_millis(2500));
-    // Inbound: PUBREL is answered though the message is old; outbound: the exchange goes on, also on resume.
+    // Inbound, PUBREL is answered although the message has expired. Outbound, the exchange continues, even after a
+    // reconnect.
     publisher.ack(AckKind::PubRel, 4);
     publisher.expect_ack(PacketType::PubComp, 4, 0);
     session.reset();
@@ -494,7 +495,7 @@ fn order_is_kept_per_publisher_topic_and_qos() {
                         publisher.send_publish(&out)
                     })
                     .collect();
-                // Answers come in the order of the PUBLISHes, PUBCOMPs in the order of the PUBRELs.
+                // Acknowledgements arrive in PUBLISH order, and PUBCOMPs in PUBREL order.
                 for &id in ids.iter().filter(|_| q == 1) {
                     publisher.expect_ack(PacketType::PubAck, id, 0);
                 }
@@ -544,7 +545,7 @@ fn resent_messages_come_in_their_original_order_before_newer_ones() {
 }
 
 #[test]
-fn a_payload_that_is_not_the_utf8_it_claims_to_be_is_refused() {
+fn a_payload_marked_as_utf8_is_refused_if_it_is_invalid() {
     covers!["MQTT-3.14.2-1", "MQTT-4.13.1-1"];
     let broker = Broker::start();
     for q in 0..3 {
@@ -567,7 +568,7 @@ fn a_payload_that_is_not_the_utf8_it_claims_to_be_is_refused() {
 }
 
 #[test]
-fn a_publish_that_the_rules_forbid_is_answered_and_forwarded_to_nobody() {
+fn a_publish_denied_by_the_acl_is_acknowledged_but_not_forwarded() {
     covers!["v311:MQTT-3.3.5-2", "MQTT-3.4.2-1", "MQTT-3.5.2-1", "MQTT-3.8.4-7", "v311:MQTT-3.9.3-2"];
     let mut broker = Broker::prepared();
     broker.write("acl", "topic readwrite ok/#\ntopic read secret/#\n");

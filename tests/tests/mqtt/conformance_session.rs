@@ -8,7 +8,7 @@ use mast_tests::{Broker, Client, Connect, Property, Version, client::Event, clie
 const BOTH: [Version; 2] = [Version::V311, Version::V5];
 
 #[test]
-fn a_clean_start_drops_the_old_session_with_all_that_was_in_it() {
+fn a_clean_start_discards_the_old_session_and_its_state() {
     covers![
         "MQTT-3.1.2-4",
         "MQTT-3.1.4-4",
@@ -20,15 +20,15 @@ fn a_clean_start_drops_the_old_session_with_all_that_was_in_it() {
     let broker = Broker::start();
     let mut publisher = broker.client("publisher");
     for version in Version::ALL {
-        let lasting = Connect::new(version, "s").lasting();
-        let mut session = lasting.open(&broker);
+        let persistent = Connect::new(version, "s").lasting();
+        let mut session = persistent.open(&broker);
         session.subscribe("t", 1);
         session.disconnect();
         publisher.publish("t", "old", 1);
         let clean = Connect::new(version, "s").open(&broker);
         assert!(!clean.connack().session_present());
         clean.disconnect();
-        let mut again = lasting.open(&broker);
+        let mut again = persistent.open(&broker);
         assert!(!again.connack().session_present(), "{version:?}: nothing survives a clean session");
         publisher.publish("t", "new", 1);
         again.assert_quiet();
@@ -38,7 +38,7 @@ fn a_clean_start_drops_the_old_session_with_all_that_was_in_it() {
 }
 
 #[test]
-fn without_clean_start_a_session_is_made_and_found_again_with_subscriptions_and_messages() {
+fn without_clean_start_a_session_is_created_and_resumed_with_its_subscriptions_and_messages() {
     covers!["MQTT-3.1.2-5", "MQTT-3.1.2-6", "MQTT-3.1.2-23", "MQTT-3.2.2-3", "MQTT-4.1.0-1", "MQTT-4.5.0-1"];
     covers!["MQTT-3.1.3-2", "MQTT-3.2.2-4", "MQTT-3.2.2-5"];
     covers![
@@ -52,8 +52,8 @@ fn without_clean_start_a_session_is_made_and_found_again_with_subscriptions_and_
     let broker = Broker::start();
     let mut publisher = broker.client("publisher");
     for version in BOTH {
-        let lasting = Connect::new(version, "s").lasting();
-        let mut session = lasting.open(&broker);
+        let persistent = Connect::new(version, "s").lasting();
+        let mut session = persistent.open(&broker);
         assert!(!session.connack().session_present());
         session.subscribe("one", 1);
         session.subscribe("two", 2);
@@ -61,7 +61,7 @@ fn without_clean_start_a_session_is_made_and_found_again_with_subscriptions_and_
         publisher.publish("one", "a", 1);
         publisher.publish("two", "b", 2);
         publisher.publish("one", "c", 1);
-        let mut session = lasting.open(&broker);
+        let mut session = persistent.open(&broker);
         assert!(session.connack().session_present());
         let mut got: Vec<_> = session.messages(3).into_iter().map(|m| (m.topic, m.payload, m.qos)).collect();
         got.sort();
@@ -88,14 +88,14 @@ fn a_session_without_expiry_ends_with_its_connection() {
 }
 
 #[test]
-fn a_session_is_discarded_when_its_expiry_has_passed_and_not_while_it_is_connected() {
+fn a_session_expires_only_while_its_client_is_offline() {
     covers!["MQTT-4.1.0-1", "MQTT-4.1.0-2", "v311:MQTT-4.1.0-2"];
     let broker = Broker::start();
     let connect = Connect::v5("s").resume().prop(Property::SessionExpiry(1));
     let mut session = connect.open(&broker);
     session.subscribe("t", 1);
     std::thread::sleep(Duration::from_millis(2500));
-    // Connected for longer than its expiry: still there.
+    // The session survives being connected for longer than its expiry interval.
     broker.client("publisher").publish("t", "live", 1);
     assert_eq!(session.message().text(), "live");
     session.disconnect();
@@ -116,7 +116,7 @@ fn disconnect_may_change_the_session_expiry_but_not_raise_it_from_zero() {
 }
 
 #[test]
-fn the_state_of_a_session_survives_an_unclean_end_too() {
+fn session_state_survives_a_connection_reset() {
     covers!["MQTT-3.1.2-23", "v311:MQTT-3.1.2-4", "MQTT-4.1.0-1"];
     let broker = Broker::start();
     for version in BOTH {
@@ -148,7 +148,7 @@ fn retained_messages_outlive_the_session_that_published_them() {
 }
 
 #[test]
-fn a_will_is_published_after_an_unclean_end_with_its_qos_and_retain_flag() {
+fn a_will_is_published_with_its_qos_and_retain_flag_after_a_connection_reset() {
     covers!["MQTT-3.1.2-7", "MQTT-3.1.2-8", "MQTT-3.1.2-14", "MQTT-3.1.2-15"];
     covers!["v311:MQTT-3.1.2-8", "v311:MQTT-3.1.2-16", "v311:MQTT-3.1.2-17"];
     let broker = Broker::start();
@@ -192,14 +192,14 @@ fn a_normal_disconnect_discards_the_will() {
     watcher.subscribe("#", 0);
     for version in Version::ALL {
         Connect::new(version, "leaves").will("w", "gone", 0, false).open(&broker).disconnect();
-        // Without a will there is none to publish.
+        // A client without a will publishes nothing when its connection is reset.
         Connect::new(version, "plain").open(&broker).reset();
     }
     watcher.assert_quiet();
 }
 
 #[test]
-fn what_comes_behind_disconnect_is_not_processed() {
+fn packets_after_disconnect_are_not_processed() {
     covers!["MQTT-3.14.4-1", "MQTT-3.14.4-2", "v311:MQTT-3.14.4-1", "v311:MQTT-3.14.4-2"];
     let broker = Broker::start();
     let mut watcher = broker.client("watcher");
@@ -219,7 +219,7 @@ fn what_comes_behind_disconnect_is_not_processed() {
 }
 
 #[test]
-fn disconnect_with_will_publishes_it_and_so_does_every_error_reason() {
+fn disconnect_with_will_or_with_an_error_reason_publishes_the_will() {
     covers!["MQTT-3.1.2-8", "MQTT-3.14.2-1"];
     let broker = Broker::start();
     let mut watcher = broker.client("watcher");
@@ -255,7 +255,7 @@ fn a_will_is_published_once_only() {
         let connect = Connect::new(version, "c").lasting();
         connect.clone().will("w", "gone", 0, false).open(&broker).reset();
         assert_eq!(watcher.message().text(), "gone");
-        // The session has no will now, so its next end has none to publish.
+        // The new connection has no will, so resetting it publishes nothing.
         connect.open(&broker).reset();
         watcher.assert_quiet();
     }
@@ -278,7 +278,7 @@ fn a_reconnect_within_the_will_delay_cancels_the_will() {
 }
 
 #[test]
-fn a_delayed_will_comes_when_the_delay_has_passed_or_the_session_ends() {
+fn a_delayed_will_is_published_when_the_delay_passes_or_the_session_ends() {
     covers!["MQTT-3.1.2-8"];
     let broker = Broker::start();
     let mut watcher = broker.client("watcher");
@@ -296,12 +296,12 @@ fn a_delayed_will_comes_when_the_delay_has_passed_or_the_session_ends() {
         let start = std::time::Instant::now();
         delayed(id, delay, expiry).open(&broker).reset();
         assert_eq!(watcher.message().topic, format!("w/{id}"));
-        assert!(start.elapsed() >= Duration::from_millis(900), "the will of {id} came early");
+        assert!(start.elapsed() >= Duration::from_millis(900), "the will of {id} arrived early");
     }
 }
 
 #[test]
-fn will_properties_travel_with_the_will_in_their_order() {
+fn will_properties_are_forwarded_in_order() {
     covers!["MQTT-3.1.3-10", "MQTT-3.3.2-15", "MQTT-3.3.2-16", "MQTT-3.3.2-18", "MQTT-3.3.2-20"];
     let broker = Broker::start();
     let mut watcher = broker.client("watcher");
@@ -326,7 +326,7 @@ fn will_properties_travel_with_the_will_in_their_order() {
 }
 
 #[test]
-fn unacknowledged_messages_are_sent_again_on_resume_with_dup_and_the_same_id_and_only_then() {
+fn unacknowledged_messages_are_resent_only_on_resume_with_dup_and_the_same_id() {
     covers!["MQTT-4.4.0-1", "MQTT-3.3.1-1", "MQTT-4.3.2-3", "MQTT-4.3.3-3", "MQTT-2.2.1-4"];
     covers!["v311:MQTT-4.4.0-1", "v311:MQTT-3.3.1-1", "v311:MQTT-2.3.1-3", "v311:MQTT-2.3.1-4"];
     let broker = Broker::start();
@@ -381,7 +381,7 @@ fn after_pubrec_only_pubrel_is_sent_again() {
 }
 
 #[test]
-fn what_the_client_refused_with_an_error_is_not_sent_again() {
+fn a_message_acknowledged_with_an_error_code_is_not_resent() {
     covers!["MQTT-4.4.0-2", "MQTT-4.3.3-9"];
     let broker = Broker::start();
     let mut publisher = broker.client("publisher");
@@ -398,7 +398,7 @@ fn what_the_client_refused_with_an_error_is_not_sent_again() {
     session.reset();
     let mut session = connect.open(&broker);
     session.assert_quiet();
-    // The window is whole again and ids are free.
+    // The refused messages no longer occupy the window or their packet IDs.
     for n in 0..4 {
         publisher.publish("t", n.to_string(), 2);
         assert_eq!(session.message().text(), n.to_string());
@@ -406,7 +406,7 @@ fn what_the_client_refused_with_an_error_is_not_sent_again() {
 }
 
 #[test]
-fn a_qos2_exchange_of_a_client_goes_on_after_its_reconnect() {
+fn a_publishers_qos2_exchange_continues_after_it_reconnects() {
     covers!["MQTT-4.3.3-10", "MQTT-4.3.3-11", "MQTT-4.3.3-12", "v311:MQTT-4.3.3-2", "v311:MQTT-2.3.1-3"];
     let broker = Broker::start();
     for version in BOTH {
@@ -474,7 +474,7 @@ fn sessions_and_their_messages_survive_kill_9_and_a_restart() {
 }
 
 #[test]
-fn a_drained_client_is_told_that_the_broker_shuts_down() {
+fn a_shutdown_sends_disconnect_to_mqtt5_clients_and_closes_older_ones() {
     covers!["MQTT-3.14.2-1", "MQTT-3.14.2-2", "MQTT-3.14.4-1", "MQTT-3.14.4-2", "v311:MQTT-4.8.0-2"];
     let mut broker = Broker::start();
     let mut v5 = broker.client("v5");
@@ -493,7 +493,8 @@ fn the_connection_is_closed_with_fin_so_that_the_reason_arrives() {
     let broker = Broker::start();
     for _ in 0..20 {
         let mut client: Client = broker.client("c");
-        // Much follows the error; unread bytes must not turn the close into a reset that eats the DISCONNECT.
+        // Send plenty of data after the invalid packet. Unread bytes must not turn the close into a reset that discards
+        // the DISCONNECT.
         let mut bytes = raw::packet(0x90, &[0, 1, 0]);
         bytes.extend(raw::publish5(0x30, b"t", None, &[], &[7; 60_000]).repeat(3));
         client.send_bytes(&bytes);

@@ -16,7 +16,7 @@ fn options(max_qos: u8) -> SubOptions {
 }
 
 #[test]
-fn a_suback_answers_each_filter_in_order_under_the_same_id() {
+fn suback_has_the_same_packet_id_and_one_code_per_filter_in_order() {
     covers![
         "MQTT-3.8.4-1",
         "MQTT-3.8.4-2",
@@ -51,7 +51,7 @@ fn a_suback_answers_each_filter_in_order_under_the_same_id() {
 }
 
 #[test]
-fn an_unsuback_answers_each_filter_in_order_under_the_same_id_also_without_a_match() {
+fn unsuback_has_the_same_packet_id_and_one_code_per_filter_even_without_a_match() {
     covers![
         "MQTT-3.10.4-4",
         "MQTT-3.10.4-5",
@@ -81,7 +81,7 @@ fn an_unsuback_answers_each_filter_in_order_under_the_same_id_also_without_a_mat
 }
 
 #[test]
-fn unsubscribe_needs_the_same_characters() {
+fn unsubscribe_requires_an_exactly_equal_filter() {
     covers!["MQTT-3.10.4-1", "MQTT-3.10.4-2", "v311:MQTT-3.10.4-1", "v311:MQTT-3.10.4-2"];
     let broker = Broker::start();
     for version in BOTH {
@@ -100,7 +100,7 @@ fn unsubscribe_needs_the_same_characters() {
 }
 
 #[test]
-fn unsubscribe_finishes_what_was_begun() {
+fn in_flight_deliveries_complete_after_unsubscribe() {
     covers!["MQTT-3.10.4-3", "v311:MQTT-3.10.4-3"];
     let broker = Broker::start();
     let mut publisher = broker.client("p");
@@ -125,7 +125,7 @@ fn unsubscribe_finishes_what_was_begun() {
 }
 
 #[test]
-fn the_same_filter_again_replaces_the_subscription_and_sends_retained_again() {
+fn subscribing_again_replaces_the_subscription_and_resends_retained_messages() {
     covers!["MQTT-3.8.4-3", "MQTT-3.8.4-4", "v311:MQTT-3.8.4-3"];
     let broker = Broker::start();
     let mut publisher = broker.client("p");
@@ -137,7 +137,7 @@ fn the_same_filter_again_replaces_the_subscription_and_sends_retained_again() {
             let kept = client.message();
             assert_eq!((kept.retain, kept.qos), (true, q));
         }
-        // One subscription at QoS 1: one copy.
+        // Only the last subscription, at QoS 1, remains, so one copy arrives.
         publisher.publish("t", "live", 2);
         let live = client.message();
         assert_eq!((live.text(), live.qos, live.retain), ("live", 1, false));
@@ -217,7 +217,7 @@ fn overlapping_filters_deliver_once_at_the_highest_qos_with_all_identifiers() {
 }
 
 #[test]
-fn no_local_keeps_a_clients_own_messages_away() {
+fn no_local_suppresses_a_clients_own_messages() {
     covers!["MQTT-3.8.3-3"];
     let broker = Broker::start();
     let mut client = Connect::v5("c").open(&broker);
@@ -292,7 +292,7 @@ fn filters_match_as_the_specification_says() {
 }
 
 #[test]
-fn malformed_filters_are_refused_one_by_one() {
+fn malformed_filters_are_refused() {
     covers![
         "MQTT-4.7.1-1",
         "MQTT-4.7.1-2",
@@ -333,7 +333,7 @@ fn shared_filters_need_a_name_and_a_filter() {
 }
 
 #[test]
-fn each_message_goes_to_one_member_of_a_group_at_its_own_qos() {
+fn each_message_goes_to_one_group_member_at_that_members_qos() {
     covers!["MQTT-4.8.2-3"];
     let broker = Broker::start();
     let mut one = broker.client("one");
@@ -361,7 +361,7 @@ fn each_message_goes_to_one_member_of_a_group_at_its_own_qos() {
 }
 
 #[test]
-fn a_shared_qos2_message_in_flight_is_finished_after_the_members_reconnect() {
+fn an_in_flight_shared_qos2_message_completes_after_the_member_reconnects() {
     covers!["MQTT-4.8.2-4"];
     let broker = Broker::start();
     let mut publisher = broker.client("p");
@@ -380,7 +380,7 @@ fn a_shared_qos2_message_in_flight_is_finished_after_the_members_reconnect() {
 }
 
 #[test]
-fn a_shared_qos2_message_in_flight_goes_to_nobody_else_when_its_session_ends() {
+fn an_in_flight_shared_qos2_message_is_not_redistributed_when_the_session_ends() {
     covers!["MQTT-4.8.2-5"];
     let broker = Broker::start();
     let mut publisher = broker.client("p");
@@ -399,7 +399,7 @@ fn a_shared_qos2_message_in_flight_goes_to_nobody_else_when_its_session_ends() {
 }
 
 #[test]
-fn what_a_member_refuses_is_discarded() {
+fn a_shared_message_that_a_member_rejects_is_discarded() {
     covers!["MQTT-4.8.2-6"];
     let broker = Broker::start();
     let mut publisher = broker.client("p");
@@ -427,7 +427,7 @@ fn shared_subscriptions_get_no_retained_messages() {
 }
 
 #[test]
-fn what_the_operator_turned_off_is_refused_at_subscribe() {
+fn disabled_subscription_features_are_refused_at_subscribe() {
     covers!["MQTT-3.9.3-2", "v311:MQTT-3.8.3-2"];
     let broker = Broker::with(
         "[mqtt]\nwildcard_available = false\nshared_available = false\nsubscription_id_available = false\n",
@@ -444,7 +444,7 @@ fn what_the_operator_turned_off_is_refused_at_subscribe() {
 }
 
 #[test]
-fn subscriptions_at_any_qos_are_accepted_though_the_maximum_is_lower() {
+fn subscribing_above_the_maximum_qos_is_accepted_but_publishing_is_not() {
     covers!["MQTT-3.2.2-10", "MQTT-3.2.2-9", "MQTT-3.2.2-11", "MQTT-3.2.2-14"];
     let broker = Broker::with("[mqtt]\nmax_qos = 0\nretain_available = false\n");
     let mut client = broker.client("c");

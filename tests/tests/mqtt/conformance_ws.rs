@@ -30,7 +30,7 @@ fn the_broker_selects_the_subprotocol_mqtt() {
 }
 
 #[test]
-fn packets_may_be_split_over_frames_and_share_them() {
+fn packet_boundaries_need_not_align_with_websocket_frames() {
     covers!["MQTT-6.0.0-2", "v311:MQTT-6.0.0-2", "MQTT-4.2-1"];
     let broker = Broker::with(LISTENERS);
     for version in Version::ALL {

@@ -1,4 +1,4 @@
-//! The hardening list, H6 to H13: bounds on topics, filters, properties, windows, queues and wills.
+//! Hardening cases H6 to H13: limits on topics, filters, properties, windows, queues and wills.
 
 use mast_core::codec::{AckKind, SubOptions};
 use mast_tests::{
@@ -13,7 +13,7 @@ fn options(max_qos: u8) -> SubOptions {
 }
 
 #[test]
-fn h06_topics_have_a_greatest_depth_and_length() {
+fn h06_topics_have_a_maximum_depth_and_length() {
     let broker = Broker::start();
     let (deep, deeper) = (vec!["a"; 128].join("/"), vec!["a"; 129].join("/"));
     let (long, longer) = ("x".repeat(4096), "x".repeat(4097));
@@ -33,7 +33,7 @@ fn h06_topics_have_a_greatest_depth_and_length() {
             }
         }
     }
-    // Where the operator allows all that the protocol can say, nothing recurses.
+    // At the protocol's maximum depth, no recursion may overflow the stack.
     let broker = Broker::with("[mqtt]\nmax_topic_bytes = \"65535B\"\nmax_topic_levels = 65535\n");
     let mut c = broker.client("c");
     let slashes = "/".repeat(65_534);
@@ -44,8 +44,8 @@ fn h06_topics_have_a_greatest_depth_and_length() {
 }
 
 #[test]
-fn h07_filters_are_bounded_per_packet_per_session_and_in_wildcards() {
-    runs_once("it counts by metrics of the whole broker");
+fn h07_filters_are_limited_per_packet_per_session_and_in_wildcard_count() {
+    runs_once("it reads broker-wide metrics");
     let broker = Broker::with("[limits]\nmax_filters_per_subscribe = 1000\n");
     let mut c = broker.client("c");
     let names: Vec<String> = (0..1001).map(|n| format!("f/{n}")).collect();
@@ -58,14 +58,14 @@ fn h07_filters_are_bounded_per_packet_per_session_and_in_wildcards() {
         assert_eq!(c.subscribe(&format!("f/{n}"), 0), 0);
     }
     assert_eq!(c.subscribe("f/5", 0), 0x97);
-    assert_eq!(c.subscribe("f/4", 1), 1, "replacing needs no room");
+    assert_eq!(c.subscribe("f/4", 1), 1, "replacing a subscription needs no quota");
     let mut d = broker.client("d");
     assert_eq!(d.subscribe(&vec!["+"; 16].join("/"), 0), 0);
     assert!(d.subscribe(&vec!["+"; 17].join("/"), 0) >= 0x80);
     let count = |reason: &str| broker.metric(&format!("mast_subscribe_refused_total{{reason=\"{reason}\"}}"));
     broker.until("both counted", || count("quota") == 1.0 && count("invalid") == 1.0);
 
-    // Every combination of "a" and "+" on 10 levels: one publish visits them all and still comes once.
+    // Every combination of "a" and "+" on 10 levels: one publish matches them all and is delivered once.
     let broker = Broker::start();
     let mut c = broker.client("c");
     for mask in 0..1u32 << 10 {
@@ -78,8 +78,8 @@ fn h07_filters_are_bounded_per_packet_per_session_and_in_wildcards() {
 }
 
 #[test]
-fn h07_a_publish_that_visits_too_many_nodes_of_the_index_is_refused_before_it_is_stored() {
-    runs_once("it counts by metrics of the whole broker");
+fn h07_a_publish_that_exceeds_the_match_budget_is_refused_before_it_is_stored() {
+    runs_once("it reads broker-wide metrics");
     let broker = Broker::with("[node]\nshards = 1\n[limits]\nmax_match_nodes = 200\n");
     let connect = Connect::v5("s").lasting();
     let mut s = connect.open(&broker);
@@ -130,7 +130,7 @@ fn h08_user_properties_are_bounded_in_number_and_bytes() {
 }
 
 #[test]
-fn h09_windows_are_bounded_in_both_directions() {
+fn h09_in_flight_messages_are_limited_in_both_directions() {
     let broker = Broker::start();
     let mut c = broker.client("c");
     assert_eq!(c.connack().props().receive_maximum(), Some(64));
@@ -149,7 +149,7 @@ fn h09_windows_are_bounded_in_both_directions() {
 }
 
 #[test]
-fn h10_an_absent_sessions_queue_is_bounded_and_the_oldest_give_way() {
+fn h10_a_full_offline_queue_drops_its_oldest_messages() {
     let broker = Broker::with("[offline]\nmax_messages = 10\n");
     let connect = Connect::v5("s").lasting();
     let mut s = connect.open(&broker);
@@ -167,18 +167,18 @@ fn h10_an_absent_sessions_queue_is_bounded_and_the_oldest_give_way() {
 }
 
 #[test]
-fn h10_with_refuse_new_publishers_are_refused_and_nothing_acknowledged_is_lost() {
-    runs_once("it counts by metrics of the whole broker");
+fn h10_a_full_offline_queue_set_to_refuse_new_rejects_publishes_and_loses_nothing() {
+    runs_once("it reads broker-wide metrics");
     let mut broker = Broker::with("[offline]\nmax_messages = 10\nwhen_full = \"refuse-new\"\n");
     let connect = Connect::v5("s").lasting();
     let mut s = connect.open(&broker);
     s.subscribe("t/#", 1);
     s.disconnect();
-    let taken = |broker: &Broker, from: u32| {
-        // Publishers on every shard; the limit binds as soon as the shards have heard of it.
+    let publish_until_refused = |broker: &Broker, from: u32| {
+        // Use publishers on every shard. The limit applies once the shards learn that the queue is full.
         let mut publishers: Vec<Client> = (0..4).map(|n| broker.client(&format!("p{n}"))).collect();
         let mut acked = Vec::new();
-        broker.until("a refusal for each", || {
+        broker.until("every publisher to be refused", || {
             let codes: Vec<u8> = publishers
                 .iter_mut()
                 .map(|p| {
@@ -195,7 +195,7 @@ fn h10_with_refuse_new_publishers_are_refused_and_nothing_acknowledged_is_lost()
         });
         acked
     };
-    let first = taken(&broker, 0);
+    let first = publish_until_refused(&broker, 0);
     assert!((10..30).contains(&first.len()), "{} messages", first.len());
     broker.until("the full session", || broker.metric("mast_offline_full_sessions") == 1.0);
     assert!(broker.metric("mast_publish_refused_total{reason=\"offline_full\"}") >= 4.0);
@@ -205,7 +205,7 @@ fn h10_with_refuse_new_publishers_are_refused_and_nothing_acknowledged_is_lost()
     assert_eq!(broker.client("q").publish("u", "elsewhere", 1), 0x10);
     broker.crash();
     broker.until("the full session again", || broker.metric("mast_offline_full_sessions") == 1.0);
-    assert_eq!(taken(&broker, 1000), [0u32; 0]);
+    assert_eq!(publish_until_refused(&broker, 1000), [0u32; 0]);
     let mut s = connect.open(&broker);
     let got: Vec<u32> = s.messages(first.len()).iter().map(|m| m.text().parse().expect("a number")).collect();
     assert_eq!(got, first);
@@ -218,26 +218,26 @@ fn h10_with_refuse_new_publishers_are_refused_and_nothing_acknowledged_is_lost()
 }
 
 #[test]
-fn h11_a_stalled_clean_session_is_cut_and_a_lasting_one_is_not() {
-    runs_once("it counts by metrics of the whole broker");
+fn h11_a_stalled_clean_session_is_disconnected_but_a_persistent_one_is_not() {
+    runs_once("it reads broker-wide metrics");
     let broker = Broker::with("[limits]\nstall_timeout = \"2s\"\n");
     let mut clean = Connect::v5("clean").keep_alive(3600).open(&broker);
-    let mut lasting = Connect::v5("lasting").lasting().keep_alive(3600).open(&broker);
+    let mut persistent = Connect::v5("lasting").lasting().keep_alive(3600).open(&broker);
     clean.subscribe("t", 0);
-    lasting.subscribe("t", 1);
+    persistent.subscribe("t", 1);
     let mut p = broker.client("p");
     let body = vec![b'x'; 100_000];
     for _ in 0..200 {
         p.publish("t", &body, 1);
     }
-    broker.until("the cut", || broker.metric("mast_tenant_connections{tenant=\"default\"}") == 2.0);
-    broker.until("its count", || broker.metric("mast_connections_cut_total{reason=\"stall\"}") == 1.0);
+    broker.until("the disconnect", || broker.metric("mast_tenant_connections{tenant=\"default\"}") == 2.0);
+    broker.until("the stall metric", || broker.metric("mast_connections_cut_total{reason=\"stall\"}") == 1.0);
     broker.until("counted drops", || broker.metric_sum("mast_dropped_total") > 0.0);
     for _ in 0..200 {
-        let m = lasting.expect_publish();
-        lasting.ack(AckKind::PubAck, m.id);
+        let m = persistent.expect_publish();
+        persistent.ack(AckKind::PubAck, m.id);
     }
-    lasting.ping();
+    persistent.ping();
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn h12_wills_are_checked_at_connect() {
     let broker = Broker::with("[limits]\nmax_will_size = \"1KiB\"\nmax_connect_packet = \"64KiB\"\n");
     Connect::v5("c").will("$SYS/x", "gone", 0, false).expect_refusal(&broker, 0x87);
     Connect::v5("c").will("a/#", "gone", 0, false).expect_refusal(&broker, 0x90);
-    // What a bridge of Mosquitto asks for; nobody gets it.
+    // Mosquitto bridges set a will under `$SYS`. It is accepted but never delivered.
     let mut all = Connect::v5("all").open(&broker);
     all.subscribe("$SYS/broker/connection/#", 1);
     all.subscribe("$dev/#", 1);
@@ -258,7 +258,7 @@ fn h12_wills_are_checked_at_connect() {
 }
 
 #[test]
-fn h13_what_a_client_may_ask_for_is_capped_and_it_is_told() {
+fn h13_client_requests_are_capped_at_the_configured_limits() {
     let broker = Broker::with(
         "[mqtt]\nkeep_alive_max = \"100s\"\nsession_expiry_max = \"50s\"\nmessage_expiry_max = \"30s\"\n\
          [limits]\nmax_group_members = 2\n",

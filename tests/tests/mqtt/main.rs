@@ -11,7 +11,7 @@ mod conformance_publish;
 mod conformance_session;
 mod conformance_subscribe;
 mod conformance_ws;
-mod hardening_doors;
+mod hardening_listeners;
 mod hardening_traffic;
 mod real_clients;
 mod transcripts;

@@ -1,5 +1,5 @@
-//! Clients that others wrote: paho-mqtt, MQTT.js, mosquitto_pub and mosquitto_sub, a mosquitto bridge; over every
-//! transport that each can speak. `tests/setup.sh` installs them.
+//! Third-party clients over every transport that they support: paho-mqtt, MQTT.js, mosquitto_pub, mosquitto_sub and a
+//! Mosquitto bridge. `tests/setup.sh` installs them.
 
 use std::{
     io::{BufRead, BufReader},
@@ -17,7 +17,7 @@ use mast_tests::{
     ws,
 };
 
-/// Something installed by the setup script.
+/// Returns the path of a file that `tests/setup.sh` installed.
 fn installed(path: &str) -> PathBuf {
     let full = target_dir().join("real-clients").join(path);
     assert!(full.exists(), "{} is missing: run tests/setup.sh first", full.display());
@@ -41,7 +41,7 @@ fn run(command: &mut Command) -> Output {
 }
 
 /// A broker with a listener of every kind; mTLS on 8884 and 8085.
-fn everywhere() -> Broker {
+fn broker_with_all_listeners() -> Broker {
     let mut broker = Broker::prepared();
     let authority = Authority::new("ca");
     certs::write(broker.dir(), "server", &authority.server_of(&broker.addresses()));
@@ -76,9 +76,9 @@ fn everywhere() -> Broker {
 }
 
 #[test]
-fn paho_takes_the_tour_over_every_transport_and_version() {
-    runs_once("its certificates are made anew by each process");
-    let broker = everywhere();
+fn paho_works_over_every_transport_and_version() {
+    runs_once("each process generates its own certificates");
+    let broker = broker_with_all_listeners();
     let dir = broker.dir();
     for version in ["3", "4", "5"] {
         for (transport, port, secure) in [
@@ -110,9 +110,9 @@ fn paho_takes_the_tour_over_every_transport_and_version() {
 }
 
 #[test]
-fn mqttjs_takes_the_tour_over_every_transport_and_version() {
-    runs_once("its certificates are made anew by each process");
-    let broker = everywhere();
+fn mqttjs_works_over_every_transport_and_version() {
+    runs_once("each process generates its own certificates");
+    let broker = broker_with_all_listeners();
     let dir = broker.dir();
     for version in ["3", "4", "5"] {
         for (scheme, port, secure) in [
@@ -141,7 +141,7 @@ fn mqttjs_takes_the_tour_over_every_transport_and_version() {
 }
 
 #[test]
-fn paho_and_mqttjs_take_the_tour_across_the_edges_of_a_cluster() {
+fn paho_and_mqttjs_work_across_the_edges_of_a_cluster() {
     runs_once("it is a cluster already");
     let broker = Broker::of_cluster("");
     let list =
@@ -158,8 +158,8 @@ fn paho_and_mqttjs_take_the_tour_across_the_edges_of_a_cluster() {
     }
 }
 
-/// Flags that lead a mosquitto client to the broker.
-fn leads(broker: &Broker) -> Vec<Vec<String>> {
+/// Returns the Mosquitto client flags for each transport: TCP, TLS, mutual TLS and Unix socket.
+fn transport_flags(broker: &Broker) -> Vec<Vec<String>> {
     let ip = broker.address().ip().to_string();
     let file = |name: &str| broker.dir().join(name).display().to_string();
     let to = |port: &str| vec!["-h".to_owned(), ip.clone(), "-p".to_owned(), port.to_owned()];
@@ -167,22 +167,22 @@ fn leads(broker: &Broker) -> Vec<Vec<String>> {
         flags.extend(["--cafile".to_owned(), file("ca.crt")]);
         flags
     };
-    let own = ["--cert".to_owned(), file("client.crt"), "--key".to_owned(), file("client.key")];
-    let mutual = [tls(to("8884")), own.to_vec()].concat();
+    let identity = ["--cert".to_owned(), file("client.crt"), "--key".to_owned(), file("client.key")];
+    let mutual = [tls(to("8884")), identity.to_vec()].concat();
     vec![to("1883"), tls(to("8883")), mutual, vec!["--unix".to_owned(), file("mqtt.sock")]]
 }
 
 #[test]
 fn mosquitto_pub_and_sub_work_over_every_transport_and_version() {
-    runs_once("its certificates are made anew by each process");
-    let broker = everywhere();
+    runs_once("each process generates its own certificates");
+    let broker = broker_with_all_listeners();
     for version in ["mqttv31", "mqttv311", "mqttv5"] {
-        for lead in leads(&broker) {
+        for transport in transport_flags(&broker) {
             for qos in ["0", "1", "2"] {
-                // Line by line, or its SUBACK would be seen at its end only.
+                // Use line buffering, or the SUBACK would only be printed when the process exits.
                 let mut sub = Command::new("stdbuf")
                     .args(["-oL", "mosquitto_sub"])
-                    .args(&lead)
+                    .args(&transport)
                     .args([
                         "-V", version, "-q", qos, "-t", "a/#", "-C", "3", "-F", "%t %q %p", "-d", "-W", "60",
                     ])
@@ -193,22 +193,24 @@ fn mosquitto_pub_and_sub_work_over_every_transport_and_version() {
                     BufReader::new(sub.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
                 assert!(
                     lines.any(|l| l.contains("Subscribed") || l.contains("SUBACK")),
-                    "{lead:?} {version}"
+                    "{transport:?} {version}"
                 );
                 for n in 0..3 {
                     let topic = format!("a/{n}");
                     let mut publish = Command::new("mosquitto_pub");
-                    run(publish.args(&lead).args(["-V", version, "-q", qos, "-t", &topic, "-m", "hello"]));
+                    run(publish
+                        .args(&transport)
+                        .args(["-V", version, "-q", qos, "-t", &topic, "-m", "hello"]));
                 }
                 let got: Vec<String> = lines.filter(|l| l.starts_with("a/")).collect();
-                assert_eq!(got, [0, 1, 2].map(|n| format!("a/{n} {qos} hello")), "{lead:?} {version}");
+                assert_eq!(got, [0, 1, 2].map(|n| format!("a/{n} {qos} hello")), "{transport:?} {version}");
                 assert!(sub.wait().expect("it ends").success());
             }
         }
     }
 }
 
-/// A mosquitto of our own; killed when dropped.
+/// A Mosquitto process, killed on drop.
 struct Mosquitto(Child);
 
 impl Drop for Mosquitto {
@@ -219,8 +221,9 @@ impl Drop for Mosquitto {
     }
 }
 
+/// Starts a Mosquitto that bridges `b/#` with `broker` in both directions. Returns it and its listener's address.
 fn bridge(broker: &Broker, version: &str, more: &str) -> (Mosquitto, SocketAddr) {
-    // The broker's own address, another port.
+    // Mosquitto listens on the broker's IP address, at another port.
     let address = broker.at(11_883);
     let config = broker.write(
         "mosquitto.conf",
@@ -251,14 +254,14 @@ fn open_at(address: SocketAddr, id: &str) -> Client {
     }
 }
 
-fn bridges_once(version: &str, more: &str) {
+fn assert_bridge_forwards_once(version: &str, more: &str) {
     let broker = Broker::start();
     let (mosquitto, address) = bridge(&broker, version, more);
     let mut far = open_at(address, "far");
     let mut near = Connect::v5("near").open(&broker);
     far.subscribe("b/#", 2);
     near.subscribe("b/#", 2);
-    // Until the bridge stands, what is said on one side is not heard on the other.
+    // Wait until the bridge forwards messages.
     let end = Instant::now() + DEADLINE;
     loop {
         near.publish("b/ready", "?", 1);
@@ -304,7 +307,7 @@ fn bridges_once(version: &str, more: &str) {
     late.subscribe("b/kept", 1);
     let kept = late.message();
     assert_eq!((kept.text(), kept.retain), ("kept", true));
-    // No echo, no loop: nothing more comes on either side.
+    // The bridge must not echo or loop messages.
     std::thread::sleep(Duration::from_secs(1));
     near.assert_quiet();
     far.assert_quiet();
@@ -312,16 +315,16 @@ fn bridges_once(version: &str, more: &str) {
 }
 
 #[test]
-fn a_mosquitto_bridge_of_3_1_1_brings_everything_once() {
-    bridges_once("mqttv311", "try_private true");
+fn a_mosquitto_bridge_over_mqtt311_forwards_every_message_once() {
+    assert_bridge_forwards_once("mqttv311", "try_private true");
 }
 
 #[test]
-fn a_mosquitto_bridge_of_3_1_brings_everything_once() {
-    bridges_once("mqttv31", "try_private true");
+fn a_mosquitto_bridge_over_mqtt31_forwards_every_message_once() {
+    assert_bridge_forwards_once("mqttv31", "try_private true");
 }
 
 #[test]
-fn a_mosquitto_bridge_of_5_brings_everything_once() {
-    bridges_once("mqttv50", "");
+fn a_mosquitto_bridge_over_mqtt5_forwards_every_message_once() {
+    assert_bridge_forwards_once("mqttv50", "");
 }

@@ -1,5 +1,5 @@
-//! Readable transcripts of every flow of MQTT 3.1.1 and 5 between real sockets and the broker. The snapshots in
-//! `tests/tests/mqtt/snapshots` are the committed truth; `cargo insta review` shows what changed.
+//! Readable transcripts of each MQTT 3.1.1 and 5 flow between real sockets and the broker. They are compared with the
+//! snapshots in `tests/tests/mqtt/snapshots`; `cargo insta review` shows the differences.
 
 use mast_core::codec::{AckKind, PacketType, SubOptions};
 use mast_tests::{
@@ -10,8 +10,8 @@ use mast_tests::{
     transcript::Transcript,
 };
 
-/// The flows of both versions.
-fn both(name: &str, flow: impl Fn(&Broker, Version, &Transcript)) {
+/// Runs `flow` with MQTT 3.1.1 and 5, and compares each transcript with its snapshot.
+fn snapshot_both_versions(name: &str, flow: impl Fn(&Broker, Version, &Transcript)) {
     for version in [Version::V311, Version::V5] {
         let transcript = Transcript::default();
         flow(&Broker::start(), version, &transcript);
@@ -20,14 +20,14 @@ fn both(name: &str, flow: impl Fn(&Broker, Version, &Transcript)) {
     }
 }
 
-/// A flow of one version.
-fn one(name: &str, config: &str, flow: impl Fn(&Broker, &Transcript)) {
+/// Runs `flow` once, and compares the transcript with its snapshot.
+fn snapshot(name: &str, config: &str, flow: impl Fn(&Broker, &Transcript)) {
     let transcript = Transcript::default();
     flow(&Broker::with(config), &transcript);
     insta::assert_snapshot!(name, transcript.text());
 }
 
-/// Connects under a name and records from the first byte.
+/// Connects, and records all packets in the transcript under `name`.
 fn open(broker: &Broker, transcript: &Transcript, connect: &Connect, version: Version, name: &str) -> Client {
     let mut client = Client::on(broker.tcp(), version);
     client.record(transcript, name);
@@ -37,45 +37,45 @@ fn open(broker: &Broker, transcript: &Transcript, connect: &Connect, version: Ve
     client
 }
 
-fn plain(broker: &Broker, transcript: &Transcript, version: Version, name: &str) -> Client {
+fn open_default(broker: &Broker, transcript: &Transcript, version: Version, name: &str) -> Client {
     open(broker, transcript, &Connect::new(version, name), version, name)
 }
 
-fn end(mut client: Client) {
+fn disconnect(mut client: Client) {
     client.send_bytes(&[0xE0, 0]);
     client.expect_closed();
 }
 
 #[test]
-fn connecting_pinging_and_leaving() {
-    both("connect", |broker, version, t| {
-        let mut a = plain(broker, t, version, "a");
+fn connect_ping_and_disconnect_match_the_snapshot() {
+    snapshot_both_versions("connect", |broker, version, t| {
+        let mut a = open_default(broker, t, version, "a");
         a.ping();
-        end(a);
-        end(open(broker, t, &Connect::new(version, ""), version, "nameless"));
-        end(open(broker, t, &Connect::new(version, "b").keep_alive(0), version, "b"));
+        disconnect(a);
+        disconnect(open(broker, t, &Connect::new(version, ""), version, "nameless"));
+        disconnect(open(broker, t, &Connect::new(version, "b").keep_alive(0), version, "b"));
         let session = Connect::new(version, "s").lasting();
-        end(open(broker, t, &session, version, "s"));
-        end(open(broker, t, &session, version, "s"));
-        end(open(broker, t, &Connect::new(version, "s"), version, "s"));
-        end(open(broker, t, &session, version, "s"));
+        disconnect(open(broker, t, &session, version, "s"));
+        disconnect(open(broker, t, &session, version, "s"));
+        disconnect(open(broker, t, &Connect::new(version, "s"), version, "s"));
+        disconnect(open(broker, t, &session, version, "s"));
     });
 }
 
 #[test]
-fn a_takeover() {
-    both("takeover", |broker, version, t| {
-        let mut old = plain(broker, t, version, "same");
+fn session_takeover_matches_the_snapshot() {
+    snapshot_both_versions("takeover", |broker, version, t| {
+        let mut old = open_default(broker, t, version, "same");
         t.note("the same client id from elsewhere");
-        let new = plain(broker, t, version, "same");
+        let new = open_default(broker, t, version, "same");
         old.expect_closed();
-        end(new);
+        disconnect(new);
     });
 }
 
 #[test]
-fn refused_connects() {
-    both("refused", |broker, version, t| {
+fn refused_connects_match_the_snapshot() {
+    snapshot_both_versions("refused", |broker, version, t| {
         for (what, connect) in [
             ("a will to a wildcard", Connect::new(version, "c").will("a/#", "x", 0, false)),
             ("a will to $SYS", Connect::new(version, "c").will("$SYS/x", "x", 0, false)),
@@ -86,7 +86,7 @@ fn refused_connects() {
             c.record(t, "c");
             c.send_bytes(&connect.bytes());
             match c.read(DEADLINE) {
-                Event::Packet(connack) if connack.reason() == 0 => end(c),
+                Event::Packet(connack) if connack.reason() == 0 => disconnect(c),
                 Event::Packet(_) => drop(c.expect_closed()),
                 Event::Closed => {}
                 Event::Nothing => panic!("no answer"),
@@ -98,7 +98,7 @@ fn refused_connects() {
         c.send_bytes(&raw::packet(0x10, &raw::cat(&[&raw::field("MQTT"), &[9, 2, 0, 60], &raw::field("c")])));
         c.expect_closed();
     });
-    one("refused_method_v5", "", |broker, t| {
+    snapshot("refused_method_v5", "", |broker, t| {
         let mut c = Client::on(broker.tcp(), Version::V5);
         c.record(t, "c");
         c.send_bytes(&Connect::v5("c").prop(Property::AuthMethod("KERBEROS")).bytes());
@@ -107,11 +107,11 @@ fn refused_connects() {
 }
 
 #[test]
-fn publishing_at_every_qos() {
-    both("publish", |broker, version, t| {
-        let mut s = plain(broker, t, version, "subscriber");
+fn publishing_at_every_qos_matches_the_snapshot() {
+    snapshot_both_versions("publish", |broker, version, t| {
+        let mut s = open_default(broker, t, version, "subscriber");
         s.subscribe("t/#", 2);
-        let mut p = plain(broker, t, version, "publisher");
+        let mut p = open_default(broker, t, version, "publisher");
         for q in 0..3 {
             p.publish("t/x", format!("QoS {q}"), q);
             s.message();
@@ -133,15 +133,15 @@ fn publishing_at_every_qos() {
         p.expect(PacketType::PubRel);
         p.ack(AckKind::PubRel, 72);
         p.expect(PacketType::PubComp);
-        end(p);
-        end(s);
+        disconnect(p);
+        disconnect(s);
     });
 }
 
 #[test]
-fn subscribing_and_unsubscribing() {
-    both("subscribe", |broker, version, t| {
-        let mut c = plain(broker, t, version, "c");
+fn subscribe_and_unsubscribe_match_the_snapshot() {
+    snapshot_both_versions("subscribe", |broker, version, t| {
+        let mut c = open_default(broker, t, version, "c");
         let options = |q| SubOptions::new(qos(q));
         c.subscribe_all(
             &[
@@ -159,16 +159,16 @@ fn subscribing_and_unsubscribing() {
         c.subscribe("b/#", 2);
         c.publish("b/x", "one copy", 2);
         c.message();
-        end(c);
+        disconnect(c);
     });
 }
 
 #[test]
-fn retained_messages() {
-    both("retained", |broker, version, t| {
-        let mut p = plain(broker, t, version, "publisher");
+fn retained_messages_match_the_snapshot() {
+    snapshot_both_versions("retained", |broker, version, t| {
+        let mut p = open_default(broker, t, version, "publisher");
         p.retain("t", "kept", 1);
-        let mut s = plain(broker, t, version, "subscriber");
+        let mut s = open_default(broker, t, version, "subscriber");
         s.subscribe("t", 1);
         s.message();
         t.note("replaced");
@@ -182,19 +182,19 @@ fn retained_messages() {
         s.message();
         s.subscribe("t", 1);
         s.ping();
-        end(p);
-        end(s);
+        disconnect(p);
+        disconnect(s);
     });
 }
 
 #[test]
-fn a_session_over_two_connections() {
-    both("session", |broker, version, t| {
+fn session_resumption_matches_the_snapshot() {
+    snapshot_both_versions("session", |broker, version, t| {
         let connect = Connect::new(version, "s").lasting();
         let mut s = open(broker, t, &connect, version, "s");
         s.subscribe("t", 2);
-        end(s);
-        let mut p = plain(broker, t, version, "p");
+        disconnect(s);
+        let mut p = open_default(broker, t, version, "p");
         p.publish("t", "while away, QoS 1", 1);
         let mut s = open(broker, t, &connect, version, "s");
         let m = s.expect_publish();
@@ -213,21 +213,21 @@ fn a_session_over_two_connections() {
         s.expect(PacketType::PubRel);
         s.ack(AckKind::PubComp, m.id);
         s.ping();
-        end(s);
-        end(p);
+        disconnect(s);
+        disconnect(p);
     });
 }
 
 #[test]
-fn wills() {
-    both("will", |broker, version, t| {
-        let mut w = plain(broker, t, version, "watcher");
+fn will_delivery_matches_the_snapshot() {
+    snapshot_both_versions("will", |broker, version, t| {
+        let mut w = open_default(broker, t, version, "watcher");
         w.subscribe("w", 1);
         t.note("a connection that breaks");
         drop(open(broker, t, &Connect::new(version, "c").will("w", "gone", 1, true), version, "c"));
         w.message();
         t.note("a normal end");
-        end(open(broker, t, &Connect::new(version, "c").will("w", "gone", 1, false), version, "c"));
+        disconnect(open(broker, t, &Connect::new(version, "c").will("w", "gone", 1, false), version, "c"));
         w.ping();
         if version.is_v5() {
             t.note("DISCONNECT with will");
@@ -236,13 +236,13 @@ fn wills() {
             c.expect_closed();
             w.message();
         }
-        end(w);
+        disconnect(w);
     });
 }
 
 #[test]
-fn protocol_errors() {
-    both("errors", |broker, version, t| {
+fn protocol_errors_match_the_snapshot() {
+    snapshot_both_versions("errors", |broker, version, t| {
         let props: Option<&[u8]> = if version.is_v5() { Some(&[]) } else { None };
         let publish = |first, topic: &[u8]| match version {
             Version::V5 => raw::publish5(first, topic, Some(1), &[], b"x"),
@@ -263,7 +263,7 @@ fn protocol_errors() {
             ("a packet over the limit", vec![0x30, 0xFF, 0xFF, 0xFF, 0x7F]),
         ] {
             t.note(what);
-            let mut c = plain(broker, t, version, "c");
+            let mut c = open_default(broker, t, version, "c");
             c.send_bytes(&bytes);
             c.expect_closed();
         }
@@ -271,11 +271,11 @@ fn protocol_errors() {
 }
 
 #[test]
-fn options_and_identifiers_of_mqtt_5() {
-    one("options_v5", "", |broker, t| {
-        let mut p = plain(broker, t, Version::V5, "p");
+fn subscription_options_and_identifiers_match_the_snapshot() {
+    snapshot("options_v5", "", |broker, t| {
+        let mut p = open_default(broker, t, Version::V5, "p");
         p.retain("t", "kept", 1);
-        let mut s = plain(broker, t, Version::V5, "s");
+        let mut s = open_default(broker, t, Version::V5, "s");
         let options = SubOptions {
             no_local: true,
             retain_as_published: true,
@@ -293,17 +293,17 @@ fn options_and_identifiers_of_mqtt_5() {
         t.note("retain as published, the second identifier");
         p.retain("t", "newer", 2);
         s.message();
-        end(p);
-        end(s);
+        disconnect(p);
+        disconnect(s);
     });
 }
 
 #[test]
-fn request_and_response_with_properties() {
-    one("request_response_v5", "", |broker, t| {
-        let mut server = plain(broker, t, Version::V5, "server");
+fn request_and_response_properties_match_the_snapshot() {
+    snapshot("request_response_v5", "", |broker, t| {
+        let mut server = open_default(broker, t, Version::V5, "server");
         server.subscribe("ask", 1);
-        let mut client = plain(broker, t, Version::V5, "client");
+        let mut client = open_default(broker, t, Version::V5, "client");
         client.subscribe("answers/client", 1);
         let props = [
             Property::ResponseTopic("answers/client"),
@@ -320,18 +320,18 @@ fn request_and_response_with_properties() {
         let topic = m.props.response_topic.expect("it was sent");
         server.publish_out(&Out { topic: &topic, payload: b"that", qos: 1, props: &props, ..Out::default() });
         client.message();
-        end(client);
-        end(server);
+        disconnect(client);
+        disconnect(server);
     });
 }
 
 #[test]
-fn topic_aliases_in_both_directions() {
-    one("alias_v5", "", |broker, t| {
+fn topic_aliases_in_both_directions_match_the_snapshot() {
+    snapshot("alias_v5", "", |broker, t| {
         let connect = Connect::v5("s").prop(Property::TopicAliasMaximum(2));
         let mut s = open(broker, t, &connect, Version::V5, "s");
         s.subscribe("t/#", 0);
-        let mut p = plain(broker, t, Version::V5, "p");
+        let mut p = open_default(broker, t, Version::V5, "p");
         let set = [Property::TopicAlias(1)];
         p.publish_out(&Out { topic: "t/a", payload: b"1", props: &set, ..Out::default() });
         s.message();
@@ -340,17 +340,17 @@ fn topic_aliases_in_both_directions() {
         t.note("an alias that was never set");
         p.publish_out(&Out { topic: "", payload: b"3", props: &[Property::TopicAlias(9)], ..Out::default() });
         p.expect_closed();
-        end(s);
+        disconnect(s);
     });
 }
 
 #[test]
-fn flow_control_by_receive_maximum() {
-    one("receive_maximum_v5", "[mqtt]\nreceive_maximum = 2\n", |broker, t| {
+fn receive_maximum_flow_control_matches_the_snapshot() {
+    snapshot("receive_maximum_v5", "[mqtt]\nreceive_maximum = 2\n", |broker, t| {
         let connect = Connect::v5("s").prop(Property::ReceiveMaximum(1));
         let mut s = open(broker, t, &connect, Version::V5, "s");
         s.subscribe("t", 1);
-        let mut p = plain(broker, t, Version::V5, "p");
+        let mut p = open_default(broker, t, Version::V5, "p");
         p.publish("t", "one", 1);
         let first = s.expect_publish();
         p.publish("t", "two", 1);
@@ -366,22 +366,22 @@ fn flow_control_by_receive_maximum() {
             }
         }
         p.expect_closed();
-        end(s);
+        disconnect(s);
     });
 }
 
 #[test]
-fn what_is_not_offered() {
+fn refusals_of_disabled_features_match_the_snapshot() {
     let config = "[mqtt]\nmax_qos = 0\nretain_available = false\nwildcard_available = false\n\
                   shared_available = false\nsubscription_id_available = false\n";
-    one("not_offered_v5", config, |broker, t| {
-        let mut c = plain(broker, t, Version::V5, "c");
+    snapshot("not_offered_v5", config, |broker, t| {
+        let mut c = open_default(broker, t, Version::V5, "c");
         c.subscribe("a/#", 1);
         c.subscribe("$share/g/a", 1);
         c.subscribe("a", 2);
         c.send_publish(&Out { topic: "a", payload: b"x", qos: 1, ..Out::default() });
         c.expect_closed();
-        let mut c = plain(broker, t, Version::V5, "c");
+        let mut c = open_default(broker, t, Version::V5, "c");
         c.send_publish(&Out { topic: "a", payload: b"x", retain: true, ..Out::default() });
         c.expect_closed();
         for (will, what) in [((1, false), "a will of QoS 1"), ((0, true), "a retained will")] {
@@ -395,13 +395,13 @@ fn what_is_not_offered() {
 }
 
 #[test]
-fn forbidden_by_the_rules() {
-    both("forbidden", |_, version, t| {
+fn acl_denials_match_the_snapshot() {
+    snapshot_both_versions("forbidden", |_, version, t| {
         let mut broker = Broker::prepared();
         broker.write("acl", "topic readwrite ok/#\n");
         broker.configure("[auth]\nacl_file = \"{dir}/acl\"\n");
         broker.launch();
-        let mut c = plain(&broker, t, version, "c");
+        let mut c = open_default(&broker, t, version, "c");
         for q in 0..3 {
             c.publish("secret", "x", q);
         }
@@ -409,13 +409,13 @@ fn forbidden_by_the_rules() {
         c.subscribe("ok/#", 1);
         c.publish("ok/x", "x", 1);
         c.message();
-        end(c);
+        disconnect(c);
         t.note("a will where the client may not write");
         let mut c = Client::on(broker.tcp(), version);
         c.record(t, "c");
         c.send_bytes(&Connect::new(version, "c").will("secret", "x", 0, false).bytes());
         if c.recv().reason() == 0 {
-            end(c);
+            disconnect(c);
         } else {
             c.expect_closed();
         }
@@ -423,11 +423,11 @@ fn forbidden_by_the_rules() {
 }
 
 #[test]
-fn the_broker_drains() {
+fn broker_shutdown_matches_the_snapshot() {
     for version in [Version::V311, Version::V5] {
         let transcript = Transcript::default();
         let mut broker = Broker::start();
-        let mut c = plain(&broker, &transcript, version, "c");
+        let mut c = open_default(&broker, &transcript, version, "c");
         assert!(broker.terminate().success());
         c.expect_closed();
         let suffix = if version.is_v5() { "v5" } else { "v311" };

@@ -1,4 +1,4 @@
-//! The hardening list, H1 to H5 and H18 to H20: what a socket may cost and do before there is a session behind it.
+//! Hardening cases H1 to H5 and H18 to H20: limits on connections that have not yet completed CONNECT.
 
 use std::{
     io::{Read, Write},
@@ -15,15 +15,15 @@ use mast_tests::{
 };
 
 #[test]
-fn h01_a_socket_before_connack_costs_what_it_sent_not_what_it_announced() {
-    runs_once("it measures what the whole broker holds");
+fn h01_memory_before_connack_depends_on_bytes_received_not_on_the_announced_length() {
+    runs_once("it measures the whole broker's memory");
     let broker = Broker::with("[limits]\nmax_unauthenticated_percent = 100\n");
     broker.client("warm").ping();
     let before = broker.rss();
     let held: Vec<Client> = (0..500)
         .map(|_| {
             let mut c = Client::on(broker.tcp(), Version::V5);
-            // A CONNECT of 100,000 bytes of which 100 come.
+            // A CONNECT that announces 100,000 bytes but sends only 100.
             c.send_bytes(&raw::cat(&[
                 &[0x10],
                 &raw::varint(100_000),
@@ -41,8 +41,8 @@ fn h01_a_socket_before_connack_costs_what_it_sent_not_what_it_announced() {
 }
 
 #[test]
-fn h02_the_first_packet_and_every_other_have_a_greatest_size() {
-    runs_once("it counts by metrics of the whole broker");
+fn h02_connect_and_later_packets_have_a_maximum_size() {
+    runs_once("it reads broker-wide metrics");
     let broker = Broker::start();
     let mut c = Client::on(broker.tcp(), Version::V5);
     c.send_bytes(&raw::cat(&[&[0x10], &raw::varint(129 * 1024), &raw::field("MQTT"), &[5, 2]]));
@@ -58,8 +58,8 @@ fn h02_the_first_packet_and_every_other_have_a_greatest_size() {
 }
 
 #[test]
-fn h03_connects_handshakes_and_packets_have_a_deadline() {
-    runs_once("it counts by metrics of the whole broker");
+fn h03_incomplete_connects_handshakes_and_packets_time_out() {
+    runs_once("it reads broker-wide metrics");
     let mut broker = Broker::prepared();
     let authority = Authority::new("ca");
     certs::write(broker.dir(), "s", &authority.server(broker.address().ip()));
@@ -84,19 +84,19 @@ fn h03_connects_handshakes_and_packets_have_a_deadline() {
         tcp.write_all(start).expect("sent");
         raw::until_closed(&mut tcp);
     }
-    // A packet that never ends, on a connection without keep alive; with one, keep alive ends it.
+    // An incomplete packet on a connection without keep alive. Otherwise the keep alive would close it first.
     let mut c = Connect::v5("c").keep_alive(0).open(&broker);
     c.send_bytes(&raw::cat(&[&[0x30], &raw::varint(1000), &raw::field("t"), &[0]]));
     c.expect_closed();
-    let cut = "mast_connections_cut_total{reason=\"packet_timeout\"}";
-    broker.until("the count", || broker.metric(cut) == 1.0);
+    let timeout_metric = "mast_connections_cut_total{reason=\"packet_timeout\"}";
+    broker.until("the count", || broker.metric(timeout_metric) == 1.0);
     assert!(broker.metric("mast_handshakes_failed_total{reason=\"timeout\"}") >= 5.0);
 }
 
 #[test]
-fn h04_connections_are_bounded_in_all_per_source_and_in_rate() {
-    runs_once("the bounds of the node are what it fills");
-    for (config, most) in [
+fn h04_connections_are_limited_in_total_per_source_and_by_rate() {
+    runs_once("it exhausts node-wide connection limits");
+    for (config, limit) in [
         ("max_connections = 5", 5),
         ("max_connections_per_source = 3", 3),
         ("accept_rate_per_source = 2", 6),
@@ -114,16 +114,16 @@ fn h04_connections_are_bounded_in_all_per_source_and_in_rate() {
                 break;
             }
         }
-        assert!(!open.is_empty() && open.len() <= most + 2, "{config}: {} connections", open.len());
+        assert!(!open.is_empty() && open.len() <= limit + 2, "{config}: {} connections", open.len());
         assert!(broker.metric_sum("mast_connections_refused_total") > 0.0, "{config}");
         open.iter_mut().for_each(Client::ping);
     }
 }
 
 #[test]
-fn h05_sockets_that_say_nothing_have_a_pool_of_their_own_and_the_oldest_gives_way() {
-    runs_once("the pool of the node is what it fills");
-    // 1 % of the open files is 10 as well.
+fn h05_unauthenticated_sockets_are_limited_and_the_oldest_is_closed_first() {
+    runs_once("it exhausts the node-wide handshake limit");
+    // Both settings allow 10 sockets: 1% of 1,000 open files is 10.
     for (bound, value) in [("max_unauthenticated_percent", 1), ("max_handshakes", 10)] {
         let mut broker = Broker::prepared();
         broker.limit_files(1000);
@@ -132,20 +132,23 @@ fn h05_sockets_that_say_nothing_have_a_pool_of_their_own_and_the_oldest_gives_wa
         let mut idle: Vec<_> = (0..30).map(|_| ws::tcp(broker.address())).collect();
         broker.client("real").ping();
         raw::until_closed(&mut idle[0]);
-        let gave_way = format!("mast_connections_refused_total{{reason=\"{bound}\"}}");
-        broker.until("the count", || broker.metric(&gave_way) >= 1.0);
+        let evicted_metric = format!("mast_connections_refused_total{{reason=\"{bound}\"}}");
+        broker.until("the count", || broker.metric(&evicted_metric) >= 1.0);
         let last = &mut idle[29];
         last.set_read_timeout(Some(Duration::from_millis(300))).expect("a timeout");
-        let waits = last.read(&mut [0]).expect_err("the newest is still open").kind();
-        assert!(matches!(waits, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut), "{waits}");
+        let error_kind = last.read(&mut [0]).expect_err("the newest is still open").kind();
+        assert!(
+            matches!(error_kind, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut),
+            "{error_kind}"
+        );
     }
 }
 
 #[test]
 fn h18_client_certificates_are_checked_the_same_way_on_tls_and_wss() {
-    runs_once("its certificates are made anew by each process");
+    runs_once("each process generates its own certificates");
     let mut broker = Broker::prepared();
-    let (authority, stranger) = (Authority::new("ca"), Authority::new("other"));
+    let (authority, untrusted) = (Authority::new("ca"), Authority::new("other"));
     certs::write(broker.dir(), "s", &authority.server(broker.address().ip()));
     broker.write("ca.crt", &authority.pem);
     broker.write("acl", "user device\ntopic readwrite #\n");
@@ -156,8 +159,8 @@ fn h18_client_certificates_are_checked_the_same_way_on_tls_and_wss() {
          [listener.wss]\nkind = \"ws\"\nbind = [\"{ip}\"]\nport = 8084\nsecure = true\n",
     );
     broker.launch();
-    let tls = |port, own: Option<&certs::Pair>| {
-        certs::connect(&certs::client_config(&authority.pem, own), ws::tcp(broker.at(port)))
+    let tls = |port, identity: Option<&certs::Pair>| {
+        certs::connect(&certs::client_config(&authority.pem, identity), ws::tcp(broker.at(port)))
     };
     let good = authority.client("device");
     let mut c = Connect::v5("c").open_on(tls(8883, Some(&good)));
@@ -165,14 +168,14 @@ fn h18_client_certificates_are_checked_the_same_way_on_tls_and_wss() {
     let mut c = Connect::v5("c").open_on(Ws::open(tls(8084, Some(&good)), "/mqtt"));
     assert!(c.publish("t", "x", 1) < 0x80);
     for port in [8883, 8084] {
-        for own in [None, Some(stranger.client("device"))] {
-            let mut stream = tls(port, own.as_ref());
-            // The refusal comes with the handshake or, in TLS 1.3, right behind it.
-            let asked = stream.write_all(&Connect::v5("c").bytes()).and_then(|()| stream.flush());
-            let got = asked.and_then(|()| stream.read(&mut [0; 64]));
+        for identity in [None, Some(untrusted.client("device"))] {
+            let mut stream = tls(port, identity.as_ref());
+            // The refusal arrives during the handshake or, in TLS 1.3, right after it.
+            let sent = stream.write_all(&Connect::v5("c").bytes()).and_then(|()| stream.flush());
+            let got = sent.and_then(|()| stream.read(&mut [0; 64]));
             assert!(!matches!(got, Ok(n) if n > 0), "port {port}: {got:?}");
         }
-        // TLS 1.1 and garbage are answered with an alert or a close, never with service.
+        // A TLS 1.1 ClientHello gets an alert or a close.
         let mut tcp = ws::tcp(broker.at(port));
         let hello = raw::cat(&[&[0x16, 3, 1, 0, 45, 1, 0, 0, 41, 3, 2], &[7; 32], &[0, 0, 2, 0, 0x2F, 1, 0]]);
         tcp.write_all(&hello).expect("sent");
@@ -187,23 +190,24 @@ fn h19_websocket_upgrades_and_frames_are_bounded() {
         "[mqtt]\nmax_packet_size = \"4KiB\"\n[listener.ws]\nkind = \"ws\"\nbind = [\"{ip}\"]\nport = 8083\n\
          origins = [\"https://good.example\"]\npath = \"/mqtt\"\n",
     );
-    let ask = |headers: &str| {
+    let upgrade_with = |headers: &str| {
         let mut tcp = ws::tcp(broker.at(8083));
         ws::upgrade(&mut tcp, "/mqtt", &format!("Sec-WebSocket-Protocol: mqtt\r\n{headers}"))
     };
-    let offered = ask("Sec-WebSocket-Extensions: permessage-deflate\r\nOrigin: https://good.example\r\n");
+    let offered =
+        upgrade_with("Sec-WebSocket-Extensions: permessage-deflate\r\nOrigin: https://good.example\r\n");
     assert!(
         offered.starts_with("HTTP/1.1 101") && !offered.to_lowercase().contains("extensions"),
         "{offered}"
     );
-    assert!(ask("Origin: https://evil.example\r\n").starts_with("HTTP/1.1 403"));
+    assert!(upgrade_with("Origin: https://evil.example\r\n").starts_with("HTTP/1.1 403"));
     let huge = format!("X-Filler: {}\r\n", "x".repeat(9000));
-    assert!(!ask(&huge).starts_with("HTTP/1.1 101"));
+    assert!(!upgrade_with(&huge).starts_with("HTTP/1.1 101"));
     let mut wrong = ws::tcp(broker.at(8083));
     assert!(
         ws::upgrade(&mut wrong, "/other", "Sec-WebSocket-Protocol: mqtt\r\n").starts_with("HTTP/1.1 404")
     );
-    // A frame that announces more than any packet may have ends the connection at its header.
+    // A frame that announces more than the maximum packet size closes the connection as soon as its header arrives.
     let mut tcp = ws::tcp(broker.at(8083));
     let origin = "Sec-WebSocket-Protocol: mqtt\r\nOrigin: https://good.example\r\n";
     assert!(ws::upgrade(&mut tcp, "/mqtt", origin).starts_with("HTTP/1.1 101"));
@@ -214,7 +218,7 @@ fn h19_websocket_upgrades_and_frames_are_bounded() {
 }
 
 #[test]
-fn h20_proxy_headers_are_believed_from_trusted_networks_only_and_are_short() {
+fn h20_proxy_headers_must_come_from_a_trusted_network_and_have_a_size_limit() {
     let broker = Broker::with(
         "[limits]\nhandshake_timeout = \"1s\"\n[listener.main]\nbind = [\"{ip}\"]\nport = 1883\n\
          [listener.strange]\nbind = [\"{ip}\"]\nport = 1884\n\
@@ -239,8 +243,8 @@ fn h20_proxy_headers_are_believed_from_trusted_networks_only_and_are_short() {
 }
 
 #[test]
-fn h20_the_bounds_per_source_are_about_the_clients_and_not_about_their_proxy() {
-    runs_once("its clients have addresses of their own");
+fn h20_per_source_limits_apply_to_the_client_address_not_the_proxy() {
+    runs_once("it chooses its clients' source addresses");
     let broker = Broker::with(
         "[limits]\naccept_rate_per_source = 2\nmax_connections_per_source = 6\n\
          [listener.main]\nbind = [\"{ip}\"]\nport = 1883\n\
@@ -254,8 +258,8 @@ fn h20_the_bounds_per_source_are_about_the_clients_and_not_about_their_proxy() {
     let mut clients: Vec<Client> = (1..=30).map(|n| from(n, n)).collect();
     assert!(clients.iter_mut().all(|c| c.recv().reason() == 0));
     let rest: Vec<Client> = (0..30).map(|id| from(99, 100 + id)).collect();
-    let let_in = rest.into_iter().map(|mut c| c.read(mast_tests::broker::DEADLINE));
-    let let_in = let_in.filter(|event| matches!(event, Event::Packet(_))).count();
-    assert!((1..30).contains(&let_in), "{let_in} of 30 clients of one address");
+    let accepted = rest.into_iter().map(|mut c| c.read(mast_tests::broker::DEADLINE));
+    let accepted = accepted.filter(|event| matches!(event, Event::Packet(_))).count();
+    assert!((1..30).contains(&accepted), "{accepted} of 30 clients of one address");
     assert!(broker.metric("mast_connections_refused_total{reason=\"accept_rate_per_source\"}") > 0.0);
 }
