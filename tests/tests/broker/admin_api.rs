@@ -1,10 +1,10 @@
-//! Administration over HTTP against the running broker: what was answered holds, also after a kill; a tenant's token
-//! sees that tenant alone; bad input changes nothing and never gives a 5xx.
+//! The admin API of a running broker: acknowledged changes survive a kill, a tenant token sees only its tenant, and
+//! invalid input changes nothing and never causes a 5xx.
 
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;
 
-/// A broker whose one listener takes users of every tenant.
+/// Starts a broker with one listener that accepts users of every tenant.
 fn broker() -> Broker {
     Broker::with(
         "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n[listener.main]\nbind = [\"{ip}\"]\nport = 1883\n\
@@ -12,7 +12,7 @@ fn broker() -> Broker {
     )
 }
 
-fn with_tenant(api: &Api, name: &str, user: &str) {
+fn create_tenant(api: &Api, name: &str, user: &str) {
     assert_eq!(api.post("/api/v1/tenants", &json!({ "name": name })).ok()["state"], "serving");
     let users = format!("/api/v1/tenants/{name}/users");
     api.post(&users, &json!({ "name": user, "password": "pw" })).ok();
@@ -22,12 +22,12 @@ fn login(broker: &Broker, user: &str, id: &str) -> Client {
     Connect::v5(id).login(user, "pw").lasting().open(broker)
 }
 
-fn refused(broker: &Broker, user: &str, id: &str) -> u8 {
+fn connack_reason(broker: &Broker, user: &str, id: &str) -> u8 {
     Connect::v5(id).login(user, "pw").attempt(broker).1.reason()
 }
 
 #[test]
-fn the_first_token_is_told_once_and_ends_with_the_first_token_that_is_made() {
+fn the_bootstrap_token_is_issued_once_and_revoked_when_another_token_is_created() {
     let mut broker = broker();
     let first = Api::first(&broker);
     let file = broker.data_dir().join("bootstrap-token");
@@ -38,28 +38,28 @@ fn the_first_token_is_told_once_and_ends_with_the_first_token_that_is_made() {
     first.get("/api/v1/tenants").ok();
     broker.crash();
     first.get("/api/v1/tenants").ok();
-    let made = first.post("/api/v1/tokens", &json!({ "description": "ops" })).ok();
-    let ops = first.with(made["token"].as_str().expect("a token"));
+    let created = first.post("/api/v1/tokens", &json!({ "description": "ops" })).ok();
+    let ops = first.with(created["token"].as_str().expect("a token"));
     first.get("/api/v1/tenants").is(401, "token_unknown");
     assert!(!file.exists());
     broker.crash();
     ops.get("/api/v1/tenants").ok();
-    assert!(!file.exists(), "a first token is made once in the life of a data directory");
-    ops.delete(&format!("/api/v1/tokens/{}", made["id"].as_str().expect("an id"))).is(409, "last_token");
+    assert!(!file.exists(), "the bootstrap token is created only once per data directory");
+    ops.delete(&format!("/api/v1/tokens/{}", created["id"].as_str().expect("an id"))).is(409, "last_token");
 }
 
 #[test]
-fn tokens_are_needed_and_their_scope_binds() {
+fn requests_need_a_token_and_are_limited_to_its_scope() {
     let broker = broker();
     let api = Api::first(&broker);
-    with_tenant(&api, "acme", "ann");
-    with_tenant(&api, "globex", "gus");
+    create_tenant(&api, "acme", "ann");
+    create_tenant(&api, "globex", "gus");
     for path in ["/api/v1/tenants", "/api/v1/openapi.json", "/api/v1/tenants/acme/users", "/api/v1/audit"] {
         api.with("").get(path).is(401, "token_missing");
         api.with("mast_wrong").get(path).is(401, "token_unknown");
     }
-    let made = api.post("/api/v1/tokens", &json!({ "read_only": true })).ok();
-    let reader = api.with(made["token"].as_str().expect("a token"));
+    let created = api.post("/api/v1/tokens", &json!({ "read_only": true })).ok();
+    let reader = api.with(created["token"].as_str().expect("a token"));
     reader.get("/api/v1/tenants/acme/users").ok();
     reader.post("/api/v1/tenants", &json!({ "name": "x" })).is(403, "read_only");
     reader.delete("/api/v1/tenants/acme/users/ann").is(403, "read_only");
@@ -68,7 +68,7 @@ fn tokens_are_needed_and_their_scope_binds() {
     assert_eq!(acme.get("/api/v1/tokens").items("tenant"), ["acme"]);
     acme.post("/api/v1/tenants", &json!({ "name": "x" })).is(403, "scope");
     acme.delete("/api/v1/tenants/acme").is(403, "scope");
-    // A tenant of others is as good as none, down to the body.
+    // Another tenant is indistinguishable from a missing one, even in the response body.
     let _there = login(&broker, "gus", "c1");
     for path in
         ["", "/users", "/users/gus", "/sessions", "/sessions/c1", "/subscriptions", "/retained", "/usage"]
@@ -81,7 +81,7 @@ fn tokens_are_needed_and_their_scope_binds() {
     acme.delete("/api/v1/tenants/globex/users/gus").is(404, "missing");
     acme.post("/api/v1/tokens", &json!({ "tenant": "globex" })).is(404, "missing");
     let own = acme.post("/api/v1/tokens", &json!({})).ok();
-    assert_eq!(own["tenant"], "acme", "a tenant's token makes tokens for that tenant");
+    assert_eq!(own["tenant"], "acme", "a tenant token creates tokens for its own tenant");
     let foreign = api.get("/api/v1/audit").ok().to_string();
     assert!(foreign.contains("user/globex/gus") && foreign.contains("user/acme/ann"));
     let own = acme.get("/api/v1/audit").ok().to_string();
@@ -93,31 +93,31 @@ fn tokens_are_needed_and_their_scope_binds() {
 }
 
 #[test]
-fn tenants_and_users_come_and_go_while_running_and_survive_a_kill() {
+fn tenant_and_user_changes_apply_at_runtime_and_survive_a_kill() {
     let mut broker = broker();
     let api = Api::first(&broker);
-    assert!(refused(&broker, "ann", "c1") >= 0x80);
-    with_tenant(&api, "acme", "ann");
+    assert!(connack_reason(&broker, "ann", "c1") >= 0x80);
+    create_tenant(&api, "acme", "ann");
     let mut ann = login(&broker, "ann", "c1");
     assert!(ann.subscribe("t", 1) < 0x80);
     assert!(ann.publish("t", "x", 1) < 0x80);
     assert_eq!(ann.message().text(), "x");
     broker.crash();
     let mut ann = login(&broker, "ann", "c1");
-    assert!(ann.connack().session_present(), "the session of a tenant of the store is restored");
+    assert!(ann.connack().session_present(), "the session of an API-created tenant is restored");
     let users = "/api/v1/tenants/acme/users";
     assert_eq!(api.get(users).items("name"), ["ann"]);
-    assert!(!api.get(users).text.contains("argon2"), "hashes are not told");
-    // Ready hashes, patterns, and what cannot be used.
+    assert!(!api.get(users).text.contains("argon2"), "hashes must not be returned");
+    // Precomputed hashes, client ID patterns and disabled users.
     let hash = "$2b$04$abcdefghijklmnopqrstuuyMIeC0V6N3k5qcyQl0h1YtEOL8hbnyu";
     api.post(users, &json!({ "name": "bea", "hash": hash })).ok();
     api.post(users, &json!({ "name": "cleo", "password": "pw", "client_id": "%u-*" })).ok();
     login(&broker, "cleo", "cleo-1").ping();
-    assert_eq!(refused(&broker, "cleo", "c1"), 0x85);
+    assert_eq!(connack_reason(&broker, "cleo", "c1"), 0x85);
     api.patch(&format!("{users}/ann"), &json!({ "enabled": false })).ok();
-    assert_eq!(refused(&broker, "ann", "c2"), 0x86);
+    assert_eq!(connack_reason(&broker, "ann", "c2"), 0x86);
     api.patch(&format!("{users}/ann"), &json!({ "enabled": true, "password": "new" })).ok();
-    assert_eq!(refused(&broker, "ann", "c2"), 0x86);
+    assert_eq!(connack_reason(&broker, "ann", "c2"), 0x86);
     Connect::v5("c2").login("ann", "new").open(&broker).ping();
     ann.ping();
     api.delete(&format!("{users}/ann")).ok();
@@ -130,10 +130,10 @@ fn tenants_and_users_come_and_go_while_running_and_survive_a_kill() {
 }
 
 #[test]
-fn an_update_that_read_an_older_state_is_refused() {
+fn an_update_with_a_stale_etag_is_refused() {
     let broker = broker();
     let api = Api::first(&broker);
-    with_tenant(&api, "acme", "ann");
+    create_tenant(&api, "acme", "ann");
     let path = "/api/v1/tenants/acme/users/ann";
     let read = api.get(path);
     let revision = read.ok()["revision"].to_string();
@@ -148,7 +148,7 @@ fn an_update_that_read_an_older_state_is_refused() {
 }
 
 #[test]
-fn what_the_file_sets_the_api_does_not_change() {
+fn the_api_cannot_change_objects_defined_in_the_configuration_file() {
     let mut broker = Broker::prepared();
     broker.add_user("ann", "pw");
     broker.configure(
@@ -165,7 +165,7 @@ fn what_the_file_sets_the_api_does_not_change() {
     let refused = api.post("/api/v1/tenants/filed/users", &json!({ "name": "bob", "password": "x" }));
     refused.is(409, "owned_by_file");
     assert!(refused.text.contains("tenant.filed.password_file"), "{refused:?}");
-    // The node's files are none of a tenant's business.
+    // A tenant token must not learn the node's file paths.
     let filed = api.of_tenant("filed");
     for refused in [
         filed.post("/api/v1/tenants/filed/users", &json!({ "name": "bob", "password": "x" })),
@@ -174,7 +174,7 @@ fn what_the_file_sets_the_api_does_not_change() {
         refused.is(409, "owned_by_file");
         assert!(!refused.text.contains("mast.toml"), "{refused:?}");
     }
-    // The default tenant has no section: its users are nobody's yet.
+    // The default tenant has no section in the file, so the API may manage its users.
     api.post("/api/v1/tenants/default/users", &json!({ "name": "bob", "password": "pw" })).ok();
     Connect::v5("c").login("bob", "pw").open(&broker).ping();
 }
@@ -183,7 +183,7 @@ fn what_the_file_sets_the_api_does_not_change() {
 fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
     let broker = broker();
     let api = Api::first(&broker);
-    with_tenant(&api, "acme", "ann");
+    create_tenant(&api, "acme", "ann");
     let long = "x".repeat(65);
     for name in ["", "a b", "ü", "_sys", "system", "_other", long.as_str()] {
         api.post("/api/v1/tenants", &json!({ "name": name })).is(422, "invalid");
@@ -224,8 +224,8 @@ fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
 fn sessions_are_listed_read_disconnected_and_deleted() {
     let broker = broker();
     let api = Api::first(&broker);
-    with_tenant(&api, "acme", "ann");
-    with_tenant(&api, "globex", "gus");
+    create_tenant(&api, "acme", "ann");
+    create_tenant(&api, "globex", "gus");
     let mut clients: Vec<Client> = (0..5).map(|n| login(&broker, "ann", &format!("c{n}"))).collect();
     let _foreign = login(&broker, "gus", "c0");
     clients.remove(4).disconnect();
@@ -265,7 +265,7 @@ fn sessions_are_listed_read_disconnected_and_deleted() {
     api.delete(&format!("{base}/c0")).is(409, "connected");
     api.send("POST", &format!("{base}/c0/disconnect"), "", b"").ok();
     clients[0].expect_end(0x98);
-    broker.until("the session to be let go", || api.delete(&format!("{base}/c0")).status == 204);
+    broker.until("the session to be deletable", || api.delete(&format!("{base}/c0")).status == 204);
     api.get(&format!("{base}/c0")).is(404, "missing");
     assert_eq!(api.get("/api/v1/tenants/globex/sessions").items("client"), ["c0"]);
     let usage = api.get("/api/v1/tenants/acme/usage").ok();
@@ -276,8 +276,8 @@ fn sessions_are_listed_read_disconnected_and_deleted() {
 fn retained_messages_are_listed_read_and_deleted() {
     let mut broker = broker();
     let api = Api::first(&broker);
-    with_tenant(&api, "acme", "ann");
-    with_tenant(&api, "globex", "gus");
+    create_tenant(&api, "acme", "ann");
+    create_tenant(&api, "globex", "gus");
     for (user, text) in [("ann", "of acme"), ("gus", "of globex")] {
         let mut client = login(&broker, user, "p");
         for topic in ["r/1", "r/2", "s"] {
@@ -297,7 +297,7 @@ fn retained_messages_are_listed_read_and_deleted() {
 }
 
 #[test]
-fn the_description_of_the_api_needs_a_token() {
+fn every_operation_in_the_openapi_document_rejects_unknown_query_parameters() {
     let broker = broker();
     let api = Api::first(&broker);
     let document = api.get("/api/v1/openapi.json").ok();
@@ -314,11 +314,11 @@ fn the_description_of_the_api_needs_a_token() {
 }
 
 #[test]
-fn rules_are_in_force_when_the_answer_comes_and_denials_name_them() {
+fn rules_apply_once_the_request_returns_and_denials_name_the_rule() {
     let mut broker = broker();
     let api = Api::first(&broker);
-    with_tenant(&api, "acme", "ann");
-    with_tenant(&api, "globex", "gus");
+    create_tenant(&api, "acme", "ann");
+    create_tenant(&api, "globex", "gus");
     let rules = "/api/v1/tenants/acme/rules";
     assert_eq!(api.get(rules).ok(), json!({ "rules": [], "revision": 0 }));
     let list = json!({ "rules": [
@@ -330,10 +330,7 @@ fn rules_are_in_force_when_the_answer_comes_and_denials_name_them() {
     let revision = api.put(rules, &list).ok()["revision"].to_string();
     assert_eq!(ann.publish("other", "x", 1), 0x87);
     assert!(ann.publish("d/ann/x", "x", 1) < 0x80);
-    assert!(
-        login(&broker, "gus", "c1").publish("other", "x", 1) < 0x80,
-        "of the other tenant nothing changed"
-    );
+    assert!(login(&broker, "gus", "c1").publish("other", "x", 1) < 0x80, "the other tenant is unaffected");
     let denied = api.get("/api/v1/tenants/acme/denied");
     assert_eq!((denied.items("topic"), denied.items("client")), (vec!["other".into()], vec!["c1".into()]));
     assert!(denied.text.contains("rest"), "{denied:?}");
@@ -349,7 +346,7 @@ fn rules_are_in_force_when_the_answer_comes_and_denials_name_them() {
     api.patch("/api/v1/tenants/acme/users/ann", &json!({ "superuser": true })).ok();
     let mut ann = login(&broker, "ann", "c1");
     assert!(ann.publish("other", "x", 1) < 0x80);
-    // What cannot be used changes nothing.
+    // Invalid rule lists change nothing.
     let shadow = json!({ "rules": [
         { "name": "all", "effect": "allow", "action": "all" },
         { "name": "late", "effect": "deny", "action": "publish" },
@@ -366,14 +363,14 @@ fn rules_are_in_force_when_the_answer_comes_and_denials_name_them() {
     let acme = api.of_tenant("acme");
     acme.get("/api/v1/rules").is(403, "scope");
     acme.get("/api/v1/tenants/globex/rules").is(404, "missing");
-    // Rules of the node come first, and bind superusers too where they deny.
+    // Node rules are evaluated first, and their denials also apply to superusers.
     let node =
         json!({ "rules": [{ "name": "no-x", "effect": "deny", "action": "publish", "topics": ["x/#"] }] });
     api.put("/api/v1/rules", &node).ok();
     assert_eq!(ann.publish("x/1", "x", 1), 0x87);
     api.delete("/api/v1/rules").ok();
     assert!(ann.publish("x/1", "x", 1) < 0x80);
-    // The audit keeps the beginning of a long list.
+    // The audit log truncates a long list.
     let long = (0..100).map(|n| json!({ "name": format!("r{n}"), "effect": "allow", "action": "all", "topics": [format!("t/{n}")] }));
     api.put(rules, &json!({ "rules": long.collect::<Vec<_>>() })).ok();
     let audit = api.get("/api/v1/audit?limit=1").ok();
@@ -388,27 +385,27 @@ fn rules_are_in_force_when_the_answer_comes_and_denials_name_them() {
 }
 
 #[test]
-fn listeners_open_and_close_while_running_and_are_there_after_a_kill() {
+fn listeners_open_and_close_at_runtime_and_survive_a_kill() {
     let mut broker = broker();
     let api = Api::first(&broker);
-    with_tenant(&api, "acme", "ann");
+    create_tenant(&api, "acme", "ann");
     assert_eq!(api.get("/api/v1/listeners").items("owner"), ["file"]);
     api.delete("/api/v1/listeners/main").is(409, "owned_by_file");
     let ip = broker.address().ip().to_string();
-    let door = |name: &str, port: u16| json!({ "name": name, "kind": "mqtt", "bind": [ip], "port": port, "tenant": "acme", "allow_anonymous": true });
+    let listener = |name: &str, port: u16| json!({ "name": name, "kind": "mqtt", "bind": [ip], "port": port, "tenant": "acme", "allow_anonymous": true });
     let open = |broker: &Broker| std::net::TcpStream::connect(broker.at(1999)).is_ok();
     assert!(!open(&broker));
-    api.post("/api/v1/listeners", &door("extra", 1999)).ok();
-    api.post("/api/v1/listeners", &door("extra", 1998)).is(409, "exists");
-    api.post("/api/v1/listeners", &door("main", 1998)).is(409, "exists");
-    api.post("/api/v1/listeners", &door("taken", 1883)).is(409, "cannot_listen");
-    api.post("/api/v1/listeners", &door("none", 0)).is(422, "invalid");
-    let mut missing = door("tls", 1997);
+    api.post("/api/v1/listeners", &listener("extra", 1999)).ok();
+    api.post("/api/v1/listeners", &listener("extra", 1998)).is(409, "exists");
+    api.post("/api/v1/listeners", &listener("main", 1998)).is(409, "exists");
+    api.post("/api/v1/listeners", &listener("taken", 1883)).is(409, "cannot_listen");
+    api.post("/api/v1/listeners", &listener("none", 0)).is(422, "invalid");
+    let mut missing = listener("tls", 1997);
     missing["tls"] = json!({ "cert": "/nowhere.crt", "key": "/nowhere.key" });
     api.post("/api/v1/listeners", &missing).is(422, "invalid");
     assert!(open(&broker));
     broker.crash();
-    let stream = std::net::TcpStream::connect(broker.at(1999)).expect("the listener is there again");
+    let stream = std::net::TcpStream::connect(broker.at(1999)).expect("the listener is open again");
     let mut anonymous = Connect::v5("anon").open_on(stream);
     anonymous.ping();
     assert_eq!(api.get("/api/v1/tenants/acme/sessions").items("client"), ["anon"]);
@@ -426,11 +423,11 @@ fn listeners_open_and_close_while_running_and_are_there_after_a_kill() {
 }
 
 #[test]
-fn limits_are_set_by_name_hold_at_once_and_survive_a_kill() {
+fn limits_are_set_by_name_apply_immediately_and_survive_a_kill() {
     let mut broker = broker();
     let api = Api::first(&broker);
-    with_tenant(&api, "acme", "ann");
-    with_tenant(&api, "globex", "gus");
+    create_tenant(&api, "acme", "ann");
+    create_tenant(&api, "globex", "gus");
     let base = "/api/v1/tenants/acme/limits";
     let names = api.get(base).items("name");
     assert!(names.iter().any(|n| n == "connections"), "{names:?}");
@@ -438,11 +435,11 @@ fn limits_are_set_by_name_hold_at_once_and_survive_a_kill() {
     assert_eq!(api.get(&limit).ok()["value"], serde_json::Value::Null);
     api.put(&limit, &json!({ "value": 1 })).ok();
     let mut ann = login(&broker, "ann", "c1");
-    assert_eq!(refused(&broker, "ann", "c2"), 0x97);
+    assert_eq!(connack_reason(&broker, "ann", "c2"), 0x97);
     login(&broker, "gus", "c2").ping();
     broker.crash();
     let mut again = login(&broker, "ann", "c1");
-    assert_eq!(refused(&broker, "ann", "c2"), 0x97);
+    assert_eq!(connack_reason(&broker, "ann", "c2"), 0x97);
     api.put(&limit, &json!({ "value": 1, "observe": true })).ok();
     login(&broker, "ann", "c2").ping();
     again.ping();
@@ -456,7 +453,7 @@ fn limits_are_set_by_name_hold_at_once_and_survive_a_kill() {
 }
 
 #[test]
-fn the_metrics_of_a_tenant_are_for_its_token_and_tenants_beyond_the_bound_are_summed_up() {
+fn a_tenant_token_sees_only_its_metrics_and_excess_tenants_share_one_label() {
     let broker = Broker::with("[limits]\nmax_tenant_labels = 2\n");
     let api = Api::first(&broker);
     for name in ["acme", "globex", "initech"] {

@@ -1,4 +1,4 @@
-//! Authenticators, their order and certificates, changed while clients are there.
+//! Changes to authenticators, listener chains and certificates while the broker runs.
 
 use mast_tests::certs::{Authority, client_config, connect};
 use mast_tests::http::{Answer, Server};
@@ -7,18 +7,18 @@ use serde_json::json;
 
 const LIMITS: &str = "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n";
 
-fn code(broker: &Broker, user: &str) -> u8 {
+fn connack_reason(broker: &Broker, user: &str) -> u8 {
     Connect::v5("c").login(user, "pw").attempt(broker).1.reason()
 }
 
 #[test]
-fn an_http_server_is_asked_from_the_answer_on_and_after_a_kill() {
+fn an_http_authenticator_applies_immediately_and_survives_a_kill() {
     let server = Server::start(|_| Answer::ok(json!({ "result": "allow", "tenant": "default" })));
     let mut broker = Broker::with(&format!(
         "{LIMITS}[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\nallow_anonymous = false\n"
     ));
     let api = Api::first(&broker);
-    assert_eq!(code(&broker, "eve"), 0x87);
+    assert_eq!(connack_reason(&broker, "eve"), 0x87);
     let http = "/api/v1/authenticators/http";
     let settings = json!({ "settings": {
         "url": server.url("/"), "headers": ["authorization: Bearer hidden"], "cache_ttl": "0s",
@@ -29,10 +29,10 @@ fn an_http_server_is_asked_from_the_answer_on_and_after_a_kill() {
         (&json!(true), &json!([]), &json!(["main"]))
     );
     assert!(!set.to_string().contains("hidden") && !api.get("/api/v1/audit").text.contains("hidden"));
-    assert_eq!(code(&broker, "eve"), 0);
+    assert_eq!(connack_reason(&broker, "eve"), 0);
     broker.crash();
-    assert_eq!(code(&broker, "eve"), 0);
-    // What cannot be used changes nothing.
+    assert_eq!(connack_reason(&broker, "eve"), 0);
+    // Invalid settings change nothing.
     for bad in [
         json!({ "settings": { "url": "nowhere" } }),
         json!({ "settings": { "url": "http://a/", "timeot": "1s" } }),
@@ -44,31 +44,31 @@ fn an_http_server_is_asked_from_the_answer_on_and_after_a_kill() {
     api.put("/api/v1/authenticators/password", &settings).is(422, "invalid");
     api.put("/api/v1/authenticators/magic", &settings).is(404, "missing");
     api.of_tenant("default").put(http, &settings).is(403, "scope");
-    assert_eq!(code(&broker, "eve"), 0);
-    // Off and on, with the settings that it has.
+    assert_eq!(connack_reason(&broker, "eve"), 0);
+    // Disabling and enabling keeps the settings.
     api.run(&["authenticator", "off", "http"]);
-    assert_ne!(code(&broker, "eve"), 0);
+    assert_ne!(connack_reason(&broker, "eve"), 0);
     api.run(&["authenticator", "on", "http"]);
-    assert_eq!(code(&broker, "eve"), 0);
-    // Out of the listener's chain, and in again.
+    assert_eq!(connack_reason(&broker, "eve"), 0);
+    // Remove it from the listener's chain, then restore the default chain.
     api.run(&["authenticator", "chain", "main", "password"]);
-    assert_ne!(code(&broker, "eve"), 0);
+    assert_ne!(connack_reason(&broker, "eve"), 0);
     api.run(&["authenticator", "chain", "main"]);
-    assert_eq!(code(&broker, "eve"), 0);
+    assert_eq!(connack_reason(&broker, "eve"), 0);
     api.put("/api/v1/listeners/main/authenticators", &json!({ "authenticators": ["x"] })).is(422, "invalid");
     api.put("/api/v1/listeners/none/authenticators", &json!({ "authenticators": [] })).is(404, "missing");
-    // A server that is not there is a warning, and refuses.
+    // An unreachable server causes a warning, and logins are refused.
     drop(server);
     let set = api.put(http, &json!({ "enabled": true })).ok();
     assert!(set["warnings"][0].as_str().is_some_and(|w| w.contains("cannot be reached")), "{set}");
-    assert_eq!(code(&broker, "eve"), 0x88);
+    assert_eq!(connack_reason(&broker, "eve"), 0x88);
     api.run(&["authenticator", "remove", "http"]);
-    assert_eq!(code(&broker, "eve"), 0x87);
+    assert_eq!(connack_reason(&broker, "eve"), 0x87);
     assert!(api.run(&["authenticator", "list"]).contains("http         false  none"));
 }
 
 #[test]
-fn tokens_are_taken_from_the_answer_on() {
+fn a_jwt_authenticator_applies_immediately_when_set_or_removed() {
     let broker = Broker::with(&format!(
         "{LIMITS}[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\nallow_anonymous = false\n"
     ));
@@ -79,17 +79,17 @@ fn tokens_are_taken_from_the_answer_on() {
     let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes()).expect("a secret");
     let header = jsonwebtoken::Header::new(jsonwebtoken::Algorithm::HS256);
     let token = jsonwebtoken::encode(&header, &claims, &key).expect("a token");
-    let code = || Connect::v5("c").password(token.as_bytes()).attempt(&broker).1.reason();
-    assert_eq!(code(), 0x87);
+    let connack_reason = || Connect::v5("c").password(token.as_bytes()).attempt(&broker).1.reason();
+    assert_eq!(connack_reason(), 0x87);
     api.put("/api/v1/authenticators/jwt", &json!({ "settings": { "secret_file": file } })).is(422, "invalid");
     api.run(&["authenticator", "set", "jwt", "algorithms=HS256", &format!("secret_file={file}")]);
-    assert_eq!(code(), 0);
+    assert_eq!(connack_reason(), 0);
     api.run(&["authenticator", "remove", "jwt"]);
-    assert_eq!(code(), 0x87);
+    assert_eq!(connack_reason(), 0x87);
 }
 
 #[test]
-fn what_the_file_sets_of_authenticators_stays_there() {
+fn the_api_cannot_change_authenticators_defined_in_the_configuration_file() {
     let server = Server::start(|_| Answer::ok(json!({ "result": "ignore" })));
     let broker = Broker::with(&format!(
         "[http_auth]\nurl = \"{}\"\n[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\nauthenticators = [\"http\"]\n",
@@ -105,18 +105,18 @@ fn what_the_file_sets_of_authenticators_stays_there() {
 }
 
 #[test]
-fn a_certificate_is_replaced_without_a_drop_and_its_key_never_comes_out() {
+fn replacing_a_certificate_keeps_connections_open_and_never_exposes_the_key() {
     let mut broker = Broker::with(&format!("{LIMITS}[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\n"));
     let api = Api::first(&broker);
     let ip = broker.address().ip();
     let (old, new) = (Authority::new("old"), Authority::new("new"));
-    let door = |tls: serde_json::Value| json!({ "name": "secure", "kind": "mqtt", "bind": [ip], "port": 8883, "allow_anonymous": true, "tls": tls });
+    let listener = |tls: serde_json::Value| json!({ "name": "secure", "kind": "mqtt", "bind": [ip], "port": 8883, "allow_anonymous": true, "tls": tls });
     let first = old.server(ip);
     let pem = |pair: &mast_tests::certs::Pair| json!({ "cert_pem": pair.cert, "key_pem": pair.key });
-    api.post("/api/v1/listeners", &door(json!({ "cert_pem": first.cert }))).is(422, "invalid");
-    api.post("/api/v1/listeners", &door(json!({ "cert_pem": first.cert, "key_pem": "x" })))
+    api.post("/api/v1/listeners", &listener(json!({ "cert_pem": first.cert }))).is(422, "invalid");
+    api.post("/api/v1/listeners", &listener(json!({ "cert_pem": first.cert, "key_pem": "x" })))
         .is(422, "invalid");
-    api.post("/api/v1/listeners", &door(pem(&first))).ok();
+    api.post("/api/v1/listeners", &listener(pem(&first))).ok();
     let open = |broker: &Broker, authority: &Authority, id: &str| {
         let tcp = std::net::TcpStream::connect(broker.at(8883)).expect("connect");
         Connect::v5(id).open_on(connect(&client_config(&authority.pem, None), tcp))
@@ -131,7 +131,7 @@ fn a_certificate_is_replaced_without_a_drop_and_its_key_never_comes_out() {
     staying.ping();
     broker.crash();
     open(&broker, &new, "c1").ping();
-    // From files on the broker's machine, by the command line.
+    // Replace it with the CLI, from files on the broker's machine.
     let third = old.server(ip);
     let (cert, key) = (broker.write("third.pem", &third.cert), broker.write("third.key", &third.key));
     let (cert, key) = (cert.display().to_string(), key.display().to_string());
@@ -139,10 +139,12 @@ fn a_certificate_is_replaced_without_a_drop_and_its_key_never_comes_out() {
     open(&broker, &old, "c2").ping();
     api.run(&["listener", "certificate", "secure", "--cert", &cert, "--key", &key, "--send"]);
     open(&broker, &old, "c2").ping();
-    let told = api.get("/api/v1/audit").text + &api.get("/api/v1/listeners").text;
+    let responses = api.get("/api/v1/audit").text + &api.get("/api/v1/listeners").text;
     assert!(
-        told.contains("cert_pem") && !told.contains("PRIVATE KEY") && !told.contains("key_pem"),
-        "{told}"
+        responses.contains("cert_pem")
+            && !responses.contains("PRIVATE KEY")
+            && !responses.contains("key_pem"),
+        "{responses}"
     );
     api.put("/api/v1/listeners/main/certificate", &pem(&first)).is(409, "owned_by_file");
     api.put("/api/v1/listeners/none/certificate", &pem(&first)).is(404, "missing");

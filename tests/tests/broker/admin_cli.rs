@@ -1,4 +1,4 @@
-//! The commands that administrate a running broker.
+//! The CLI commands that administer a running broker.
 
 use mast_tests::{Api, Broker, Connect};
 
@@ -7,12 +7,12 @@ fn broker() -> Broker {
 }
 
 #[test]
-fn tenants_users_and_rules_are_made_and_shown_from_the_command_line() {
+fn the_cli_creates_and_shows_tenants_users_and_rules() {
     let broker = broker();
     let api = Api::first(&broker);
     let run = |args: &[&str], input: &str| {
-        let (good, out, err) = api.command(args, input);
-        assert!(good, "{args:?}: {err}");
+        let (success, out, err) = api.command(args, input);
+        assert!(success, "{args:?}: {err}");
         out
     };
     run(&["tenant", "create", "acme", "--description", "the first"], "");
@@ -39,9 +39,12 @@ fn tenants_users_and_rules_are_made_and_shown_from_the_command_line() {
     assert!(run(&["audit"], "").contains("user/acme/ann"));
     let token = run(&["token", "create", "-t", "acme"], "");
     let token = token.lines().find_map(|line| line.strip_prefix("token: ")).expect("a token");
-    let (good, _, err) = api.with(token).command(&["tenant", "create", "x"], "");
-    assert!(!good && err.contains("this token is limited to one tenant") && err.contains("(scope)"), "{err}");
+    let (success, _, err) = api.with(token).command(&["tenant", "create", "x"], "");
+    assert!(
+        !success && err.contains("this token is limited to one tenant") && err.contains("(scope)"),
+        "{err}"
+    );
     run(&["tenant", "delete", "acme", "--wait"], "");
-    let (good, _, err) = api.command(&["tenant", "show", "acme"], "");
-    assert!(!good && err.contains("(missing)"), "{err}");
+    let (success, _, err) = api.command(&["tenant", "show", "acme"], "");
+    assert!(!success && err.contains("(missing)"), "{err}");
 }

@@ -1,18 +1,18 @@
-//! What administration says of clients: why they were not let in, what they may do, and what of its limits a tenant uses.
+//! Admin diagnostics for clients: refused logins, authorization explanations and the usage of tenant limits.
 
 use mast_tests::{Api, Broker, Connect, ws};
 use serde_json::{Value, json};
 
-/// A common door, and one of each of two tenants with a user.
+/// Starts a broker with a shared listener, and two tenants that each have a listener and a user.
 fn broker() -> (Broker, Api) {
-    let door = |tenant: &str, port: u16| {
+    let listener = |tenant: &str, port: u16| {
         format!("[listener.{tenant}]\nbind = [\"{{ip}}\"]\nport = {port}\ntenant = \"{tenant}\"\n")
     };
     let broker = Broker::with(&format!(
         "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n[auth]\nallow_anonymous = false\n\
          [tenant.acme]\n[tenant.globex]\n[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\n{}{}",
-        door("acme", 1884),
-        door("globex", 1885)
+        listener("acme", 1884),
+        listener("globex", 1885)
     ));
     let api = Api::first(&broker);
     for (tenant, user) in [("acme", "ann"), ("globex", "gus")] {
@@ -22,9 +22,9 @@ fn broker() -> (Broker, Api) {
     (broker, api)
 }
 
-/// Refused logins as client, user and what `password` said of it.
-fn refused(api: &Api, of: &str) -> Vec<(String, String, String, u64)> {
-    let list = api.get(&format!("/api/v1{of}/logins/refused")).ok();
+/// Returns each refused login's client ID, user, last reason and count.
+fn refused(api: &Api, scope_path: &str) -> Vec<(String, String, String, u64)> {
+    let list = api.get(&format!("/api/v1{scope_path}/logins/refused")).ok();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let items = list["items"].as_array().expect("items").iter();
     items
@@ -41,14 +41,14 @@ fn refused(api: &Api, of: &str) -> Vec<(String, String, String, u64)> {
 }
 
 #[test]
-fn a_refused_login_is_told_to_the_tenant_that_it_was_for_and_to_no_other() {
+fn a_refused_login_is_visible_only_to_the_tenant_that_it_targeted() {
     let (broker, api) = broker();
     let (acme, globex) = (api.of_tenant("acme"), api.of_tenant("globex"));
     for _ in 0..3 {
         Connect::v5("c1").login("ann", "secret-guess").expect_refusal(&broker, 0x86);
     }
     Connect::v5("c2").login("nobody", "pw").expect_refusal(&broker, 0x86);
-    // At the door of another tenant: a user that is unknown there.
+    // The user is unknown on another tenant's listener.
     let (_, got) = Connect::v5("c3").login("ann", "pw").attempt_on(ws::tcp(broker.at(1885)));
     assert_eq!(got.reason(), 0x86);
     let (_, got) = Connect::v5("c4").attempt_on(ws::tcp(broker.at(1884)));
@@ -67,7 +67,7 @@ fn a_refused_login_is_told_to_the_tenant_that_it_was_for_and_to_no_other() {
 }
 
 #[test]
-fn limits_are_shown_with_what_is_used_and_how_often_they_were_met() {
+fn limits_are_shown_with_their_usage_and_hit_counts() {
     let (broker, api) = broker();
     api.run(&["limit", "set", "connections", "1", "-t", "acme"]);
     api.run(&["limit", "set", "subscriptions", "1", "--observe", "-t", "acme"]);
@@ -85,14 +85,14 @@ fn limits_are_shown_with_what_is_used_and_how_often_they_were_met() {
         line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()
     };
     assert_eq!(words("connections"), ["connections", "1", "1", "count", "false", "api", "1", "0"], "{out}");
-    let (good, _, err) = api.command(&["limit", "set", "conections", "1", "-t", "acme"], "");
-    assert!(!good && err.contains("did you mean \"connections\"?"), "{err}");
+    let (success, _, err) = api.command(&["limit", "set", "conections", "1", "-t", "acme"], "");
+    assert!(!success && err.contains("did you mean \"connections\"?"), "{err}");
     api.run(&["limit", "remove", "connections", "-t", "acme"]);
     Connect::v5("c2").login("ann", "pw").open(&broker).ping();
 }
 
 #[test]
-fn the_running_broker_explains_by_the_rules_that_it_has() {
+fn explain_uses_the_active_rules_of_the_running_broker() {
     let (_broker, api) = broker();
     let rules = json!({ "rules": [
         { "name": "own site", "effect": "allow", "action": "all", "topics": ["s/${site}/#"] },
@@ -101,18 +101,18 @@ fn the_running_broker_explains_by_the_rules_that_it_has() {
     api.patch("/api/v1/tenants/acme/users/ann", &json!({ "attributes": { "site": "north" } })).ok();
     let explain = |topic: &str| {
         let args = ["authz", "explain", "--running", "publish", topic, "--tenant", "acme", "--user", "ann"];
-        let (good, out, _) = api.command(&args, "");
-        (good, out)
+        let (success, out, _) = api.command(&args, "");
+        (success, out)
     };
-    let (good, out) = explain("s/north/x");
-    assert!(good && out.starts_with("allowed: rule \"own site\" (acme, rule 1 of the API)"), "{out}");
+    let (success, out) = explain("s/north/x");
+    assert!(success && out.starts_with("allowed: rule \"own site\" (acme, rule 1 of the API)"), "{out}");
     assert_eq!(explain("s/south/x"), (false, "denied: no rule matches\n".to_owned()));
-    // A tenant hears no more than the name.
+    // A tenant token sees only the rule's name.
     let acme = api.of_tenant("acme");
-    let asked = json!({ "action": "publish", "topic": "s/north/x", "user": "ann" });
-    let told = acme.post("/api/v1/tenants/acme/explain", &asked).ok();
-    assert_eq!(told, json!({ "allowed": true, "why": "rule \"own site\"" }));
-    acme.post("/api/v1/tenants/globex/explain", &asked).is(404, "missing");
+    let request = json!({ "action": "publish", "topic": "s/north/x", "user": "ann" });
+    let explanation = acme.post("/api/v1/tenants/acme/explain", &request).ok();
+    assert_eq!(explanation, json!({ "allowed": true, "why": "rule \"own site\"" }));
+    acme.post("/api/v1/tenants/globex/explain", &request).is(404, "missing");
     api.post("/api/v1/tenants/acme/explain", &json!({ "action": "publish", "topic": "a/#" }))
         .is(422, "invalid");
     api.post("/api/v1/tenants/acme/explain", &json!({ "action": "publish", "topic": "a", "qos": 3 }))
@@ -120,10 +120,10 @@ fn the_running_broker_explains_by_the_rules_that_it_has() {
 }
 
 #[test]
-fn a_change_of_a_user_costs_nobody_else_a_hash_and_holds_at_once() {
+fn a_user_change_applies_immediately_and_keeps_other_users_logins_cached() {
     let (broker, api) = broker();
     let cached = || broker.metric("mast_logins_total{reason=\"cached\"}");
-    // Often enough for each node of a cluster.
+    // Log in twice, so that each edge of a two-edge cluster caches the login.
     let login =
         |password: &str| (0..2).for_each(|_| Connect::v5("c").login("ann", password).open(&broker).ping());
     login("pw");
@@ -140,7 +140,7 @@ fn a_change_of_a_user_costs_nobody_else_a_hash_and_holds_at_once() {
 }
 
 #[test]
-fn a_hash_that_would_hold_up_the_logins_of_others_is_refused() {
+fn a_password_hash_with_excessive_cost_is_refused() {
     let (broker, api) = broker();
     let acme = api.of_tenant("acme");
     let users = "/api/v1/tenants/acme/users";
@@ -153,7 +153,7 @@ fn a_hash_that_would_hold_up_the_logins_of_others_is_refused() {
     refused.is(422, "invalid");
     assert!(refused.text.contains("argon2id") && refused.text.contains("password"), "{refused:?}");
     acme.patch(&format!("{users}/ann"), &json!({ "hash": hash("m=1048576,t=1") })).is(422, "invalid");
-    // What other programs make by default is taken.
+    // The default parameters of other programs are accepted.
     acme.post(users, &json!({ "name": "usual", "hash": hash("m=65536,t=3") })).ok();
     Connect::v5("c").login("nobody", "x").expect_refusal(&broker, 0x86);
 }

@@ -1,5 +1,5 @@
-//! Whether the black-box checker notices anything: the history of a run in which nothing goes wrong is damaged in one place, and
-//! the oracle that is meant for this must say so.
+//! Tests the chaos oracles. Each case corrupts the history of a fault-free run in one place, and the responsible oracle
+//! must report it.
 
 use mast_sim::facts::{Delivery, End, Fact};
 use mast_sim::history::{Entry, Line, judge};
@@ -10,10 +10,10 @@ const PUBLISHER: usize = 0;
 const SUBSCRIBER: usize = 1;
 const OBSERVER: usize = 2;
 const WORKERS: [usize; 2] = [3, 4];
-/// It has a will.
-const MORTAL: usize = 5;
-/// Of another tenant.
-const NEIGHBOUR: usize = 6;
+/// The client that has a will.
+const WILL_CLIENT: usize = 5;
+/// A client of another tenant.
+const OTHER_TENANT: usize = 6;
 
 fn client(tenant: u8, name: &str, role: Role) -> ClientSpec {
     ClientSpec {
@@ -43,7 +43,7 @@ fn publish(topic: &str, qos: u8, count: u32) -> (usize, Op) {
     (PUBLISHER, Op::Publish { topic, qos, retain, expiry_secs, pad: 0, alias: false, count, clear: false })
 }
 
-/// What happens when nothing goes wrong.
+/// Records the history of a fault-free run.
 fn history() -> Vec<Line> {
     let clients = [
         client(0, "publisher", Role::Any),
@@ -55,15 +55,17 @@ fn history() -> Vec<Line> {
         client(1, "subscriber", Role::Any),
     ];
     let connect = |client, will| (client, Op::Connect { clean: false, will });
-    let mut steps: Vec<(usize, Op)> =
-        (0..clients.len()).filter(|client| *client != MORTAL).map(|client| connect(client, None)).collect();
+    let mut steps: Vec<(usize, Op)> = (0..clients.len())
+        .filter(|client| *client != WILL_CLIENT)
+        .map(|client| connect(client, None))
+        .collect();
     steps.extend([
         subscribe(SUBSCRIBER, "a/#"),
         subscribe(OBSERVER, "will/#"),
         subscribe(WORKERS[0], "$share/g/s/#"),
         subscribe(WORKERS[1], "$share/g/s/#"),
-        subscribe(NEIGHBOUR, "#"),
-        connect(MORTAL, Some(WillSpec { qos: 1, retain: false, delay_secs: 0 })),
+        subscribe(OTHER_TENANT, "#"),
+        connect(WILL_CLIENT, Some(WillSpec { qos: 1, retain: false, delay_secs: 0 })),
         publish("a/1", 1, 3),
         publish("a/2", 2, 2),
         publish("a/brief", 1, 1),
@@ -74,22 +76,22 @@ fn history() -> Vec<Line> {
         (SUBSCRIBER, Op::Disconnect { with_will: false }),
         publish("a/1", 1, 2),
         connect(SUBSCRIBER, None),
-        (MORTAL, Op::Cut),
+        (WILL_CLIENT, Op::Cut),
     ]);
     script(&clients, &steps)
 }
 
-/// A history to be damaged.
+/// A history that a test case corrupts.
 #[derive(Clone)]
 struct Damaged(Vec<Line>);
 
 impl Damaged {
     fn find(&self, which: impl Fn(&Fact) -> bool) -> Vec<usize> {
-        let is_it = |(_, (_, entry)): &(usize, &Line)| matches!(entry, Entry::Fact(fact) if which(fact));
-        self.0.iter().enumerate().filter(is_it).map(|(at, _)| at).collect()
+        let is_match = |(_, (_, entry)): &(usize, &Line)| matches!(entry, Entry::Fact(fact) if which(fact));
+        self.0.iter().enumerate().filter(is_match).map(|(at, _)| at).collect()
     }
 
-    /// What a client got of a topic.
+    /// Returns the indexes of the deliveries on `topic` to `client`.
     fn deliveries(&self, client: usize, topic: &str) -> Vec<usize> {
         self.find(|fact| matches!(fact, Fact::Delivered(d) if d.client == client && d.topic == topic))
     }
@@ -97,18 +99,18 @@ impl Damaged {
     fn fact(&mut self, at: usize) -> &mut Fact {
         match &mut self.0[at].1 {
             Entry::Fact(fact) => fact,
-            other => panic!("{other:?} is no fact"),
+            other => panic!("{other:?} is not a fact"),
         }
     }
 
     fn delivery(&mut self, at: usize) -> &mut Delivery {
         match self.fact(at) {
             Fact::Delivered(delivery) => delivery,
-            other => panic!("{other:?} is no delivery"),
+            other => panic!("{other:?} is not a delivery"),
         }
     }
 
-    fn double(&mut self, at: usize) {
+    fn duplicate(&mut self, at: usize) {
         let line = self.0[at].clone();
         self.0.insert(at + 1, line);
     }
@@ -116,93 +118,96 @@ impl Damaged {
 
 type Damage = fn(&mut Damaged);
 
-/// Each with the oracle that has to notice.
+/// Each case: a description, the oracle that must report it, and the corruption.
 const DAMAGES: [(&str, &str, Damage); 16] = [
     ("an acknowledged message is lost", "no acknowledged loss", |history| {
         let at = history.deliveries(SUBSCRIBER, "a/1")[1];
         history.0.remove(at);
     }),
-    ("what waited for an absent client is lost", "no acknowledged loss", |history| {
+    ("a message queued for an offline client is lost", "no acknowledged loss", |history| {
         let at = history.deliveries(SUBSCRIBER, "a/1")[4];
         history.0.remove(at);
     }),
-    ("QoS 2 comes twice", "exactly once", |history| {
+    ("QoS 2 arrives twice", "exactly once", |history| {
         let at = history.deliveries(SUBSCRIBER, "a/2")[0];
-        history.double(at);
+        history.duplicate(at);
     }),
-    ("QoS 1 comes twice without a cause", "exactly once", |history| {
+    ("QoS 1 arrives twice without a cause", "exactly once", |history| {
         let at = history.deliveries(SUBSCRIBER, "a/1")[0];
-        history.double(at);
+        history.duplicate(at);
     }),
-    ("two messages change places", "order", |history| {
-        let [first, second, ..] = history.deliveries(SUBSCRIBER, "a/1")[..] else { panic!("two came") };
+    ("two messages are swapped", "order", |history| {
+        let [first, second, ..] = history.deliveries(SUBSCRIBER, "a/1")[..] else {
+            panic!("expected two deliveries")
+        };
         let (one, other) = (history.delivery(first).uid, history.delivery(second).uid);
         (history.delivery(first).uid, history.delivery(second).uid) = (other, one);
     }),
-    ("a will goes out twice", "wills", |history| {
+    ("a will is published twice", "wills", |history| {
         let at = history.deliveries(OBSERVER, "will/mortal")[0];
-        history.double(at);
+        history.duplicate(at);
     }),
-    ("a will does not go out", "wills", |history| {
+    ("a will is not published", "wills", |history| {
         let at = history.deliveries(OBSERVER, "will/mortal")[0];
         history.0.remove(at);
     }),
-    ("a will goes out after a clean end", "wills", |history| {
-        let at = history.find(|fact| matches!(fact, Fact::Ended { client: MORTAL, .. }))[0];
-        let Fact::Ended { end, .. } = history.fact(at) else { panic!("it is an end") };
+    ("a will is published after a clean end", "wills", |history| {
+        let at = history.find(|fact| matches!(fact, Fact::Ended { client: WILL_CLIENT, .. }))[0];
+        let Fact::Ended { end, .. } = history.fact(at) else { panic!("expected Fact::Ended") };
         *end = End::Clean;
     }),
-    ("a message comes to another tenant", "origin", |history| {
+    ("a message reaches another tenant", "origin", |history| {
         let at = history.deliveries(SUBSCRIBER, "a/1")[0];
-        history.delivery(at).client = NEIGHBOUR;
+        history.delivery(at).client = OTHER_TENANT;
     }),
-    ("a message comes that nobody published", "origin", |history| {
+    ("a message arrives that was never published", "origin", |history| {
         let at = history.deliveries(SUBSCRIBER, "a/1")[0];
         history.delivery(at).uid = Some(1_000_000);
     }),
-    ("a message comes that nobody asked for", "no delivery without a subscription", |history| {
+    ("a message arrives without a subscription", "no delivery without a subscription", |history| {
         let at = history.deliveries(SUBSCRIBER, "a/1")[0];
-        history.delivery(at).client = MORTAL;
+        history.delivery(at).client = WILL_CLIENT;
     }),
-    ("two members of a group get the same", "shared groups", |history| {
+    ("two members of a group get the same message", "shared groups", |history| {
         let taken = |worker: &usize| history.deliveries(*worker, "s/1").first().copied();
         let at = WORKERS.iter().find_map(taken).expect("a worker took something");
-        history.double(at);
+        history.duplicate(at);
         let delivery = history.delivery(at);
         delivery.client = WORKERS[usize::from(delivery.client == WORKERS[0])];
     }),
     ("a session is gone", "session present", |history| {
-        let came = |fact: &Fact| matches!(fact, Fact::Connected { client: SUBSCRIBER, present: true, .. });
-        let at = history.find(came)[0];
-        let Fact::Connected { present, .. } = history.fact(at) else { panic!("it is a connection") };
+        let is_resume =
+            |fact: &Fact| matches!(fact, Fact::Connected { client: SUBSCRIBER, present: true, .. });
+        let at = history.find(is_resume)[0];
+        let Fact::Connected { present, .. } = history.fact(at) else { panic!("expected Fact::Connected") };
         *present = false;
     }),
-    ("a message lives longer than it may", "message expiry", |history| {
+    ("a message has too long an expiry", "message expiry", |history| {
         let at = history.deliveries(SUBSCRIBER, "a/brief")[0];
         history.delivery(at).expiry = Some(1001);
     }),
-    ("the value before the last is retained", "retained", |history| {
+    ("an outdated value is retained", "retained", |history| {
         let at = history.deliveries(OBSERVER, "a/kept")[0];
         let uid = &mut history.delivery(at).uid;
         *uid = uid.map(|uid| uid - 1);
     }),
-    ("a retained message does not come", "retained messages that are owed", |history| {
+    ("a retained message does not arrive", "retained messages that are owed", |history| {
         let at = history.deliveries(PUBLISHER, "a/kept")[0];
         history.0.remove(at);
     }),
 ];
 
 #[test]
-fn damage_to_a_history_is_noticed_by_the_oracle_that_is_meant_for_it() {
-    let whole = Damaged(history());
-    let tally = judge(&whole.0).unwrap_or_else(|breach| panic!("{}", breach.story(&whole.0)));
+fn each_corruption_of_a_history_is_detected_by_the_responsible_oracle() {
+    let intact = Damaged(history());
+    let tally = judge(&intact.0).unwrap_or_else(|breach| panic!("{}", breach.story(&intact.0)));
     assert!(tally.resumed > 0 && tally.wills > 0, "{tally:?}");
-    for (damage, promise, plant) in DAMAGES {
-        let mut history = whole.clone();
-        plant(&mut history);
+    for (damage, oracle, corrupt) in DAMAGES {
+        let mut history = intact.clone();
+        corrupt(&mut history);
         match judge(&history.0) {
-            Ok(tally) => panic!("nobody notices that {damage}: {tally:?}"),
-            Err(breach) => assert_eq!(breach.promise, promise, "{damage}: {}", breach.story(&history.0)),
+            Ok(tally) => panic!("no oracle detected that {damage}: {tally:?}"),
+            Err(breach) => assert_eq!(breach.promise, oracle, "{damage}: {}", breach.story(&history.0)),
         }
     }
 }

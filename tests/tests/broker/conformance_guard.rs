@@ -1,4 +1,4 @@
-//! The guard of `docs/conformance.md`: every statement has a test or an excuse, and the document says so.
+//! Checks that every specification statement has a test or an excuse, and that `docs/conformance.md` is up to date.
 
 use mast_tests::{
     broker::workspace,
@@ -23,12 +23,12 @@ fn every_statement_is_tested_or_excused_and_the_document_is_current() {
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         committed == text,
-        "docs/conformance.md is old: run this test with MAST_REGENERATE=1 and commit it"
+        "docs/conformance.md is out of date: run this test with MAST_REGENERATE=1 and commit it"
     );
 }
 
 #[test]
-fn the_scanner_gives_tags_to_their_test_and_notes_lost_ones() {
+fn the_scanner_assigns_tags_to_their_test_and_reports_tags_outside_tests() {
     let mut registry = Registry::default();
     let source = "fn helper() {}\ncovers![\"MQTT-9\"];\n#[test]\nfn a_test() {\n    covers![\"MQTT-1\", \"v311:MQTT-2\"];\n}";
     registry.scan("f.rs", source);
@@ -39,7 +39,7 @@ fn the_scanner_gives_tags_to_their_test_and_notes_lost_ones() {
 }
 
 #[test]
-fn every_bug_case_that_needs_no_cluster_has_a_test_of_its_name() {
+fn every_single_node_bug_case_has_a_test_named_after_its_id() {
     let tests = workspace().join("tests");
     let cases = std::fs::read_to_string(tests.join("bug-cases.tsv")).expect("the cases");
     let sources: String =

@@ -1,5 +1,5 @@
-//! The ledger of drops, over TCP and HTTP against the built binary: whoever lost a message is told with its topic and the
-//! reason, to its own tenant.
+//! Drop statistics, tested over TCP and HTTP: each dropped message is reported to its own tenant with the client, topic
+//! and reason.
 
 use mast_tests::client::Out;
 use mast_tests::{Api, Broker, Client, Connect, Property, Version};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 const VERSIONS: [(Version, &str); 2] = [(Version::V311, "old"), (Version::V5, "new")];
 const TENANTS: [(&str, u16); 2] = [("acme", 1883), ("globex", 1884)];
 
-/// Two tenants, each with a door of its own. What is behind `locked` may not be published.
+/// Starts a broker with two tenants, each with its own listener. Publishing to `locked/#` is denied.
 fn broker() -> (Broker, Api) {
     let broker = Broker::with(
         "[limits]\nsocket_buffer = \"4KiB\"\n[offline]\nmax_messages = 5\n[mqtt]\nmax_inflight = 1\n\
@@ -35,8 +35,8 @@ fn drops(api: &Api, tenant: &str, query: &str) -> Value {
     api.get(&format!("/api/v1/tenants/{tenant}/drops?{query}")).ok()
 }
 
-/// Role, topic and number of what a client lost for a reason.
-fn lost(api: &Api, tenant: &str, reason: &str, client: &str) -> Option<(String, String, u64)> {
+/// Returns the role, topic and count of a client's drops for one reason.
+fn client_drops(api: &Api, tenant: &str, reason: &str, client: &str) -> Option<(String, String, u64)> {
     let all = drops(api, tenant, &format!("reason={reason}&client={client}"));
     let items = all["items"].as_array().expect("items");
     assert!(items.len() < 2, "{all}");
@@ -44,54 +44,55 @@ fn lost(api: &Api, tenant: &str, reason: &str, client: &str) -> Option<(String, 
     items.first().map(|i| (text(i, "role"), text(i, "topic"), i["count"].as_u64().unwrap_or_default()))
 }
 
-fn told(role: &str, topic: &str, count: u64) -> Option<(String, String, u64)> {
+fn entry(role: &str, topic: &str, count: u64) -> Option<(String, String, u64)> {
     Some((role.to_owned(), topic.to_owned(), count))
 }
 
 #[test]
-fn every_loss_is_told_with_reason_client_and_topic_to_its_own_tenant() {
+fn every_drop_is_reported_to_its_tenant_with_reason_client_and_topic() {
     let (broker, api) = broker();
     let mut busy = Vec::new();
     for (tenant, port) in TENANTS {
-        for (version, age) in VERSIONS {
-            let name = |what: &str| format!("{what}-{age}-{tenant}");
+        for (version, label) in VERSIONS {
+            let name = |what: &str| format!("{what}-{label}-{tenant}");
             let connect = |what: &str| Connect::new(version, &name(what));
             let mut sender = open(&broker, port, &connect("sender"));
-            // Not authorized: nobody gets it.
+            // A publish that is not authorized.
             sender.publish("locked/x", "secret", 1);
             sender.publish("locked/x", "secret", 0);
             sender.ping();
             let denied = drops(&api, tenant, &format!("reason=not_authorized&client={}", name("sender")));
             let by_qos = denied["items"].as_array().map_or(0, Vec::len);
             assert_eq!(by_qos, 2, "one for each QoS: {denied}");
-            // More than is kept for a client that is away.
-            let away = connect("away").lasting();
-            let mut client = open(&broker, port, &away);
-            client.subscribe(&format!("kept/{age}"), 1);
+            // More messages than an offline session may queue.
+            let offline = connect("away").lasting();
+            let mut client = open(&broker, port, &offline);
+            client.subscribe(&format!("kept/{label}"), 1);
             client.disconnect();
-            (0..8).for_each(|n| assert!(sender.publish(&format!("kept/{age}"), n.to_string(), 1) < 0x80));
-            assert_eq!(open(&broker, port, &away).message().text(), "3");
-            assert_eq!(lost(&api, tenant, "offline_limit", &name("away")), told("receiver", "", 3));
+            (0..8).for_each(|n| assert!(sender.publish(&format!("kept/{label}"), n.to_string(), 1) < 0x80));
+            assert_eq!(open(&broker, port, &offline).message().text(), "3");
+            assert_eq!(client_drops(&api, tenant, "offline_limit", &name("away")), entry("receiver", "", 3));
             // A client that does not read.
             let mut slow = open(&broker, port, &connect("slow"));
-            slow.subscribe(&format!("live/{age}"), 0);
+            slow.subscribe(&format!("live/{label}"), 0);
             broker.until("a full socket", || {
                 (0..20).for_each(|_| {
-                    sender.publish(&format!("live/{age}"), vec![b'x'; 100_000], 0);
+                    sender.publish(&format!("live/{label}"), vec![b'x'; 100_000], 0);
                 });
                 sender.ping();
-                lost(&api, tenant, "slow_consumer_qos0", &name("slow")).is_some()
+                client_drops(&api, tenant, "slow_consumer_qos0", &name("slow")).is_some()
             });
-            let (role, topic, _) = lost(&api, tenant, "slow_consumer_qos0", &name("slow")).expect("a drop");
-            assert_eq!((role, topic), ("receiver".to_owned(), format!("live/{age}")));
-            // One waits behind another until it has expired.
+            let (role, topic, _) =
+                client_drops(&api, tenant, "slow_consumer_qos0", &name("slow")).expect("a drop");
+            assert_eq!((role, topic), ("receiver".to_owned(), format!("live/{label}")));
+            // A message that expires while queued behind an unacknowledged one.
             let mut late = open(&broker, port, &connect("late"));
-            late.subscribe(&format!("late/{age}"), 1);
+            late.subscribe(&format!("late/{label}"), 1);
             let mut publisher = open(&broker, port, &Connect::v5(&name("publisher")));
-            publisher.publish(&format!("late/{age}"), "first", 1);
+            publisher.publish(&format!("late/{label}"), "first", 1);
             let first = late.expect_publish();
             let props = [Property::MessageExpiry(1)];
-            let topic = format!("late/{age}");
+            let topic = format!("late/{label}");
             publisher.publish_out(&Out {
                 topic: &topic,
                 payload: b"x",
@@ -101,21 +102,21 @@ fn every_loss_is_told_with_reason_client_and_topic_to_its_own_tenant() {
             });
             busy.push((tenant, name("late"), topic, late, first));
         }
-        // Only MQTT 5 clients say how much they take.
+        // Only MQTT 5 clients can announce a maximum packet size.
         let small = Connect::v5(&format!("small-{tenant}")).prop(Property::MaximumPacketSize(100));
         let mut small = open(&broker, port, &small);
         small.subscribe("large", 1);
         let mut sender = open(&broker, port, &Connect::v311("sender"));
         sender.publish("large", [b'x'; 200], 1);
         small.ping();
-        let due = told("receiver", "large", 1);
-        assert_eq!(lost(&api, tenant, "too_large_for_client", &format!("small-{tenant}")), due);
+        let expected = entry("receiver", "large", 1);
+        assert_eq!(client_drops(&api, tenant, "too_large_for_client", &format!("small-{tenant}")), expected);
     }
     std::thread::sleep(std::time::Duration::from_millis(1500));
     for (tenant, name, topic, mut late, first) in busy {
         late.acknowledge(&first);
         late.ping();
-        assert_eq!(lost(&api, tenant, "expired", &name), told("receiver", &topic, 1));
+        assert_eq!(client_drops(&api, tenant, "expired", &name), entry("receiver", &topic, 1));
     }
     for ((tenant, _), (other, _)) in [(TENANTS[0], TENANTS[1]), (TENANTS[1], TENANTS[0])] {
         let own = api.of_tenant(tenant);
@@ -139,7 +140,7 @@ fn every_loss_is_told_with_reason_client_and_topic_to_its_own_tenant() {
 }
 
 #[test]
-fn a_list_of_drops_is_ordered_cut_into_pages_and_kept_over_a_restart() {
+fn the_drop_list_is_sorted_paginated_and_survives_a_restart() {
     let (mut broker, api) = broker();
     let mut client = open(&broker, 1883, &Connect::v5("c"));
     for (topic, count) in [("locked/a", 3), ("locked/b", 1), ("locked/c", 2)] {
@@ -167,17 +168,17 @@ fn a_list_of_drops_is_ordered_cut_into_pages_and_kept_over_a_restart() {
 }
 
 #[test]
-fn whoever_gets_the_name_of_a_deleted_tenant_starts_with_an_empty_ledger() {
+fn a_tenant_recreated_under_the_same_name_starts_with_empty_drop_statistics() {
     let mut broker = Broker::with(
         "[listener.main]\nbind = [\"{ip}\"]\nport = 1883\nallow_anonymous = false\n\
          [limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n",
     );
     let api = Api::first(&broker);
-    let make = || {
+    let create_tenant = || {
         api.post("/api/v1/tenants", &json!({ "name": "fleet" })).ok();
         api.post("/api/v1/tenants/fleet/users", &json!({ "name": "ann", "password": "pw" })).ok();
     };
-    make();
+    create_tenant();
     let nothing = json!({ "rules": [{ "name": "all", "effect": "deny", "action": "all" }] });
     api.put("/api/v1/tenants/fleet/rules", &nothing).ok();
     let lose = |broker: &Broker| {
@@ -189,7 +190,7 @@ fn whoever_gets_the_name_of_a_deleted_tenant_starts_with_an_empty_ledger() {
     assert_eq!(drops(&api, "fleet", "")["totals"], json!({ "not_authorized": 2 }));
     api.delete("/api/v1/tenants/fleet");
     broker.until("the tenant to be gone", || api.get("/api/v1/tenants/fleet").status == 404);
-    make();
+    create_tenant();
     assert_eq!(drops(&api, "fleet", ""), json!({ "totals": {}, "items": [], "total": 0 }));
     broker.restart();
     assert_eq!(drops(&api, "fleet", ""), json!({ "totals": {}, "items": [], "total": 0 }));

@@ -1,4 +1,4 @@
-//! The hardening list, H14 to H17: passwords and rules. The hashes themselves are tested in the shell.
+//! Hardening cases H14 to H17: passwords and ACLs. The shell's unit tests cover the hash functions.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn password_broker(config: &str) -> Broker {
 }
 
 #[test]
-fn h14_an_unknown_user_costs_the_same_check_as_a_known_one() {
+fn h14_refusing_an_unknown_user_takes_as_long_as_refusing_a_wrong_password() {
     let broker = password_broker("[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n");
     let median = |user: &str| {
         let mut times: Vec<Duration> = (0..9)
@@ -30,12 +30,12 @@ fn h14_an_unknown_user_costs_the_same_check_as_a_known_one() {
         times[4]
     };
     let (known, unknown) = (median("a"), median("nobody"));
-    // Without a check of its own an unknown user would be refused hundreds of times faster.
+    // Without a dummy hash check, an unknown user would be refused hundreds of times faster.
     assert!(unknown * 5 > known && known * 5 > unknown, "known {known:?}, unknown {unknown:?}");
 }
 
 #[test]
-fn h15_a_flood_of_logins_is_bounded_and_hinders_nobody_else() {
+fn h15_a_login_flood_is_limited_and_does_not_block_other_clients() {
     let broker = password_broker(
         "hash_parallel = 1\nhash_queue = 2\n[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n",
     );
@@ -55,13 +55,13 @@ fn h15_a_flood_of_logins_is_bounded_and_hinders_nobody_else() {
         (0..40).map(|n| Connect::v5("c").login("a", &format!("x{n}")).start_on(broker.tcp())).collect();
     let codes: Vec<u8> = waiting.into_iter().map(|mut c| c.recv().reason()).collect();
     assert!(codes.contains(&0x9F), "{codes:02x?}");
-    // A name that nobody tries is not concerned.
+    // Other user names are not rate limited.
     assert_eq!(Connect::v5("c").login("other", "x").attempt(&broker).1.reason(), 0x86);
 }
 
 #[test]
-fn h15_a_fleet_that_shares_a_user_comes_back_at_once() {
-    // Nothing is remembered yet, and the rates of logins are those of the defaults.
+fn h15_many_clients_that_share_a_user_can_connect_at_the_same_time() {
+    // The login cache is empty, and the login rate limits have their defaults.
     let broker = password_broker("");
     let fleet: Vec<Client> =
         (0..300).map(|n| Connect::v5(&format!("c{n}")).login("a", "pa").start_on(broker.tcp())).collect();
@@ -70,12 +70,12 @@ fn h15_a_fleet_that_shares_a_user_comes_back_at_once() {
 }
 
 #[test]
-fn h15_guesses_at_a_name_keep_nobody_out_who_was_in_before() {
+fn h15_password_guessing_does_not_lock_out_a_user_who_has_logged_in_before() {
     let broker = password_broker("[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 1\n");
     let guesses = || -> Vec<u8> {
         let guess = |n| Connect::v5("c").login("a", &format!("x{n}")).start_on(broker.tcp());
-        let asked: Vec<Client> = (0..40).map(guess).collect();
-        asked.into_iter().map(|mut c| c.recv().reason()).collect()
+        let clients: Vec<Client> = (0..40).map(guess).collect();
+        clients.into_iter().map(|mut c| c.recv().reason()).collect()
     };
     Connect::v5("owner").login("a", "pa").open(&broker).ping();
     let codes = guesses();
@@ -84,10 +84,10 @@ fn h15_guesses_at_a_name_keep_nobody_out_who_was_in_before() {
 }
 
 #[test]
-fn h15_the_names_that_strangers_say_are_not_kept() {
+fn h15_long_user_names_and_client_ids_are_not_kept_in_memory() {
     runs_once("it measures the whole broker's memory");
     let mut broker = Broker::prepared();
-    // A cheap hash: this is about memory.
+    // Use a cheap hash, because this test only measures memory.
     let hash = "$6$AQIDBAUGBwgJCgsM$XtaqFTpVqKCBusKxL7SramYPpHVSOw+CXtRUIv0PpX6q57MW1a1RUVsLMxkhMn6XOYi3uYMZcGrMAEzcnh9EoA==";
     broker.write("users", &format!("a:{hash}\n"));
     broker.configure(
@@ -97,21 +97,21 @@ fn h15_the_names_that_strangers_say_are_not_kept() {
     );
     broker.launch();
     let long = "x".repeat(60_000);
-    let say = |from: usize, to: usize| {
+    let connect_range = |from: usize, to: usize| {
         for n in from..to {
             Connect::v5("c").login(&format!("{long}{n}"), "x").expect_refusal(&broker, 0x86);
             Connect::v5(&format!("{long}{n}")).open_on(ws::tcp(broker.at(1884))).disconnect();
         }
     };
-    say(0, 100);
+    connect_range(0, 100);
     let before = broker.rss();
-    say(100, 600);
+    connect_range(100, 600);
     let grown = broker.rss().saturating_sub(before);
     assert!(grown < 20 << 20, "{grown} bytes for names of 60 MB");
 }
 
 #[test]
-fn h16_broken_files_refuse_the_start_and_a_reload_keeps_the_old_ones() {
+fn h16_an_invalid_password_file_fails_the_reload_and_unsafe_listeners_fail_the_start() {
     runs_once("the broker does not start");
     let broker = password_broker("[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n");
     Connect::v5("c").login("a", "pa").open(&broker).ping();
@@ -122,7 +122,7 @@ fn h16_broken_files_refuse_the_start_and_a_reload_keeps_the_old_ones() {
     broker.write("users", "");
     assert!(broker.reload());
     Connect::v5("c").login("a", "pa").expect_refusal(&broker, 0x86);
-    // Without authentication configured, an address that others can reach is refused.
+    // Without authentication, the broker refuses to listen on a non-loopback address.
     let mut open = Broker::prepared();
     open.configure("[listener.main]\nbind = [\"0.0.0.0\"]\nport = 0\n");
     open.spawn();
@@ -130,7 +130,7 @@ fn h16_broken_files_refuse_the_start_and_a_reload_keeps_the_old_ones() {
 }
 
 #[test]
-fn h17_placeholders_never_stand_for_a_wildcard() {
+fn h17_acl_placeholders_never_expand_to_a_wildcard() {
     let mut broker = Broker::prepared();
     broker.write("acl", "pattern readwrite dev/%c/#\n");
     broker.configure("[auth]\nacl_file = \"{dir}/acl\"\n");

@@ -1,5 +1,5 @@
-//! The hardening list, H21 to H28: the process as a whole: hashing, log, administration, memory, store, privileges. What
-//! concerns the store's faults (H25) is tested more deeply in `store_faults.rs`.
+//! Hardening cases H21 to H28, for the whole process: hashing, logging, the admin port, memory, the store and
+//! privileges. `store_faults.rs` tests store faults (H25) in more depth.
 
 use std::io::Write;
 
@@ -20,9 +20,9 @@ fn options(max_qos: u8) -> SubOptions {
 }
 
 #[test]
-fn h21_keys_that_clients_choose_cost_no_more_than_others() {
-    // The hash is seeded per process, so no client can know which keys collide; what can be seen from outside is
-    // that many look-alike keys work.
+fn h21_many_similar_filters_are_subscribed_and_matched_correctly() {
+    // The hash is seeded per process, so clients cannot predict collisions. A black-box test can only check that many
+    // similar keys work.
     let broker = Broker::start();
     let mut c = broker.client("c");
     for block in 0..20 {
@@ -55,19 +55,19 @@ fn h22_clients_cannot_flood_or_forge_the_log() {
     assert!(!log.contains('\u{1b}') && log.lines().all(|l| l.len() < 1000), "{log}");
     let (_, metrics) = broker.http("/metrics").expect("metrics");
     assert!(!metrics.contains("evil"));
-    broker.until("held back lines", || broker.metric("mast_log_held_back_total") >= 100.0);
+    broker.until("suppressed log lines", || broker.metric("mast_log_held_back_total") >= 100.0);
     broker.until("counted violations", || broker.metric("mast_violations_total") >= 100.0);
 }
 
 #[test]
-fn h23_administration_is_on_its_own_port_and_may_ask_for_a_token() {
+fn h23_metrics_are_served_on_a_separate_port_and_can_require_a_token() {
     let broker = Broker::with("[admin]\ntoken = \"t0ken\"\n");
     assert_eq!(broker.http("/metrics").expect("an answer").0, 401);
     assert_eq!(broker.http_with("/metrics", "Authorization: Bearer wrong\r\n").expect("an answer").0, 401);
     assert_eq!(broker.http_with("/metrics", "Authorization: Bearer t0ken\r\n").expect("an answer").0, 200);
     assert_eq!(broker.http("/livez").expect("an answer").0, 200);
     assert_eq!(broker.http("/readyz").expect("an answer").0, 200);
-    // The token is shown to nobody, and the MQTT port speaks no HTTP.
+    // The token is not logged, and the MQTT port does not answer HTTP.
     assert!(!broker.log().contains("t0ken"));
     let mut tcp = ws::tcp(broker.address());
     tcp.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").expect("sent");
@@ -92,14 +92,14 @@ fn h24_near_the_memory_budget_no_new_session_is_accepted() {
 }
 
 #[test]
-fn h24_at_the_last_mark_the_largest_qos_0_consumers_are_cut_and_nobody_else() {
+fn h24_critical_memory_pressure_disconnects_only_the_largest_qos0_consumers() {
     runs_once("it fills the memory of the whole broker");
     let broker = Broker::start();
     let (mut stalled, mut quiet) = (broker.client("stalled"), broker.client("quiet"));
-    let mut owed = Connect::v5("owed").lasting().open(&broker);
+    let mut persistent_reader = Connect::v5("owed").lasting().open(&broker);
     stalled.subscribe("t", 0);
     quiet.subscribe("u", 0);
-    owed.subscribe("t", 1);
+    persistent_reader.subscribe("t", 1);
     let mut p = broker.client("p");
     broker.until("two full sockets", || {
         (0..20).for_each(|_| {
@@ -110,20 +110,20 @@ fn h24_at_the_last_mark_the_largest_qos_0_consumers_are_cut_and_nobody_else() {
     });
     broker.configure("[limits]\nmemory_budget = \"1MiB\"\n");
     assert!(broker.reload());
-    broker.until("the cut", || broker.metric("mast_connections_cut_total{reason=\"memory\"}") == 1.0);
+    broker.until("the disconnect", || broker.metric("mast_connections_cut_total{reason=\"memory\"}") == 1.0);
     quiet.ping();
-    broker.until("the others to be left", || {
+    broker.until("the other clients to remain", || {
         broker.metric("mast_tenant_connections{tenant=\"default\"}") == 3.0
             && broker.metric("mast_memory_pressure") == 3.0
     });
     broker.configure("");
     assert!(broker.reload());
     p.ping();
-    owed.expect_publish();
+    persistent_reader.expect_publish();
 }
 
 #[test]
-fn h25_a_full_store_refuses_durable_work_tells_it_serves_qos_0_and_recovers() {
+fn h25_a_full_store_refuses_durable_writes_reports_unready_serves_qos0_and_recovers() {
     let broker = Broker::with(
         "[store]\nsegment_size = \"1MiB\"\nmax_bytes = \"8MiB\"\nmin_age = \"0s\"\ncheckpoint_bytes = \"1MiB\"\n",
     );
@@ -135,7 +135,7 @@ fn h25_a_full_store_refuses_durable_work_tells_it_serves_qos_0_and_recovers() {
     let body = vec![b'x'; 64 << 10];
     let stored = (0..400).take_while(|_| p.publish("t", &body, 1) < 0x80).count();
     assert!((10..400).contains(&stored), "{stored} messages of 64 KiB in 8 MiB");
-    broker.until("/readyz to say no", || broker.http("/readyz").is_some_and(|(s, _)| s == 503));
+    broker.until("/readyz to return 503", || broker.http("/readyz").is_some_and(|(s, _)| s == 503));
     assert!([0x97, 0x80].contains(&p.publish("t", &body, 2)));
     let mut old = broker.client_of(Version::V311, "old");
     old.send_publish(&Out { topic: "t", payload: &body, qos: 1, ..Out::default() });
@@ -144,18 +144,18 @@ fn h25_a_full_store_refuses_durable_work_tells_it_serves_qos_0_and_recovers() {
     reader.subscribe("u", 0);
     p.publish("u", "still", 0);
     assert_eq!(reader.message().text(), "still");
-    // What the session takes frees the space.
+    // Delivering the backlog frees the space.
     let mut s = connect.open(&broker);
     for _ in 0..stored {
         assert_eq!(s.message().payload.len(), body.len());
     }
     broker.until("space to return", || p.publish("t", "x", 1) < 0x80);
     assert_eq!(s.message().text(), "x");
-    broker.until("/readyz to say yes", || broker.http("/readyz").is_some_and(|(s, _)| s == 200));
+    broker.until("/readyz to return 200", || broker.http("/readyz").is_some_and(|(s, _)| s == 200));
 }
 
 #[test]
-fn h26_the_process_leaves_no_core_dump_with_secrets() {
+fn h26_core_dumps_are_disabled() {
     let broker = Broker::start();
     let limits = broker.proc("limits");
     let line = limits.lines().find(|l| l.starts_with("Max core file size")).expect("the limit");
@@ -163,7 +163,7 @@ fn h26_the_process_leaves_no_core_dump_with_secrets() {
 }
 
 #[test]
-fn h27_no_crate_of_ours_has_unsafe_code_but_one_audited_module_at_most() {
+fn h27_at_most_one_module_allows_unsafe_code() {
     let mut found = Vec::new();
     for name in ["core", "shell", "sim", "tests", "benches"] {
         let mut dirs = vec![workspace().join(name)];
@@ -188,8 +188,8 @@ fn h27_no_crate_of_ours_has_unsafe_code_but_one_audited_module_at_most() {
 }
 
 #[test]
-fn h28_alone_the_broker_opens_no_port_but_the_ones_it_names() {
-    // There is no link to NATS in the all-in-one role, and so nothing of it may listen.
+fn h28_a_single_node_listens_only_on_its_configured_ports() {
+    // A single node does not use NATS, so no NATS port may be open.
     let broker = Broker::start();
     let sockets = |table: &str| {
         let mine: Vec<String> = std::fs::read_dir(format!("/proc/{}/fd", broker.id()))

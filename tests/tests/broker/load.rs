@@ -1,5 +1,5 @@
-//! Much at once: a consumer that stops reading, a thousand handshakes, a long queue over a restart. Nothing here
-//! measures speed; what is counted is whether everything comes, in order, at bounded memory.
+//! Load tests: a stalled consumer, a thousand concurrent handshakes and a long queue across a restart. They check for
+//! complete, ordered delivery in bounded memory, and do not measure speed.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use mast_tests::{
 
 const MIB: u64 = 1 << 20;
 
-/// Publishes `n` numbered messages with up to 50 unacknowledged.
+/// Publishes one message for each number in `range`, with up to 50 unacknowledged.
 fn publish_numbers(p: &mut Client, topic: &str, range: std::ops::Range<u32>, size: usize) {
     let mut open = 0;
     for n in range {
@@ -34,7 +34,7 @@ fn publish_numbers(p: &mut Client, topic: &str, range: std::ops::Range<u32>, siz
 }
 
 /// Receives numbers in order and acknowledges them.
-fn take_numbers(s: &mut Client, range: std::ops::Range<u32>) {
+fn receive_numbers(s: &mut Client, range: std::ops::Range<u32>) {
     for n in range {
         let m = s.expect_publish();
         assert_eq!(m.text().trim_end(), n.to_string());
@@ -43,19 +43,19 @@ fn take_numbers(s: &mut Client, range: std::ops::Range<u32>) {
 }
 
 #[test]
-fn a_consumer_that_stops_reading_gets_everything_afterwards_and_costs_bounded_memory() {
-    // The long form, with another pair's latency, is the command `slow_consumer`.
-    for lasting in [true, false] {
+fn a_stalled_consumer_later_receives_everything_and_uses_bounded_memory() {
+    // The `slow_consumer` binary runs the long version, which also measures another pair's latency.
+    for persistent in [true, false] {
         let plan =
-            Plan { count: 50_000, size: 200, stop: Duration::ZERO, lasting, stopped: true, pair_rate: 0 };
+            Plan { count: 50_000, size: 200, stop: Duration::ZERO, persistent, stopped: true, pair_rate: 0 };
         let seen = slow::run(&plan);
-        assert_eq!((seen.lost, seen.reordered), (0, 0), "lasting {lasting}");
-        assert!(seen.grown < 64 * MIB, "lasting {lasting}: {seen:?}");
+        assert_eq!((seen.lost, seen.reordered), (0, 0), "persistent {persistent}");
+        assert!(seen.grown < 64 * MIB, "persistent {persistent}: {seen:?}");
     }
 }
 
 #[test]
-fn a_storm_of_1024_parallel_connects_is_admitted() {
+fn a_burst_of_1024_concurrent_connects_is_accepted() {
     let broker = Broker::start();
     let mut waiting: Vec<Client> = (0..1024)
         .map(|n| {
@@ -72,11 +72,11 @@ fn a_storm_of_1024_parallel_connects_is_admitted() {
     waiting[1000].publish("t", "x", 1);
     assert_eq!(waiting[7].message().text(), "x");
     waiting.iter_mut().for_each(Client::ping);
-    broker.until("the count of all", || broker.metric("mast_connects_total") == 1024.0);
+    broker.until("all connects to be counted", || broker.metric("mast_connects_total") == 1024.0);
 }
 
 #[test]
-fn lasting_sessions_may_storm_too() {
+fn a_burst_of_1024_persistent_sessions_connects_and_resumes_after_a_crash() {
     let mut broker = Broker::start();
     let storm = |broker: &Broker, present: bool| {
         let mut waiting: Vec<Client> =
@@ -99,7 +99,7 @@ fn lasting_sessions_may_storm_too() {
 }
 
 #[test]
-fn a_restart_with_many_queued_messages_is_ready_soon_and_has_them_all() {
+fn a_restart_with_many_queued_messages_is_fast_and_loses_none() {
     let count: u32 = std::env::var("MAST_QUEUED").ok().and_then(|n| n.parse().ok()).unwrap_or(50_000);
     let mut broker = Broker::with("[offline]\nmax_messages = 10000000\nmax_bytes = \"10GiB\"\n");
     let connect = Connect::v5("s").lasting();
@@ -112,7 +112,7 @@ fn a_restart_with_many_queued_messages_is_ready_soon_and_has_them_all() {
     println!("ready {:?} after kill -9 with {count} queued messages", start.elapsed());
     assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
     let mut s = connect.open(&broker);
-    take_numbers(&mut s, 0..count);
+    receive_numbers(&mut s, 0..count);
     s.assert_quiet();
 }
 

@@ -1,5 +1,4 @@
-//! What an operator has when something is wrong: salvage of a damaged store, warnings about certificates, one start
-//! that is refused.
+//! Troubleshooting tools for operators: salvaging a damaged store, certificate warnings and startup errors.
 
 use std::{
     io::{Read, Write},
@@ -20,7 +19,7 @@ fn mast(dir: &Path, arguments: &[&str]) -> Output {
     Command::new(binary()).current_dir(dir).args(arguments).output().expect("mast runs")
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
@@ -31,7 +30,7 @@ fn journal(store: &Path) -> Vec<PathBuf> {
     segments
 }
 
-/// Flips a bit of a payload in the file that holds it, and drops the index file, so that a start reads the journal.
+/// Flips a bit of `payload` in its segment, and deletes the segment's index file so that startup reads the journal.
 fn damage(store: &Path, payload: &str) -> PathBuf {
     for path in journal(store) {
         let mut bytes = std::fs::read(&path).expect("a segment");
@@ -46,11 +45,11 @@ fn damage(store: &Path, payload: &str) -> PathBuf {
 }
 
 #[test]
-fn a_broker_starts_from_what_a_salvage_copied_of_a_damaged_store() {
+fn a_broker_starts_from_the_salvaged_copy_of_a_damaged_store() {
     let mut broker = Broker::with("[store]\nsegment_size = \"1MiB\"\n");
-    let mut away = Connect::v5("away").lasting().open(&broker);
-    assert!(away.subscribe("t/#", 1) < 0x80);
-    away.disconnect();
+    let mut offline = Connect::v5("away").lasting().open(&broker);
+    assert!(offline.subscribe("t/#", 1) < 0x80);
+    offline.disconnect();
     let mut c = Connect::v5("c").open(&broker);
     c.retain("kept", "retained", 1);
     let payload = |i: u32| format!("<{i:02}>{}", "x".repeat(100_000));
@@ -63,7 +62,7 @@ fn a_broker_starts_from_what_a_salvage_copied_of_a_damaged_store() {
     let segment = damage(&store, "<07>");
     let name = segment.file_name().and_then(|n| n.to_str()).expect("a name").to_owned();
 
-    // The start is refused, the file named, and nobody was ever told that clients may come.
+    // Startup fails and names the file before any listener is announced.
     let before = broker.log().len();
     broker.spawn();
     assert_eq!(broker.wait_exit().code(), Some(1), "{}", broker.log());
@@ -73,14 +72,14 @@ fn a_broker_starts_from_what_a_salvage_copied_of_a_damaged_store() {
     let dir = broker.dir().to_owned();
     std::fs::rename(broker.data_dir(), dir.join("damaged")).expect("moved");
     let salvage = mast(&dir, &["salvage", "--data-dir", "damaged", "--to", "data"]);
-    let report = said(&salvage);
+    let report = output_text(&salvage);
     assert_eq!(salvage.status.code(), Some(3), "{report}");
     assert!(report.contains("lost: queued message: tenant default \"t/7\""), "{report}");
     assert!(report.contains("copied: ") && report.contains(&name), "{report}");
     broker.launch();
-    let mut away = Connect::v5("away").lasting().open(&broker);
-    assert!(away.connack().session_present());
-    let got = away.messages(29);
+    let mut offline = Connect::v5("away").lasting().open(&broker);
+    assert!(offline.connack().session_present());
+    let got = offline.messages(29);
     let expected: Vec<String> = (0..30).filter(|i| *i != 7).map(payload).collect();
     assert!(got.iter().map(|m| &m.payload[..]).eq(expected.iter().map(String::as_bytes)));
     let mut c = Connect::v5("d").open(&broker);
@@ -89,27 +88,27 @@ fn a_broker_starts_from_what_a_salvage_copied_of_a_damaged_store() {
 }
 
 #[test]
-fn a_salvage_says_what_is_wrong_with_its_directories() {
+fn salvage_fails_if_the_source_is_in_use_or_missing_or_equals_the_target() {
     let mut broker = Broker::start();
     let dir = broker.dir().to_owned();
     let running = mast(&dir, &["salvage", "--data-dir", "data", "--to", "new"]);
-    assert_eq!(running.status.code(), Some(1), "{}", said(&running));
-    assert!(said(&running).contains("in use"), "{}", said(&running));
+    assert_eq!(running.status.code(), Some(1), "{}", output_text(&running));
+    assert!(output_text(&running).contains("in use"), "{}", output_text(&running));
     assert!(broker.terminate().success());
     let nothing = mast(&dir, &["salvage", "--data-dir", "nowhere", "--to", "new2"]);
     assert!(
-        nothing.status.code() == Some(1) && said(&nothing).contains("no store found"),
+        nothing.status.code() == Some(1) && output_text(&nothing).contains("no store found"),
         "{}",
-        said(&nothing)
+        output_text(&nothing)
     );
     let full = mast(&dir, &["salvage", "--data-dir", "data", "--to", "data"]);
-    assert_eq!(full.status.code(), Some(1), "{}", said(&full));
+    assert_eq!(full.status.code(), Some(1), "{}", output_text(&full));
 }
 
 #[test]
-fn a_client_certificate_that_is_refused_is_a_warning_that_says_why() {
+fn a_refused_client_certificate_is_logged_with_the_reason() {
     let mut broker = Broker::prepared();
-    let (authority, stranger) = (Authority::new("ca"), Authority::new("other"));
+    let (authority, untrusted) = (Authority::new("ca"), Authority::new("other"));
     certs::write(broker.dir(), "s", &authority.server(broker.address().ip()));
     broker.write("ca.crt", &authority.pem);
     broker.configure(
@@ -120,18 +119,18 @@ fn a_client_certificate_that_is_refused_is_a_warning_that_says_why() {
     for (pair, why) in [
         (authority.client_between("device", 2020, 2021), "expired"),
         (authority.client_between("device", 2900, 2901), "not valid yet"),
-        (stranger.client("device"), "UnknownIssuer"),
+        (untrusted.client("device"), "UnknownIssuer"),
     ] {
         let before = broker.log().len();
         let config = certs::client_config(&authority.pem, Some(&pair));
         let warned = |log: &str| {
             log.lines().any(|l| l.contains("WARN") && l.contains("client certificate: ") && l.contains(why))
         };
-        // Lines about clients have a rate, so the first of these may be held back.
+        // Client log lines are rate limited, so the first warning may be suppressed.
         broker.until(why, || {
             let mut stream = certs::connect(&config, ws::tcp(broker.at(8883)));
-            let asked = stream.write_all(&Connect::v5("c").bytes()).and_then(|()| stream.flush());
-            asked.and_then(|()| stream.read(&mut [0; 64])).map(|n| assert_eq!(n, 0)).unwrap_or_default();
+            let sent = stream.write_all(&Connect::v5("c").bytes()).and_then(|()| stream.flush());
+            sent.and_then(|()| stream.read(&mut [0; 64])).map(|n| assert_eq!(n, 0)).unwrap_or_default();
             std::thread::sleep(Duration::from_millis(100));
             warned(&broker.log()[before..])
         });
@@ -139,7 +138,7 @@ fn a_client_certificate_that_is_refused_is_a_warning_that_says_why() {
 }
 
 #[test]
-fn doctor_warns_of_certificates_that_have_ended_or_are_near_their_end() {
+fn doctor_reports_expired_and_soon_expiring_certificates() {
     let broker = Broker::prepared();
     let authority = Authority::new("ca");
     let write = |name: &str, days: i64| {
@@ -155,13 +154,13 @@ fn doctor_warns_of_certificates_that_have_ended_or_are_near_their_end() {
         write("s", days);
         broker.configure(&config("s"));
         let output = mast(broker.dir(), &["doctor", "-c", "mast.toml", "--data-dir", "data"]);
-        assert!(said(&output).contains(words), "{days}: {}", said(&output));
-        assert_eq!(output.status.code(), Some(code), "{days}: {}", said(&output));
+        assert!(output_text(&output).contains(words), "{days}: {}", output_text(&output));
+        assert_eq!(output.status.code(), Some(code), "{days}: {}", output_text(&output));
     }
 }
 
 #[test]
-fn a_taken_port_ends_the_start_before_the_store_is_touched() {
+fn a_port_in_use_fails_startup_before_the_store_is_created() {
     let mut broker = Broker::prepared();
     let taken = TcpListener::bind(broker.address()).expect("a free port");
     broker.spawn();
@@ -174,16 +173,20 @@ fn a_taken_port_ends_the_start_before_the_store_is_touched() {
 }
 
 #[test]
-fn flags_before_config_check_count_and_unused_certificates_are_remarked() {
+fn config_check_honours_leading_flags_and_warns_about_unused_certificates() {
     let broker = Broker::prepared();
     certs::write(broker.dir(), "s", &Authority::new("ca").server(broker.address().ip()));
     broker.configure("[tls]\ncert = \"{dir}/s.crt\"\nkey = \"{dir}/s.key\"\n[listener.main]\nport = 1883\n");
     let check = mast(broker.dir(), &["-c", "mast.toml", "config", "check"]);
-    assert!(check.status.success(), "{}", said(&check));
-    assert!(said(&check).contains("no listener uses the certificate of tls.cert"), "{}", said(&check));
+    assert!(check.status.success(), "{}", output_text(&check));
+    assert!(
+        output_text(&check).contains("no listener uses the certificate of tls.cert"),
+        "{}",
+        output_text(&check)
+    );
     broker.configure("[mqtt]\nmax_qso = 1\n");
     let check = mast(broker.dir(), &["-c", "mast.toml", "config", "check"]);
-    assert_eq!(check.status.code(), Some(78), "{}", said(&check));
+    assert_eq!(check.status.code(), Some(78), "{}", output_text(&check));
     let help = mast(broker.dir(), &["bench", "-h"]);
-    assert!(help.status.success() && said(&help).contains("--publishers"), "{}", said(&help));
+    assert!(help.status.success() && output_text(&help).contains("--publishers"), "{}", output_text(&help));
 }

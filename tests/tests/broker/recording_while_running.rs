@@ -1,4 +1,4 @@
-//! Recordings that begin while the broker runs, and those of which the last is kept.
+//! Recordings started while the broker runs, and ring recordings that keep only the newest data.
 
 use mast_tests::broker::binary;
 use mast_tests::recorded::{live, recordings};
@@ -10,15 +10,15 @@ use std::process::{Command, Output};
 
 const PATH: &str = "/api/v1/recordings";
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// Plays it, and wants it to be the same; what replay said.
+/// Replays a recording, asserts that the result is identical, and returns the report.
 fn replay(file: &Path) -> String {
-    let played = Command::new(binary()).arg("replay").arg(file).output().expect("mast runs");
-    let report = said(&played);
-    assert!(played.status.success() && report.contains("\nidentical: "), "{}: {report}", file.display());
+    let replayed = Command::new(binary()).arg("replay").arg(file).output().expect("mast runs");
+    let report = output_text(&replayed);
+    assert!(replayed.status.success() && report.contains("\nidentical: "), "{}: {report}", file.display());
     report
 }
 
@@ -37,14 +37,14 @@ fn files(answer: &Value) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_recording_begins_amid_the_life_of_sessions_and_is_played_by_itself() {
+fn a_recording_started_with_existing_sessions_replays_on_its_own() {
     let broker = broker("[node]\nshards = 2\n");
     let api = Api::first(&broker);
     let login = |connect: Connect| connect.login("ann", "pass-word-of-ann");
-    // Before it there are sessions, messages that wait, a retained one, and an exchange that is half done.
-    let mut absent = login(Connect::v5("absent")).lasting().open(&broker);
-    assert!(absent.subscribe("before/#", 2) < 0x80);
-    absent.disconnect();
+    // Before recording, create sessions, queued messages, a retained message and unfinished QoS exchanges.
+    let mut offline = login(Connect::v5("absent")).lasting().open(&broker);
+    assert!(offline.subscribe("before/#", 2) < 0x80);
+    offline.disconnect();
     let mut early = login(Connect::v311("early")).open(&broker);
     assert!(early.subscribe("before/#", 1) < 0x80);
     let mut publisher = login(Connect::v5("before")).open(&broker);
@@ -53,38 +53,44 @@ fn a_recording_begins_amid_the_life_of_sessions_and_is_played_by_itself() {
     }
     publisher.retain("before/kept", "payload-of-ann", 1);
 
-    let begun = files(&api.post(PATH, &json!({})).ok());
-    assert_eq!(begun.len(), 2, "one for each shard");
+    let started = files(&api.post(PATH, &json!({})).ok());
+    assert_eq!(started.len(), 2, "one for each shard");
     api.post(PATH, &json!({})).is(409, "runs");
     assert_eq!(early.messages(101).len(), 101);
-    let mut absent = login(Connect::v5("absent")).lasting().open(&broker);
-    assert_eq!(absent.messages(101).len(), 101);
+    let mut offline = login(Connect::v5("absent")).lasting().open(&broker);
+    assert_eq!(offline.messages(101).len(), 101);
     assert!(publisher.publish("before/last", "payload-of-ann", 2) < 0x80);
-    assert_eq!((early.message().topic, absent.message().topic), ("before/last".into(), "before/last".into()));
-    drop((early, absent));
+    assert_eq!(
+        (early.message().topic, offline.message().topic),
+        ("before/last".into(), "before/last".into())
+    );
+    drop((early, offline));
     live(&broker, 60);
     api.delete(PATH).ok();
     let listed = api.get(PATH).ok();
     assert!(listed["items"].as_array().is_some_and(|all| all.iter().all(|item| item["runs"] == false)));
     let mut connections = 0;
-    for file in &begun {
+    for file in &started {
         let report = replay(file);
         assert!(report.contains("end: the recording was stopped"), "{report}");
         connections += report.matches("connections ").count();
         let bytes = fs::read(file).expect("the recording");
         for secret in ["pass-word-of-ann", "last-words-of-ann", "payload-of-ann", "$argon2"] {
-            assert!(!bytes.windows(secret.len()).any(|w| w == secret.as_bytes()), "{secret} is in it");
+            assert!(
+                !bytes.windows(secret.len()).any(|w| w == secret.as_bytes()),
+                "{secret} is in the recording"
+            );
         }
     }
     assert!(connections > 0);
     let trace = |file| {
         let traced =
             Command::new(binary()).arg("replay").arg(file).arg("--trace").output().expect("mast runs");
-        said(&traced)
+        output_text(&traced)
     };
-    let traces: String = begun.iter().map(trace).collect();
+    let traces: String = started.iter().map(trace).collect();
     assert!(traces.contains("was there: client \"early\", MQTT 3.1.1"), "{traces}");
-    // The broker goes on, and is recorded anew.
+    // The broker keeps running and can be recorded again.
     let again = files(&api.post(PATH, &json!({ "seconds": 1 })).ok());
     broker.until("the recording to end by itself", || {
         api.get(PATH).ok()["items"].as_array().is_some_and(|all| all.iter().all(|item| item["runs"] == false))
@@ -93,13 +99,13 @@ fn a_recording_begins_amid_the_life_of_sessions_and_is_played_by_itself() {
 }
 
 #[test]
-fn a_tenant_s_recording_has_the_payloads_of_this_tenant_alone() {
-    let doors: String = [("acme", 1884), ("globex", 1885)]
+fn a_tenant_recording_contains_only_that_tenants_payloads() {
+    let listeners: String = [("acme", 1884), ("globex", 1885)]
         .map(|(name, port)| {
             format!("[listener.{name}]\nbind = [\"{{ip}}\"]\nport = {port}\ntenant = \"{name}\"\nallow_anonymous = true\n")
         })
         .concat();
-    let broker = Broker::with(&format!("[node]\nshards = 1\n[tenant.acme]\n[tenant.globex]\n{doors}"));
+    let broker = Broker::with(&format!("[node]\nshards = 1\n[tenant.acme]\n[tenant.globex]\n{listeners}"));
     let api = Api::first(&broker);
     let mut clients = [("acme", 1884), ("globex", 1885)].map(|(name, port)| {
         let mut client = Connect::v5("c").open_on(mast_tests::ws::tcp(broker.at(port)));
@@ -109,15 +115,15 @@ fn a_tenant_s_recording_has_the_payloads_of_this_tenant_alone() {
         (name, client)
     });
     let wanted = json!({ "tenant": "acme", "client": "c", "payloads": true });
-    let begun = files(&api.post(PATH, &wanted).ok());
+    let started = files(&api.post(PATH, &wanted).ok());
     for (name, client) in &mut clients {
         assert!(client.publish("t", format!("late words of {name}"), 2) < 0x80);
         assert_eq!(client.message().text(), format!("late words of {name}"));
     }
-    assert!(api.run(&["record", "list"]).contains("true"), "it goes on");
+    assert!(api.run(&["record", "list"]).contains("true"), "the recording is running");
     api.run(&["record", "stop"]);
-    replay(&begun[0]);
-    let bytes = fs::read(&begun[0]).expect("the recording");
+    replay(&started[0]);
+    let bytes = fs::read(&started[0]).expect("the recording");
     let has = |text: &str| bytes.windows(text.len()).any(|w| w == text.as_bytes());
     assert!(has("late words of acme") && !has("words of globex"));
 
@@ -128,7 +134,7 @@ fn a_tenant_s_recording_has_the_payloads_of_this_tenant_alone() {
 }
 
 #[test]
-fn a_ring_keeps_the_last_of_a_recording_also_after_a_kill() {
+fn a_ring_recording_keeps_the_newest_data_even_after_a_kill() {
     let mut broker = broker(
         "[record]\ndir = \"{dir}/rec\"\nring = true\npayloads = true\nmax_bytes = \"4MiB\"\n[node]\nshards = 1\n",
     );
@@ -142,17 +148,17 @@ fn a_ring_keeps_the_last_of_a_recording_also_after_a_kill() {
         assert!(client.publish("t", text.clone(), 1) < 0x80);
         assert_eq!(client.message().text(), text);
     };
-    broker.until("the first file to go", || {
+    broker.until("the oldest file to be deleted", || {
         send(&mut client);
         !first[0].exists()
     });
-    // What came last is in it once a second is over.
+    // The newest data is flushed to the file within a second.
     let text = "the last word";
     assert!(client.publish("t", text, 1) < 0x80);
     let has = |file: &PathBuf| {
         fs::read(file).is_ok_and(|bytes| bytes.windows(text.len()).any(|w| w == text.as_bytes()))
     };
-    broker.until("the last word to be written", || recordings(&broker).iter().any(has));
+    broker.until("the last message to be written", || recordings(&broker).iter().any(has));
     broker.kill();
     let kept = recordings(&broker);
     assert!((2..=4).contains(&kept.len()), "{kept:?}");

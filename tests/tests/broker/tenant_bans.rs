@@ -1,8 +1,8 @@
-//! Clients that are not let in: by client id, pattern, user and address, of one tenant or of all, for a time or for good.
+//! Configured bans: by client ID, pattern, user or address; for one tenant or all; temporary or permanent.
 
 use mast_tests::{Broker, Connect, ws};
 
-/// Two tenants with a door each, and a common one with passwords.
+/// Starts a broker with a listener for each of two tenants, and a shared listener that requires passwords.
 fn broker(bans: &str) -> Broker {
     let mut broker = Broker::prepared();
     broker.add_user("ann", "pw");
@@ -13,7 +13,7 @@ fn broker(bans: &str) -> Broker {
 }
 
 fn config(bans: &str) -> String {
-    let door = |tenant: &str, port: u16| {
+    let listener = |tenant: &str, port: u16| {
         format!(
             "[listener.{tenant}]\nbind = [\"{{ip}}\"]\nport = {port}\ntenant = \"{tenant}\"\nallow_anonymous = true\n"
         )
@@ -22,31 +22,34 @@ fn config(bans: &str) -> String {
         "[auth]\npassword_file = \"{{dir}}/users\"\n[tenant.acme]\n[tenant.globex]\n{bans}\n\
          [limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n\
          [listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\n{}{}",
-        door("acme", 1884),
-        door("globex", 1885)
+        listener("acme", 1884),
+        listener("globex", 1885)
     )
 }
 
-fn code(broker: &Broker, connect: &Connect, port: u16) -> u8 {
+fn connack_reason(broker: &Broker, connect: &Connect, port: u16) -> u8 {
     connect.attempt_on(ws::tcp(broker.at(port))).1.reason()
 }
 
 #[test]
-fn a_ban_refuses_whom_it_is_about_in_the_words_of_the_version() {
+fn a_ban_refuses_matching_clients_with_their_protocol_versions_code() {
     let broker = broker(
         "[[ban]]\nclient_id = \"bad\"\n[[ban]]\nclient_id = \"worse-*\"\n[[ban]]\nuser = \"eve\"\n\
          [[ban]]\ntenant = \"acme\"\nclient_id = \"c\"\n[[ban]]\nclient_id = \"old\"\nuntil = \"2020-01-01T00:00:00Z\"\n",
     );
     for id in ["bad", "worse-1"] {
-        assert_eq!(code(&broker, &Connect::v5(id), 1884), 0x8A, "{id}");
-        assert_eq!(code(&broker, &Connect::v311(id), 1885), 5, "{id}");
+        assert_eq!(connack_reason(&broker, &Connect::v5(id), 1884), 0x8A, "{id}");
+        assert_eq!(connack_reason(&broker, &Connect::v311(id), 1885), 5, "{id}");
     }
     for id in ["bad1", "worse", "old"] {
-        assert_eq!(code(&broker, &Connect::v5(id), 1884), 0, "{id}");
+        assert_eq!(connack_reason(&broker, &Connect::v5(id), 1884), 0, "{id}");
     }
-    // Of one tenant alone.
-    assert_eq!((code(&broker, &Connect::v5("c"), 1884), code(&broker, &Connect::v5("c"), 1885)), (0x8A, 0));
-    // The right password does not help, and is not even looked at.
+    // A tenant's ban applies only to that tenant.
+    assert_eq!(
+        (connack_reason(&broker, &Connect::v5("c"), 1884), connack_reason(&broker, &Connect::v5("c"), 1885)),
+        (0x8A, 0)
+    );
+    // A banned user is refused before the password is checked.
     let checks = || broker.metric_sum("mast_logins_total");
     let before = checks();
     Connect::v5("x").login("eve", "pw").expect_refusal(&broker, 0x8A);
@@ -58,7 +61,7 @@ fn a_ban_refuses_whom_it_is_about_in_the_words_of_the_version() {
 }
 
 #[test]
-fn a_ban_that_comes_in_force_disconnects_and_one_that_goes_lets_in_again() {
+fn adding_a_ban_disconnects_clients_and_removing_it_lets_them_reconnect() {
     let broker = broker("");
     let mut staying = Connect::v5("staying").open_on(ws::tcp(broker.at(1884)));
     let mut by_id = Connect::v5("bad").open_on(ws::tcp(broker.at(1884)));
@@ -73,20 +76,20 @@ fn a_ban_that_comes_in_force_disconnects_and_one_that_goes_lets_in_again() {
     assert!(old.expect_closed().is_empty());
     staying.ping();
     other.ping();
-    assert_eq!(code(&broker, &Connect::v5("bad"), 1884), 0x8A);
-    // By its address everybody.
+    assert_eq!(connack_reason(&broker, &Connect::v5("bad"), 1884), 0x8A);
+    // An address ban applies to every client.
     broker.configure(&config("[[ban]]\naddress = \"127.0.0.0/8\"\n"));
     assert!(broker.reload());
     staying.expect_end(0x98);
     other.expect_end(0x98);
-    assert_eq!(code(&broker, &Connect::v5("anyone"), 1884), 0x8A);
+    assert_eq!(connack_reason(&broker, &Connect::v5("anyone"), 1884), 0x8A);
     broker.configure(&config(""));
     assert!(broker.reload());
-    assert_eq!(code(&broker, &Connect::v5("bad"), 1884), 0);
+    assert_eq!(connack_reason(&broker, &Connect::v5("bad"), 1884), 0);
 }
 
 #[test]
-fn a_ban_that_makes_no_sense_is_refused_by_its_key_and_changes_nothing() {
+fn an_invalid_ban_fails_the_reload_names_its_key_and_changes_nothing() {
     let broker = broker("[[ban]]\nclient_id = \"bad\"\n");
     for (ban, words) in [
         ("client_id = \"a\"\nuser = \"b\"", "ban.1.client_id"),
@@ -99,21 +102,21 @@ fn a_ban_that_makes_no_sense_is_refused_by_its_key_and_changes_nothing() {
         let before = broker.log().len();
         assert!(!broker.reload(), "{ban}");
         assert!(broker.log()[before..].contains(words), "{ban}: {}", &broker.log()[before..]);
-        assert_eq!(code(&broker, &Connect::v5("bad"), 1884), 0x8A);
+        assert_eq!(connack_reason(&broker, &Connect::v5("bad"), 1884), 0x8A);
     }
 }
 
 #[test]
-fn a_client_that_comes_and_goes_too_often_is_banned_for_a_while() {
+fn a_client_that_reconnects_too_often_is_banned_temporarily() {
     let broker = broker("[flapping]\nmax_connects = 3\nwindow = \"1h\"\nban = \"2s\"\n");
     for _ in 0..3 {
-        assert_eq!(code(&broker, &Connect::v5("flapper"), 1884), 0);
+        assert_eq!(connack_reason(&broker, &Connect::v5("flapper"), 1884), 0);
     }
-    assert_eq!(code(&broker, &Connect::v5("flapper"), 1884), 0x8A);
-    assert_eq!(code(&broker, &Connect::v311("flapper"), 1884), 5);
-    // Neither another tenant's client of this name, nor another client.
-    assert_eq!(code(&broker, &Connect::v5("flapper"), 1885), 0);
-    assert_eq!(code(&broker, &Connect::v5("steady"), 1884), 0);
-    broker.until("the ban ends", || code(&broker, &Connect::v5("flapper"), 1884) == 0);
+    assert_eq!(connack_reason(&broker, &Connect::v5("flapper"), 1884), 0x8A);
+    assert_eq!(connack_reason(&broker, &Connect::v311("flapper"), 1884), 5);
+    // The ban affects neither the same client ID in another tenant nor other clients.
+    assert_eq!(connack_reason(&broker, &Connect::v5("flapper"), 1885), 0);
+    assert_eq!(connack_reason(&broker, &Connect::v5("steady"), 1884), 0);
+    broker.until("the ban ends", || connack_reason(&broker, &Connect::v5("flapper"), 1884) == 0);
     assert!(broker.metric("mast_banned_total{kind=\"client_id\"}") >= 2.0);
 }

@@ -1,5 +1,5 @@
-//! Deleting a tenant: its clients go, everything that was kept of it goes, the others notice nothing, and whoever gets
-//! the name next starts empty; also when the broker is killed in the middle.
+//! Deleting a tenant disconnects its clients and removes all its data without affecting other tenants. A new tenant
+//! with the same name starts empty, even if the broker was killed during the deletion.
 
 use mast_tests::{Api, Broker, Client, Connect, Property};
 use serde_json::json;
@@ -11,7 +11,7 @@ fn broker() -> Broker {
     )
 }
 
-fn make(api: &Api, name: &str, user: &str) {
+fn create_tenant(api: &Api, name: &str, user: &str) {
     api.post("/api/v1/tenants", &json!({ "name": name })).ok();
     api.post(&format!("/api/v1/tenants/{name}/users"), &json!({ "name": user, "password": "pw" })).ok();
 }
@@ -20,11 +20,12 @@ fn login(broker: &Broker, user: &str, id: &str) -> Client {
     Connect::v5(id).login(user, "pw").lasting().open(broker)
 }
 
-/// Sessions online and offline, subscriptions plain and shared, queued and retained messages, a will that waits.
+/// Creates online and offline sessions, plain and shared subscriptions, queued and retained messages, and a delayed
+/// will.
 fn fill(broker: &Broker, user: &str) -> Client {
-    let mut away = login(broker, user, "away");
-    assert!(away.subscribe("q/#", 1) < 0x80 && away.subscribe("$share/g/s/#", 1) < 0x80);
-    away.disconnect();
+    let mut offline = login(broker, user, "away");
+    assert!(offline.subscribe("q/#", 1) < 0x80 && offline.subscribe("$share/g/s/#", 1) < 0x80);
+    offline.disconnect();
     let delay = Property::WillDelay(3600);
     let will = Connect::v5("dying").login(user, "pw").lasting();
     let will = will.will_with("q/will", "dead", 1, true, &[delay]);
@@ -39,15 +40,15 @@ fn fill(broker: &Broker, user: &str) -> Client {
     online
 }
 
-fn gone(broker: &Broker, api: &Api, name: &str) {
+fn wait_until_deleted(broker: &Broker, api: &Api, name: &str) {
     let path = format!("/api/v1/tenants/{name}");
     broker.until("the tenant to be gone", || api.get(&path).status == 404);
 }
 
-/// A tenant made anew has nothing of the one before, though clients and users have the same names.
+/// Recreates the tenant and asserts that it inherits nothing, although user names and client IDs are the same.
 fn assert_empty(broker: &Broker, api: &Api, name: &str, user: &str) {
     assert!(Connect::v5("away").login(user, "pw").attempt(broker).1.reason() >= 0x80, "the user is gone");
-    make(api, name, user);
+    create_tenant(api, name, user);
     for path in ["sessions", "subscriptions", "retained"] {
         let answer = api.get(&format!("/api/v1/tenants/{name}/{path}"));
         assert_eq!(answer.ok()["items"], json!([]), "{path}");
@@ -56,50 +57,50 @@ fn assert_empty(broker: &Broker, api: &Api, name: &str, user: &str) {
     for count in ["connections", "sessions", "subscriptions", "log_messages", "published"] {
         assert_eq!(usage[count], 0, "{count} in {usage}");
     }
-    let mut away = login(broker, user, "away");
-    assert!(!away.connack().session_present());
-    assert!(away.subscribe("#", 1) < 0x80);
-    away.assert_quiet();
+    let mut offline = login(broker, user, "away");
+    assert!(!offline.connack().session_present());
+    assert!(offline.subscribe("#", 1) < 0x80);
+    offline.assert_quiet();
 }
 
 #[test]
-fn a_deleted_tenant_leaves_nothing_and_others_notice_nothing() {
+fn deleting_a_tenant_removes_all_its_data_and_does_not_affect_other_tenants() {
     let broker = broker();
     let api = Api::first(&broker);
-    make(&api, "acme", "ann");
-    make(&api, "globex", "gus");
+    create_tenant(&api, "acme", "ann");
+    create_tenant(&api, "globex", "gus");
     let acme = api.of_tenant("acme");
-    let mut gone_client = fill(&broker, "ann");
-    let mut stays = fill(&broker, "gus");
-    stays.messages(60);
+    let mut deleted_client = fill(&broker, "ann");
+    let mut other_client = fill(&broker, "gus");
+    other_client.messages(60);
     let answer = api.delete("/api/v1/tenants/acme");
     assert_eq!((answer.status, answer.ok()["state"].as_str()), (202, Some("ending")));
-    gone_client.waiting();
-    gone_client.expect_end(0x98);
-    gone(&broker, &api, "acme");
+    deleted_client.waiting();
+    deleted_client.expect_end(0x98);
+    wait_until_deleted(&broker, &api, "acme");
     acme.get("/api/v1/tenants").is(401, "token_unknown");
-    stays.ping();
-    stays.assert_quiet();
+    other_client.ping();
+    other_client.assert_quiet();
     assert_eq!(api.get("/api/v1/tenants/globex/sessions").items("client").len(), 3);
     assert_eq!(api.get("/api/v1/tenants/globex/retained?filter=r/%23").items("topic").len(), 20);
     assert_empty(&broker, &api, "acme", "ann");
-    let mut away = login(&broker, "gus", "away");
-    assert!(away.connack().session_present());
-    // The backlog, and its copies for the group whose other members are none.
-    assert_eq!(away.messages(40).len(), 40);
+    let mut offline = login(&broker, "gus", "away");
+    assert!(offline.connack().session_present());
+    // The session's own backlog, plus the messages of the shared group in which it is the only member.
+    assert_eq!(offline.messages(40).len(), 40);
 }
 
 #[test]
-fn a_kill_in_the_middle_only_makes_the_deletion_begin_again() {
+fn a_tenant_deletion_resumes_after_a_kill() {
     for pause in [0, 2, 10, 40] {
         let mut broker = broker();
         let api = Api::first(&broker);
-        make(&api, "acme", "ann");
+        create_tenant(&api, "acme", "ann");
         drop(fill(&broker, "ann"));
         assert_eq!(api.delete("/api/v1/tenants/acme").status, 202);
         std::thread::sleep(std::time::Duration::from_millis(pause));
         broker.crash();
-        gone(&broker, &api, "acme");
+        wait_until_deleted(&broker, &api, "acme");
         assert_empty(&broker, &api, "acme", "ann");
         broker.crash();
         let mut online = login(&broker, "ann", "online");

@@ -1,5 +1,4 @@
-//! An HTTP server that says who a client is: in mast's own wire and in that of EMQX; whatever goes wrong, nobody is let
-//! in.
+//! The HTTP authenticator, with mast's and EMQX's request formats. Any failure of the server refuses the login.
 
 use std::{
     sync::{
@@ -19,7 +18,8 @@ use serde_json::{Value, json};
 
 const USERS: &str = "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n";
 
-/// A broker with two tenants that asks a server; `section` is more of `[http_auth]`, `more` other sections.
+/// Starts a broker with two tenants and an HTTP authenticator. `section` extends `[http_auth]`; `more` adds other
+/// sections.
 fn broker(url: &str, section: &str, more: &str) -> Broker {
     let mut broker = Broker::prepared();
     broker.add_user("ann", "pw");
@@ -37,12 +37,12 @@ fn body(request: &Request) -> Value {
     serde_json::from_str(&request.body).expect("JSON")
 }
 
-/// Lets in whoever has the password `good`, as of the tenant that is named before the dot of the user's name.
-fn by_name(request: &Request) -> Answer {
-    let asked = body(request);
-    let user = asked["username"].as_str().unwrap_or_default();
+/// Allows the password `good`. The tenant is the part of the user name before the dot.
+fn allow_by_name(request: &Request) -> Answer {
+    let fields = body(request);
+    let user = fields["username"].as_str().unwrap_or_default();
     let tenant = user.split('.').next().unwrap_or_default();
-    Answer::ok(match asked["password"].as_str() {
+    Answer::ok(match fields["password"].as_str() {
         Some("good") => json!({ "result": "allow", "tenant": tenant, "client_id": "dev-*" }),
         Some("other") => json!({ "result": "ignore" }),
         _ if user == "ann" => json!({ "result": "ignore" }),
@@ -51,8 +51,8 @@ fn by_name(request: &Request) -> Answer {
 }
 
 #[test]
-fn a_server_names_the_tenant_and_is_told_what_is_known_of_the_client() {
-    let server = Server::start(by_name);
+fn the_auth_server_receives_the_clients_details_and_chooses_the_tenant() {
+    let server = Server::start(allow_by_name);
     let broker = broker(&server.url("/mqtt?x=1"), "headers = [\"X-Key: abc\"]", "");
     let mut a = Connect::v5("dev-1").login("acme.u", "good").open(&broker);
     let mut g = Connect::v311("dev-1").login("globex.u", "good").open(&broker);
@@ -70,32 +70,36 @@ fn a_server_names_the_tenant_and_is_told_what_is_known_of_the_client() {
     });
     assert_eq!(body(&seen[0]), expected);
     assert_eq!(body(&seen[1])["protocol_version"], "3.1.1");
-    // What the server says of client ids and tenants holds.
+    // The client ID pattern and tenant in the response are enforced.
     Connect::v5("x-1").login("acme.u", "good").expect_refusal(&broker, 0x85);
     Connect::v5("dev-1").login("initech.u", "good").expect_refusal(&broker, 0x87);
-    let at_door = |user: &str| Connect::v5("dev-2").login(user, "good").attempt_on(ws::tcp(broker.at(1884)));
-    assert_eq!((at_door("acme.u").1.reason(), at_door("globex.u").1.reason()), (0, 0x87));
+    let on_tenant_listener =
+        |user: &str| Connect::v5("dev-2").login(user, "good").attempt_on(ws::tcp(broker.at(1884)));
+    assert_eq!(
+        (on_tenant_listener("acme.u").1.reason(), on_tenant_listener("globex.u").1.reason()),
+        (0, 0x87)
+    );
 }
 
 #[test]
-fn a_denial_refuses_and_ignorance_asks_the_next_of_the_chain() {
-    let server = Server::start(by_name);
+fn deny_refuses_the_login_and_ignore_tries_the_next_authenticator() {
+    let server = Server::start(allow_by_name);
     let broker = broker(&server.url("/"), "", "");
     Connect::v5("c").login("acme.u", "bad").expect_refusal(&broker, 0x86);
     Connect::v311("c").login("acme.u", "bad").expect_refusal(&broker, 4);
-    // The password file knows this one.
+    // The password file contains this user.
     Connect::v5("c").login("ann", "pw").open(&broker).ping();
     Connect::v5("c").login("ann", "wrong").expect_refusal(&broker, 0x86);
-    // Nobody knows this one.
+    // No authenticator knows this user.
     Connect::v5("c").login("eve", "other").expect_refusal(&broker, 0x86);
     assert_eq!(broker.metric("mast_http_auth_total{reason=\"refused\"}"), 2.0);
 }
 
 #[test]
-fn the_wire_of_emqx_is_spoken_as_well() {
+fn the_emqx_request_and_response_format_is_supported() {
     let server = Server::start(|request| {
-        let asked = body(request);
-        Answer::ok(match asked["username"].as_str() {
+        let fields = body(request);
+        Answer::ok(match fields["username"].as_str() {
             Some("super") => {
                 json!({ "result": "allow", "is_superuser": true, "client_attrs": { "tenant": "acme" } })
             }
@@ -114,18 +118,19 @@ fn the_wire_of_emqx_is_spoken_as_well() {
     let mut c = Connect::v5("d").login("plain", "x").open(&broker);
     assert!(c.publish("site/x", "x", 1) < 0x80);
     assert_eq!(c.publish("site/y", "x", 1), 0x87);
-    // No tenant is named, and the listener has none.
+    // Neither the response nor the listener names a tenant.
     Connect::v5("e").login("none", "x").expect_refusal(&broker, 0x87);
     Connect::v5("e").login("empty", "x").expect_refusal(&broker, 0x87);
-    // Each with an id of its own: a session is its user's alone.
-    let at_door = |user: &str| Connect::v5(user).login(user, "x").attempt_on(ws::tcp(broker.at(1884)));
-    assert_eq!((at_door("none").1.reason(), at_door("empty").1.reason()), (0, 0));
-    let asked = body(&server.seen()[0]);
-    assert_eq!((&asked["clientid"], &asked["proto_ver"]), (&json!("c"), &json!(5)));
+    // Use a client ID per user, because a session belongs to one user.
+    let on_tenant_listener =
+        |user: &str| Connect::v5(user).login(user, "x").attempt_on(ws::tcp(broker.at(1884)));
+    assert_eq!((on_tenant_listener("none").1.reason(), on_tenant_listener("empty").1.reason()), (0, 0));
+    let fields = body(&server.seen()[0]);
+    assert_eq!((&fields["clientid"], &fields["proto_ver"]), (&json!("c"), &json!(5)));
 }
 
 #[test]
-fn whatever_goes_wrong_at_the_server_lets_nobody_in() {
+fn any_auth_server_failure_refuses_the_login() {
     let server = Server::start(|request| match body(request)["username"].as_str().unwrap_or_default() {
         "error" => Answer::with(500, json!({ "result": "allow", "tenant": "acme" })),
         "moved" => Answer::with(302, json!({ "result": "allow", "tenant": "acme" })),
@@ -151,13 +156,13 @@ fn whatever_goes_wrong_at_the_server_lets_nobody_in() {
     assert!((1..16).contains(&lines), "{lines} lines for 16 logins");
     Connect::v5("c").login("fine", "x").open(&broker).ping();
     drop(server);
-    // Remembered; another one is not.
+    // The cached login still succeeds; a new one fails.
     Connect::v5("c").login("fine", "x").open(&broker).ping();
     Connect::v5("c").login("finer", "x").expect_refusal(&broker, 0x88);
 }
 
 #[test]
-fn only_a_yes_to_exactly_the_same_is_remembered() {
+fn only_allowed_logins_are_cached_and_only_for_identical_requests() {
     let (denies, server) = {
         let denies = Arc::new(AtomicBool::new(false));
         let now = Arc::clone(&denies);
@@ -173,7 +178,7 @@ fn only_a_yes_to_exactly_the_same_is_remembered() {
     good().open(&broker).ping();
     assert_eq!(server.seen().len(), 1);
     assert_eq!(broker.metric("mast_http_auth_total{reason=\"cached\"}"), 1.0);
-    // Everything that is told counts.
+    // Every field of the request is part of the cache key.
     Connect::v5("c").login("u", "q").open(&broker).ping();
     Connect::v5("c").login("v", "p").open(&broker).ping();
     Connect::v5("d").login("u", "p").open(&broker).ping();
@@ -181,25 +186,25 @@ fn only_a_yes_to_exactly_the_same_is_remembered() {
     good().resume().open(&broker).ping();
     Connect::v5("c").login("u", "p").attempt_on(ws::tcp(broker.at(1884)));
     assert_eq!(server.seen().len(), 7);
-    // A denial is not remembered, nor does it undo what was.
+    // A denial is not cached and does not evict other entries.
     denies.store(true, Ordering::SeqCst);
     for _ in 0..2 {
         Connect::v5("e").login("u", "p").expect_refusal(&broker, 0x86);
     }
     assert_eq!(server.seen().len(), 9);
     good().open(&broker).ping();
-    // A reload forgets.
+    // A reload clears the cache.
     assert!(broker.reload());
     good().expect_refusal(&broker, 0x86);
 }
 
 #[test]
-fn the_server_is_asked_over_tls_if_its_authority_is_known() {
-    let (authority, stranger) = (Authority::new("ca"), Authority::new("other"));
+fn an_https_auth_server_is_used_only_if_its_ca_is_trusted() {
+    let (authority, untrusted) = (Authority::new("ca"), Authority::new("other"));
     let answers = |_: &Request| Answer::ok(json!({ "result": "allow", "tenant": "acme" }));
     let ip = std::net::Ipv4Addr::LOCALHOST.into();
     let good = Server::start_tls(&authority.server(ip), answers);
-    let bad = Server::start_tls(&stranger.server(ip), answers);
+    let bad = Server::start_tls(&untrusted.server(ip), answers);
     for (server, code) in [(&good, 0), (&bad, 0x88)] {
         let mut broker = Broker::prepared();
         broker.write("ca.crt", &authority.pem);
@@ -214,7 +219,7 @@ fn the_server_is_asked_over_tls_if_its_authority_is_known() {
 }
 
 #[test]
-fn the_connection_ends_with_what_the_server_said() {
+fn the_connection_closes_at_the_expiry_time_from_the_auth_server() {
     let server = Server::start(|_| {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
         Answer::ok(json!({ "result": "allow", "tenant": "acme", "expires_at": now.as_secs() + 3 }))

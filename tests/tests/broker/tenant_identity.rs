@@ -1,5 +1,5 @@
-//! Who a client is and of which tenant, from the configuration's files: certificates, tokens, passwords, in the
-//! order of a listener's chain.
+//! Determining a client's user and tenant from configured certificates, tokens and passwords, in the order of the
+//! listener's authenticator chain.
 
 use std::io::{Read, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -44,13 +44,13 @@ fn token_broker(more: &str) -> Broker {
 }
 
 #[test]
-fn a_token_names_user_and_tenant_and_the_tenants_own_rules_apply() {
+fn a_token_selects_the_user_and_tenant_and_that_tenants_acl_applies() {
     let broker = token_broker("");
     let with = |tenant: &str, id: &str| Connect::v5(id).login("whoever", &token_of(tenant, "dev1", 600));
     let mut a = with("acme", "c").open(&broker);
     let mut g = with("globex", "c").open(&broker);
     assert!(g.subscribe("#", 1) < 0x80);
-    // The user is the token's, not the name in CONNECT; the rules are acme's alone.
+    // The user comes from the token, not from CONNECT. The ACL applies only to acme.
     assert!(a.publish("dev/dev1/x", "x", 1) < 0x80);
     assert_eq!(a.publish("dev/whoever/x", "x", 1), 0x87);
     assert!(g.publish("anything", "x", 1) < 0x80);
@@ -58,13 +58,13 @@ fn a_token_names_user_and_tenant_and_the_tenants_own_rules_apply() {
     g.assert_quiet();
     // MQTT 5 needs no user name.
     Connect::v5("d").password(token_of("acme", "dev1", 600).as_bytes()).open(&broker).ping();
-    // At the door of a tenant another's token is no key.
+    // A tenant's listener refuses another tenant's token.
     let at = |tenant: &str| with(tenant, "e").attempt_on(ws::tcp(broker.at(1884))).1.reason();
     assert_eq!((at("acme"), at("globex")), (0, 0x87));
 }
 
 #[test]
-fn bad_tokens_are_refused_and_passwords_go_on_to_the_next_in_the_chain() {
+fn invalid_tokens_are_refused_and_passwords_fall_through_to_the_next_authenticator() {
     let broker = token_broker("");
     let exp = now() + 600;
     for claims in [
@@ -89,7 +89,7 @@ fn bad_tokens_are_refused_and_passwords_go_on_to_the_next_in_the_chain() {
 }
 
 #[test]
-fn a_listener_asks_only_whom_its_chain_names() {
+fn a_listener_uses_only_the_authenticators_in_its_chain() {
     let broker = token_broker(
         "authenticators = [\"password\"]\n[listener.tokens]\nbind = [\"{ip}\"]\nport = 1885\nauthenticators = [\"jwt\"]\n",
     );
@@ -103,24 +103,24 @@ fn a_listener_asks_only_whom_its_chain_names() {
 }
 
 #[test]
-fn the_connection_ends_with_its_token() {
+fn the_connection_closes_when_its_token_expires() {
     let broker = token_broker("");
     let connect = |version| Connect::new(version, "c").lasting().login("dev1", &token_of("acme", "dev1", 2));
     let mut v5 = connect(Version::V5).open(&broker);
     v5.expect_end(0x87);
     let mut v3 = connect(Version::V311).open(&broker);
     v3.expect_end(0x87);
-    // Shards tell their counts from time to time.
-    broker.until("both cuts in the metrics", || {
+    // Shards report their counters periodically.
+    broker.until("both disconnects in the metrics", || {
         broker.metric("mast_connections_cut_total{reason=\"credential_expired\"}") >= 2.0
     });
-    // A fresh token takes the session up again.
+    // A new token resumes the session.
     let again = Connect::v5("c").lasting().login("dev1", &token_of("acme", "dev1", 600)).open(&broker);
     assert!(again.connack().session_present());
 }
 
 #[test]
-fn rules_make_users_of_certificates() {
+fn certificate_rules_map_certificates_to_users_and_tenants() {
     let mut broker = Broker::prepared();
     let authority = Authority::new("ca");
     certs::write(broker.dir(), "s", &authority.server(broker.address().ip()));
@@ -139,8 +139,9 @@ fn rules_make_users_of_certificates() {
          [[certificate]]\ncn = \"globex-*\"\ntenant = \"globex\"\nuser = \"gus\"\n",
     );
     broker.launch();
-    let connect = |connect: Connect, own: &Pair| {
-        let tls = certs::connect(&certs::client_config(&authority.pem, Some(own)), ws::tcp(broker.at(8883)));
+    let connect = |connect: Connect, identity: &Pair| {
+        let tls =
+            certs::connect(&certs::client_config(&authority.pem, Some(identity)), ws::tcp(broker.at(8883)));
         connect.attempt_on(tls)
     };
     let (one, other) = (authority.client("acme-1"), authority.client("globex-1"));
@@ -150,14 +151,14 @@ fn rules_make_users_of_certificates() {
     assert!(g.publish("dev/gus/x", "g", 1) < 0x80 && a.publish("dev/acme-1/x", "a", 1) < 0x80);
     assert_eq!((g.message().text(), a.message().text()), ("g", "a"));
     assert_eq!(a.publish("dev/gus/x", "x", 1), 0x87);
-    // The client id is bound, an assigned one too.
+    // The client ID must match the rule's pattern, even if the broker assigns it.
     for id in ["acme-2/x", "x", ""] {
         assert_eq!(connect(Connect::v5(id), &one).1.reason(), 0x85, "{id}");
     }
-    // A good certificate that no rule is for stands for nobody; nor does a name that would be a pattern.
+    // A valid certificate is refused if no rule matches it, or if its name contains a wildcard.
     assert_eq!(connect(Connect::v5("c"), &authority.client("initech-1")).1.reason(), 0x87);
     assert_eq!(connect(Connect::v5("acme-*/x"), &authority.client("acme-*")).1.reason(), 0x87);
-    // Rules change with a reload; a rule that can't be reached refuses it.
+    // A reload applies new rules, and fails if a rule is unreachable.
     configure(&broker, "[[certificate]]\ncn = \"*\"\n[[certificate]]\ncn = \"a*\"\ntenant = \"acme\"\n");
     assert!(!broker.reload());
     assert_eq!(connect(Connect::v5("c"), &authority.client("initech-1")).1.reason(), 0x87);
@@ -167,7 +168,7 @@ fn rules_make_users_of_certificates() {
 }
 
 #[test]
-fn mistakes_in_tenants_chains_rules_and_tokens_are_named_with_their_keys() {
+fn invalid_tenant_and_authentication_settings_are_reported_with_their_key() {
     let listener = "[listener.a]\nbind = [\"{ip}\"]\nport = 1883\nallow_anonymous = true\n";
     for (text, words) in [
         ("[tenant.\"a/b\"]\n", "tenant.a/b"),
@@ -193,7 +194,7 @@ fn mistakes_in_tenants_chains_rules_and_tokens_are_named_with_their_keys() {
 }
 
 #[test]
-fn a_revoked_certificate_is_refused_from_the_reload_of_the_list_on() {
+fn a_revoked_certificate_is_refused_once_the_crl_is_reloaded() {
     let mut broker = Broker::prepared();
     let authority = Authority::new("ca");
     certs::write(broker.dir(), "s", &authority.server(broker.address().ip()));
@@ -213,13 +214,13 @@ fn a_revoked_certificate_is_refused_from_the_reload_of_the_list_on() {
     broker.write("revoked.pem", &authority.revocations(&[7]));
     assert!(broker.reload());
     let mut stream = tls(&lost);
-    let asked = stream.write_all(&Connect::v5("c").bytes()).and_then(|()| stream.flush());
-    assert!(!matches!(asked.and_then(|()| stream.read(&mut [0; 64])), Ok(n) if n > 0));
+    let sent = stream.write_all(&Connect::v5("c").bytes()).and_then(|()| stream.flush());
+    assert!(!matches!(sent.and_then(|()| stream.read(&mut [0; 64])), Ok(n) if n > 0));
     broker.until("the reason in the log", || {
         broker.log().contains("client certificate: ") && broker.log().contains("Revoked")
     });
     Connect::v5("c").open_on(tls(&kept)).ping();
-    // Half a list changes nothing.
+    // A truncated CRL fails the reload and changes nothing.
     broker.write("revoked.pem", "-----BEGIN X509 CRL-----\n");
     assert!(!broker.reload());
     Connect::v5("c").open_on(tls(&kept)).ping();

@@ -1,5 +1,5 @@
-//! What went wrong with tenants in other brokers, restated for this one: each test is named for the incident that it
-//! rules out, over TCP and HTTP against the built binary.
+//! Multi-tenancy incidents from other brokers. Each test shows, over TCP and HTTP, that one of them cannot happen in
+//! mast.
 
 use mast_tests::{
     Api, Broker, Client, Connect, Version,
@@ -9,7 +9,8 @@ use mast_tests::{
 };
 use serde_json::json;
 
-/// A broker whose tenants are made by the API, with a tenant `acme` (user ann) and one `globex` (users ann and gus).
+/// Starts a broker with the tenants `acme` (user ann) and `globex` (users ann and gus), whose users are created through
+/// the API.
 fn broker() -> (Broker, Api) {
     let broker = Broker::with(
         "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n\
@@ -34,7 +35,7 @@ fn globex(broker: &Broker, user: &str, connect: Connect) -> Client {
 }
 
 #[test]
-fn incident_any_tenant_could_kick_or_hijack_a_session_by_its_client_id() {
+fn a_tenant_cannot_disconnect_or_hijack_another_tenants_session_by_client_id() {
     let (broker, api) = broker();
     let mut victim = acme(&broker, Connect::v5("device").lasting());
     assert!(victim.subscribe("t", 1) < 0x80);
@@ -54,18 +55,18 @@ fn incident_any_tenant_could_kick_or_hijack_a_session_by_its_client_id() {
 }
 
 #[test]
-fn incident_users_rules_and_counters_of_a_deleted_tenant_came_back_with_its_name() {
+fn a_recreated_tenant_does_not_inherit_users_rules_or_denials() {
     let broker = Broker::with(
         "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n[listener.main]\nbind = [\"{ip}\"]\nport = 1883\n\
          allow_anonymous = false\n",
     );
     let api = Api::first(&broker);
-    let make = || api.post("/api/v1/tenants", &json!({ "name": "fleet" })).ok();
+    let create_tenant = || api.post("/api/v1/tenants", &json!({ "name": "fleet" })).ok();
     let user = |name: &str| {
         api.post("/api/v1/tenants/fleet/users", &json!({ "name": name, "password": "pw" })).ok();
         Connect::v5("c").login(name, "pw").lasting().open(&broker)
     };
-    make();
+    create_tenant();
     let rules = json!({ "rules": [
         { "name": "locked", "effect": "deny", "action": "publish", "topics": ["locked/#"] },
         { "name": "rest", "effect": "allow", "action": "all" },
@@ -78,7 +79,7 @@ fn incident_users_rules_and_counters_of_a_deleted_tenant_came_back_with_its_name
     api.delete("/api/v1/tenants/fleet");
     broker.until("the tenant to be gone", || api.get("/api/v1/tenants/fleet").status == 404);
     token.get("/api/v1/tenants/fleet").is(401, "token_unknown");
-    make();
+    create_tenant();
     assert!(Connect::v5("c").login("old", "pw").attempt(&broker).1.reason() >= 0x80);
     let mut new = user("new");
     assert!(!new.connack().session_present());
@@ -90,7 +91,7 @@ fn incident_users_rules_and_counters_of_a_deleted_tenant_came_back_with_its_name
 }
 
 #[test]
-fn incident_an_administrator_of_one_tenant_read_the_metrics_of_others() {
+fn a_tenant_admin_cannot_read_another_tenants_metrics() {
     let (broker, api) = broker();
     let (_a, _g) = (acme(&broker, Connect::v5("c")), globex(&broker, "gus", Connect::v5("c")));
     let token = api.of_tenant("acme");
@@ -101,11 +102,11 @@ fn incident_an_administrator_of_one_tenant_read_the_metrics_of_others() {
 }
 
 #[test]
-fn incident_an_administrator_of_one_tenant_read_payloads_of_others() {
+fn a_tenant_admin_cannot_read_another_tenants_sessions_or_payloads() {
     let (broker, api) = broker();
-    let mut absent = globex(&broker, "gus", Connect::v5("absent").lasting());
-    assert!(absent.subscribe("queued/#", 1) < 0x80);
-    absent.disconnect();
+    let mut offline = globex(&broker, "gus", Connect::v5("absent").lasting());
+    assert!(offline.subscribe("queued/#", 1) < 0x80);
+    offline.disconnect();
     let mut p = globex(&broker, "ann", Connect::v5("p"));
     assert!(p.publish("queued/x", "secret", 1) < 0x80);
     assert!(p.retain("kept", "secret", 1) < 0x80);
@@ -127,7 +128,7 @@ fn incident_an_administrator_of_one_tenant_read_payloads_of_others() {
 }
 
 #[test]
-fn incident_leaving_a_parameter_away_showed_the_users_of_all_tenants() {
+fn omitting_or_mangling_the_tenant_in_a_path_does_not_reveal_other_tenants() {
     let (_broker, api) = broker();
     let token = api.of_tenant("acme");
     for path in ["/api/v1/tenants", "/api/v1/tokens", "/api/v1/audit"] {
@@ -150,7 +151,7 @@ fn incident_leaving_a_parameter_away_showed_the_users_of_all_tenants() {
 }
 
 #[test]
-fn incident_a_user_of_a_tenant_was_marked_superuser_and_was_one_everywhere() {
+fn a_superuser_has_privileges_only_in_its_own_tenant() {
     let (broker, api) = broker();
     api.patch("/api/v1/tenants/acme/users/ann", &json!({ "superuser": true })).ok();
     let node = json!({ "rules": [
@@ -161,44 +162,44 @@ fn incident_a_user_of_a_tenant_was_marked_superuser_and_was_one_everywhere() {
     for tenant in ["acme", "globex"] {
         api.put(&format!("/api/v1/tenants/{tenant}/rules"), &deny).ok();
     }
-    let mut boss = acme(&broker, Connect::v5("c"));
-    let mut namesake = globex(&broker, "ann", Connect::v5("c"));
-    assert!(boss.publish("x", "x", 1) < 0x80, "rules of its tenant do not bind it");
-    assert_eq!(boss.publish("node/x", "x", 1), 0x87, "those of the node do");
+    let mut superuser = acme(&broker, Connect::v5("c"));
+    let mut same_name_user = globex(&broker, "ann", Connect::v5("c"));
+    assert!(superuser.publish("x", "x", 1) < 0x80, "tenant rules do not apply to a superuser");
+    assert_eq!(superuser.publish("node/x", "x", 1), 0x87, "node rules apply to a superuser");
     assert_eq!(
-        namesake.publish("x", "x", 1),
+        same_name_user.publish("x", "x", 1),
         0x87,
-        "a user of another tenant with its name is somebody else"
+        "the same name in another tenant is not a superuser"
     );
-    assert!(boss.subscribe("#", 1) < 0x80);
-    assert!(boss.publish("x", "own", 1) < 0x80);
-    assert_eq!(boss.message().text(), "own");
-    boss.assert_quiet();
+    assert!(superuser.subscribe("#", 1) < 0x80);
+    assert!(superuser.publish("x", "own", 1) < 0x80);
+    assert_eq!(superuser.message().text(), "own");
+    superuser.assert_quiet();
     let token = api.of_tenant("acme");
     token.patch("/api/v1/tenants/globex/users/gus", &json!({ "superuser": true })).is(404, "missing");
 }
 
 #[test]
-fn incident_a_name_that_is_denied_was_accepted_on_another_way() {
+fn reserved_and_invalid_tenant_names_are_refused_on_every_route() {
     let (broker, api) = broker();
     for name in ["_sys", "_other", "_global", "system", "mast", "", "a/b", "a b", "ä", &"x".repeat(65)] {
         let answer = api.post("/api/v1/tenants", &json!({ "name": name }));
         assert_eq!(answer.status, 422, "{name:?}: {answer:?}");
-        let made = api.post("/api/v1/tokens", &json!({ "tenant": name }));
-        assert!(made.status == 404 || made.status == 422, "{name:?}: {made:?}");
+        let created = api.post("/api/v1/tokens", &json!({ "tenant": name }));
+        assert!(created.status == 404 || created.status == 422, "{name:?}: {created:?}");
     }
-    // No client makes a tenant by asking for it, and no login reaches one that is not there.
+    // A client cannot create or select a tenant through its user name.
     for user in ["_sys/ann", "ann@globex", "globex/ann", "globex:ann"] {
         assert_eq!(Connect::v5("c").login(user, "globex").attempt(&broker).1.reason(), 0x86, "{user}");
     }
     assert_eq!(api.get("/api/v1/tenants").items("name"), ["acme", "default", "globex"]);
-    // Nor does the store's own space answer as one.
+    // The store's internal namespace is not accessible as a tenant.
     api.get("/api/v1/tenants/_sys/sessions").is(404, "missing");
     api.get("/api/v1/tenants/_sys/users").is(404, "missing");
 }
 
 #[test]
-fn incident_rules_of_all_tenants_matched_across_tenants() {
+fn node_rules_with_a_tenant_placeholder_do_not_match_across_tenants() {
     let (broker, api) = broker();
     let node = json!({ "rules": [
         { "name": "home", "effect": "allow", "action": "all", "topics": ["%t/#"] },
@@ -210,15 +211,15 @@ fn incident_rules_of_all_tenants_matched_across_tenants() {
     assert_eq!(a.publish("globex/x", "x", 1), 0x87);
     assert!(g.subscribe("globex/#", 1) < 0x80);
     assert_eq!(g.subscribe("acme/#", 1), 0x87);
-    // A filter that is wider than what may be read is taken, and each delivery is judged.
+    // A filter that is broader than the read permission is accepted, and each delivery is authorized.
     assert!(g.subscribe("#", 1) < 0x80);
     assert!(a.publish("acme/x", "x", 1) < 0x80);
     g.assert_quiet();
 }
 
 #[test]
-fn incident_the_quota_was_not_asked_where_the_tenant_came_out_empty() {
-    // A tenant that comes out empty is no tenant: there is nobody whose quota could be left unasked.
+fn a_client_without_a_tenant_is_refused_and_cannot_bypass_quotas() {
+    // With no default tenant, an anonymous client has no tenant. It is refused, so no client runs without a quota.
     let broker = Broker::with(
         "[tenants]\ndefault = \"\"\nnames = [\"acme\"]\n[listener.main]\nbind = [\"{ip}\"]\nport = 1883\nallow_anonymous = true\n",
     );
@@ -227,7 +228,7 @@ fn incident_the_quota_was_not_asked_where_the_tenant_came_out_empty() {
 }
 
 #[test]
-fn incident_the_certificate_of_one_tenant_was_cleaned_up_with_that_of_another() {
+fn deleting_one_tenants_tls_listener_keeps_another_tenants_certificate() {
     runs_once("it has listeners of its own");
     let (mut broker, api) = broker();
     let ip = broker.address().ip();
@@ -252,7 +253,7 @@ fn incident_the_certificate_of_one_tenant_was_cleaned_up_with_that_of_another() 
 }
 
 #[test]
-fn incident_each_tenant_cost_memory_for_counters_before_anything_was_counted() {
+fn an_idle_tenant_uses_less_than_16_kib_of_memory() {
     runs_once("it measures the whole broker");
     let start = |tenants: usize| {
         let names: Vec<String> = (0..tenants).map(|n| format!("\"t{n}\"")).collect();

@@ -1,15 +1,16 @@
-//! Two tenants on one broker, with the same client ids, topics, groups and wills: nothing crosses, and neither
-//! can tell that the other is there.
+//! Two tenants on one broker use the same client IDs, topics, groups and wills. No data crosses between them, and
+//! neither can detect the other.
 
 use mast_tests::{Broker, Client, Connect, Property, Version, packet::Pub, ws};
 
-/// One listener for all, where the user names the tenant, and one for each tenant's anonymous clients.
+/// Starts a broker with a shared listener, where the user determines the tenant, and an anonymous listener for each
+/// tenant.
 fn broker() -> Broker {
     let mut broker = Broker::prepared();
     for (tenant, user) in [("acme", "ann"), ("globex", "gus")] {
         broker.add_user(user, "pw");
         let users = broker.dir().join("users");
-        std::fs::rename(users, broker.dir().join(tenant)).expect("the file was just made");
+        std::fs::rename(users, broker.dir().join(tenant)).expect("the file was just created");
     }
     let listener = "bind = [\"{ip}\"]\nallow_anonymous = ";
     broker.configure(&format!(
@@ -48,7 +49,7 @@ fn equal_client_ids_neither_take_over_nor_resume_each_others_sessions() {
         assert!(globex(&broker, Connect::v5("p")).publish("t", "for globex", 1) < 0x80);
         assert!(acme(&broker, Connect::v5("p")).publish("t", "for acme", 1) < 0x80);
         g.assert_quiet();
-        // A clean start of one is no clean start of the other.
+        // A clean start in one tenant does not affect the other.
         g.disconnect();
         globex(&broker, Connect::new(version, "c")).disconnect();
         let mut a = acme(&broker, Connect::new(version, "c").lasting());
@@ -67,7 +68,7 @@ fn no_filter_reaches_another_tenants_messages() {
     for filter in
         ["#", "+/+", "a/b", "acme/#", "+/acme/#", "$share/group/#", "$SYS/#/x", "$acme/#", "/acme/#"]
     {
-        // What is no valid filter is refused; the others hear nothing.
+        // This filter is invalid. The valid ones must receive nothing.
         if filter != "$SYS/#/x" {
             assert!(g.subscribe(filter, 2) < 0x80, "{filter}");
         }
@@ -82,15 +83,15 @@ fn no_filter_reaches_another_tenants_messages() {
     let seen = a.messages(12);
     assert!(seen.iter().all(|m| m.text() == "secret"));
     g.assert_quiet();
-    // 0x10: nobody of one's own tenant listens, whoever else does. Other shards hear of the end of a subscription a
-    // moment after its UNSUBACK; what another tenant subscribes to would show for as long as it does.
+    // Reason 0x10 (no matching subscribers) must ignore other tenants' subscriptions. Poll, because other shards learn
+    // of an unsubscribe shortly after the UNSUBACK; a leak from another tenant would persist.
     let mut p = globex(&broker, Connect::v5("p"));
     assert_eq!(g.unsubscribe(&["#", "+/+", "a/b", "$share/group/#"]).codes(), [0; 4]);
     broker.until("0x10 although another tenant listens", || p.publish("a/b", "x", 1) == 0x10);
 }
 
 #[test]
-fn shared_groups_of_one_name_are_two_groups() {
+fn shared_groups_with_the_same_name_are_separate_per_tenant() {
     let broker = broker();
     let mut a = acme(&broker, Connect::v5("m"));
     let mut g = globex(&broker, Connect::v5("m"));
@@ -103,14 +104,14 @@ fn shared_groups_of_one_name_are_two_groups() {
     }
     assert_eq!(a.messages(20).len(), 20, "no message went to the other tenant's member");
     g.assert_quiet();
-    // The last member of one's own is gone: the other's does not stand in.
+    // After the last member leaves, the other tenant's member still receives nothing.
     a.disconnect();
     p.publish("t", "late", 1);
     g.assert_quiet();
 }
 
 #[test]
-fn retained_messages_are_read_replaced_and_deleted_by_their_tenant_alone() {
+fn retained_messages_are_read_replaced_and_deleted_only_by_their_tenant() {
     let mut broker = broker();
     let (mut a, mut g) = (acme(&broker, Connect::v5("c")), globex(&broker, Connect::v5("c")));
     assert!(a.retain("r", "of acme", 1) < 0x80);
@@ -123,7 +124,7 @@ fn retained_messages_are_read_replaced_and_deleted_by_their_tenant_alone() {
     assert!(a.subscribe("#", 1) < 0x80);
     assert_eq!(texts(&[a.message()]), [("r", "of acme")]);
     a.assert_quiet();
-    // And after a restart, from the store.
+    // The same holds for messages restored from the store.
     broker.restart();
     let (mut a, mut g) = (acme(&broker, Connect::v5("c")), globex(&broker, Connect::v5("c")));
     for client in [&mut a, &mut g] {
@@ -134,7 +135,7 @@ fn retained_messages_are_read_replaced_and_deleted_by_their_tenant_alone() {
 }
 
 #[test]
-fn wills_stay_in_their_tenant_also_when_they_are_delayed_or_outlive_a_crash() {
+fn wills_stay_in_their_tenant_even_when_delayed_or_published_after_a_crash() {
     let mut broker = broker();
     let (mut a, mut g) = (acme(&broker, Connect::v5("s")), globex(&broker, Connect::v5("s")));
     for watcher in [&mut a, &mut g] {
@@ -156,12 +157,12 @@ fn wills_stay_in_their_tenant_also_when_they_are_delayed_or_outlive_a_crash() {
 }
 
 #[test]
-fn broker_topics_count_ones_own_clients_alone() {
+fn sys_topics_count_only_the_tenants_own_clients() {
     let broker = broker();
     let _crowd: Vec<Client> = (0..7).map(|n| acme(&broker, Connect::v5(&format!("c{n}")))).collect();
     let mut g = globex(&broker, Connect::v5("s"));
     assert!(g.subscribe("$SYS/#", 0) < 0x80);
-    // It shows one client, its own; never one more, although a look at it comes after the crowd.
+    // The count must be 1, although it is read after the other tenant's clients have connected.
     let mut connected = 0;
     while connected == 0 {
         let message = g.message();
@@ -177,16 +178,16 @@ fn broker_topics_count_ones_own_clients_alone() {
         }
     }
     assert_eq!(connected, 1);
-    // Nobody writes there.
+    // Clients cannot publish to `$SYS`.
     assert_eq!(g.publish("$SYS/broker/clients/connected", "0", 1), 0x87);
 }
 
 #[test]
-fn a_tenants_door_is_shut_for_others_and_anonymous_clients_are_of_the_doors_tenant() {
+fn a_tenant_listener_refuses_other_tenants_users_and_assigns_anonymous_clients_to_its_tenant() {
     let broker = broker();
     let at = |connect: Connect, port| connect.attempt_on(ws::tcp(broker.at(port))).1.reason();
     assert_eq!(at(Connect::v5("c").login("ann", "pw"), 1884), 0);
-    // At another's door the name is unknown there, with the right password as with a wrong one.
+    // On another tenant's listener the user is unknown, whether or not the password is correct.
     assert_eq!(at(Connect::v5("c").login("ann", "pw"), 1885), 0x86);
     assert_eq!(at(Connect::v5("c").login("ann", "no"), 1885), 0x86);
     assert_eq!(at(Connect::v5("c"), 1883), 0x87);
@@ -201,7 +202,7 @@ fn a_tenants_door_is_shut_for_others_and_anonymous_clients_are_of_the_doors_tena
 }
 
 #[test]
-fn nothing_that_a_client_says_chooses_its_tenant() {
+fn a_client_cannot_choose_its_tenant_through_properties_topics_or_user_names() {
     let broker = broker();
     let mut g = globex(&broker, Connect::v5("s"));
     assert!(g.subscribe("#", 1) < 0x80);
@@ -215,7 +216,7 @@ fn nothing_that_a_client_says_chooses_its_tenant() {
         a.publish(topic, "secret", 1);
     }
     g.assert_quiet();
-    // A tenant in front of the name is no tenant, and no user.
+    // A user name qualified with a tenant is just an unknown user.
     for user in ["globex/gus", "acme:gus", "gus@globex", "acme/gus"] {
         Connect::v5("c").login(user, "pw").expect_refusal(&broker, 0x86);
     }

@@ -1,5 +1,5 @@
-//! Every row of the table of tenants' limits, reached over TCP in MQTT 3.1.1 and 5, enforced and observed. A row
-//! without a case here does not compile.
+//! Exceeds every tenant limit over TCP, with MQTT 3.1.1 and 5, in enforced and observe-only mode. A new limit without a
+//! case here does not compile.
 
 use mast_core::{
     codec::{AckKind, PacketType, SubOptions},
@@ -12,7 +12,7 @@ use mast_tests::{
 };
 use std::time::Duration;
 
-/// One broker with one limit, and who asks for more.
+/// A broker with one limit set, the clients' protocol version, and whether the limit is only observed.
 struct Case {
     broker: Broker,
     version: Version,
@@ -36,24 +36,24 @@ impl Case {
         if self.v5() { v5 } else { v3 }
     }
 
-    /// A CONNECT over the limit.
+    /// Sends a CONNECT that exceeds the limit. It must be refused unless the limit is only observed.
     fn refuses(&self, connect: &Connect, v5: u8) {
         if self.observed {
-            // It stays until the broker ends.
+            // Keep the connection open until the broker stops.
             std::mem::forget(connect.open(&self.broker));
         } else {
             connect.expect_refusal(&self.broker, self.code(v5, 3));
         }
     }
 
-    /// A SUBSCRIBE over the limit.
-    fn refuses_filter(&self, client: &mut Client, filter: &str, v5: u8) {
+    /// Sends a SUBSCRIBE that exceeds the limit. It must be refused unless the limit is only observed.
+    fn check_subscribe(&self, client: &mut Client, filter: &str, v5: u8) {
         let refused = self.code(v5, 0x80);
         assert_eq!(client.subscribe(filter, 1), if self.observed { 1 } else { refused }, "{filter}");
     }
 
-    /// A publish that ends its connection.
-    fn ends(&self, client: &mut Client, out: &Out<'_>, reason: u8) {
+    /// Sends a publish that exceeds the limit. It must close the connection unless the limit is only observed.
+    fn check_publish(&self, client: &mut Client, out: &Out<'_>, reason: u8) {
         if self.observed {
             assert!(client.publish_out(out) < 0x80, "{out:?}");
         } else {
@@ -62,17 +62,18 @@ impl Case {
         }
     }
 
-    /// What was left for a session: `all`, or fewer if the limit is enforced.
-    fn keeps(&self, all: usize, left: impl FnOnce(&Broker)) {
-        let mut away = self.connect("away").lasting().open(&self.broker);
-        away.subscribe("t", 1);
-        away.disconnect();
+    /// Queues `all` messages for an offline session and calls `after_publish`. The session must receive fewer than
+    /// `all` exactly if the limit is enforced.
+    fn check_queued(&self, all: usize, after_publish: impl FnOnce(&Broker)) {
+        let mut offline = self.connect("away").lasting().open(&self.broker);
+        offline.subscribe("t", 1);
+        offline.disconnect();
         let mut sender = self.client("sender");
         for n in 0..all {
             let body = format!("{n:04}{}", "x".repeat(1020));
             assert!(sender.publish("t", body, 1) < 0x80);
         }
-        left(&self.broker);
+        after_publish(&self.broker);
         let mut back = self.connect("away").lasting().open(&self.broker);
         assert_eq!(sender.publish("t", "end", 1) & 0x80, 0);
         let mut got = 0;
@@ -83,7 +84,7 @@ impl Case {
     }
 }
 
-/// A number for the row, and what else the configuration says.
+/// Returns the value to configure for a limit, and any other configuration that its case needs.
 fn setting(row: Row) -> (&'static str, &'static str) {
     match row {
         Row::Connections
@@ -113,16 +114,16 @@ fn setting(row: Row) -> (&'static str, &'static str) {
     }
 }
 
-fn reach(row: Row, case: &Case) {
+fn exceed(row: Row, case: &Case) {
     match row {
         Row::Connections => {
             let _first = case.client("first");
             case.refuses(&case.connect("second"), 0x97);
-            // A takeover takes its own place.
+            // A takeover replaces a connection, so it stays within the limit.
             case.client("first");
         }
         Row::ConnectsPerSecond => {
-            // However slow the machine: of many at once one comes too early.
+            // Even on a slow machine, one of 50 consecutive connects exceeds the rate.
             let over = (0..50).any(|n| case.connect(&format!("c{n}")).attempt(&case.broker).1.reason() != 0);
             assert_eq!(over, !case.observed);
         }
@@ -136,23 +137,23 @@ fn reach(row: Row, case: &Case) {
             let mut first = case.client("first");
             assert_eq!(first.subscribe("a", 1), 1);
             let mut second = case.client("second");
-            case.refuses_filter(&mut second, "b", 0x97);
-            assert_eq!(first.subscribe("a", 0), 0, "a replaced filter takes nothing");
+            case.check_subscribe(&mut second, "b", 0x97);
+            assert_eq!(first.subscribe("a", 0), 0, "replacing a subscription needs no quota");
         }
         Row::SubscriptionsPerClient => {
             let mut client = case.client("client");
             assert_eq!(client.subscribe("a", 1), 1);
-            case.refuses_filter(&mut client, "b", 0x97);
+            case.check_subscribe(&mut client, "b", 0x97);
         }
         Row::SharedGroups => {
             let mut client = case.client("client");
             assert_eq!(client.subscribe("$share/g/a", 1), 1);
-            case.refuses_filter(&mut client, "$share/h/a", 0x97);
+            case.check_subscribe(&mut client, "$share/h/a", 0x97);
         }
         Row::GroupMembers => {
             let mut first = case.client("first");
             assert_eq!(first.subscribe("$share/g/a", 1), 1);
-            case.refuses_filter(&mut case.client("second"), "$share/g/a", 0x97);
+            case.check_subscribe(&mut case.client("second"), "$share/g/a", 0x97);
         }
         Row::PublishesPerSecond | Row::PublishBytesPerSecond => {
             let mut client = case.client("client");
@@ -194,8 +195,8 @@ fn reach(row: Row, case: &Case) {
                 client.expect_end(0);
             }
         }
-        Row::OfflineMessages | Row::OfflineBytes | Row::ApplicationBytes => case.keeps(5, |_| {}),
-        Row::LogBytes => case.keeps(20, |broker| {
+        Row::OfflineMessages | Row::OfflineBytes | Row::ApplicationBytes => case.check_queued(5, |_| {}),
+        Row::LogBytes => case.check_queued(20, |broker| {
             let mode = if case.observed { "observed" } else { "enforced" };
             broker.until("the log is over its limit", || hits(broker, row, mode) > 0.0);
         }),
@@ -204,7 +205,7 @@ fn reach(row: Row, case: &Case) {
             if case.v5() && !case.observed {
                 assert_eq!(client.connack().props().maximum_packet_size(), Some(1024));
             }
-            case.ends(
+            case.check_publish(
                 &mut client,
                 &Out { topic: "t", payload: &[b'x'; 1024], qos: 1, ..Out::default() },
                 0x95,
@@ -213,8 +214,12 @@ fn reach(row: Row, case: &Case) {
         Row::TopicBytes | Row::TopicLevels => {
             let long = if row == Row::TopicBytes { "sixsix" } else { "1/2/3" };
             let mut client = case.client("client");
-            case.refuses_filter(&mut client, long, 0x8F);
-            case.ends(&mut client, &Out { topic: long, payload: b"x", qos: 1, ..Out::default() }, 0x90);
+            case.check_subscribe(&mut client, long, 0x8F);
+            case.check_publish(
+                &mut client,
+                &Out { topic: long, payload: b"x", qos: 1, ..Out::default() },
+                0x90,
+            );
         }
         Row::MaxQos => {
             let mut client = case.client("client");
@@ -223,7 +228,11 @@ fn reach(row: Row, case: &Case) {
                 case.connect("will").will("w", "w", 1, false).expect_refusal(&case.broker, 0x9B);
             }
             assert_eq!(client.subscribe("t", 1), u8::from(case.observed));
-            case.ends(&mut client, &Out { topic: "t", payload: b"x", qos: 1, ..Out::default() }, 0x9B);
+            case.check_publish(
+                &mut client,
+                &Out { topic: "t", payload: b"x", qos: 1, ..Out::default() },
+                0x9B,
+            );
         }
         Row::SessionExpiry => {
             let client = case.connect("client").lasting().open(&case.broker);
@@ -247,8 +256,8 @@ fn reach(row: Row, case: &Case) {
         Row::KeepAliveMin => {
             let mut client = case.connect("client").keep_alive(1).open(&case.broker);
             if case.v5() {
-                let told = client.connack().props().server_keep_alive();
-                assert_eq!(told, (!case.observed).then_some(60));
+                let announced = client.connack().props().server_keep_alive();
+                assert_eq!(announced, (!case.observed).then_some(60));
             }
             if !case.observed {
                 std::thread::sleep(Duration::from_millis(2500));
@@ -258,9 +267,9 @@ fn reach(row: Row, case: &Case) {
         Row::KeepAliveMax => {
             let mut client = case.connect("client").keep_alive(0).open(&case.broker);
             if case.v5() {
-                let told = client.connack().props().server_keep_alive();
-                // Observed: what the node grants by itself is told.
-                assert_eq!(told == Some(1), !case.observed, "{told:?}");
+                let announced = client.connack().props().server_keep_alive();
+                // In observe-only mode, CONNACK announces the node's own maximum.
+                assert_eq!(announced == Some(1), !case.observed, "{announced:?}");
             }
             if !case.observed {
                 client.expect_end(0x8D);
@@ -271,7 +280,8 @@ fn reach(row: Row, case: &Case) {
             if case.v5() && !case.observed {
                 assert_eq!(client.connack().props().receive_maximum(), Some(1));
             }
-            // Through the store, so that acknowledgements wait; and in one write, so that they meet.
+            // Retained messages are stored, which delays their acknowledgements. One write puts them all in flight
+            // together.
             let mut burst = Vec::new();
             for id in 1..=50u16 {
                 let kind = if case.v5() { 0x35 } else { 0x33 };
@@ -294,7 +304,7 @@ fn reach(row: Row, case: &Case) {
         Row::TopicAliasMaximum => {
             let mut client = case.client("client");
             if !case.v5() {
-                // There are none.
+                // MQTT 3.1.1 has no topic aliases.
                 client.publish("t", "x", 1);
                 return;
             }
@@ -302,7 +312,7 @@ fn reach(row: Row, case: &Case) {
                 assert_eq!(client.connack().props().topic_alias_maximum(), Some(1));
             }
             let props = [Property::TopicAlias(2)];
-            case.ends(
+            case.check_publish(
                 &mut client,
                 &Out { topic: "t", payload: b"x", qos: 1, props: &props, ..Out::default() },
                 0x94,
@@ -313,14 +323,14 @@ fn reach(row: Row, case: &Case) {
             if case.v5() && !case.observed {
                 assert_eq!(client.connack().props().wildcard_available(), Some(false));
             }
-            case.refuses_filter(&mut client, "a/+", 0xA2);
+            case.check_subscribe(&mut client, "a/+", 0xA2);
         }
         Row::SharedSubscriptions => {
             let mut client = case.client("client");
             if case.v5() && !case.observed {
                 assert_eq!(client.connack().props().shared_available(), Some(false));
             }
-            case.refuses_filter(&mut client, "$share/g/a", 0x9E);
+            case.check_subscribe(&mut client, "$share/g/a", 0x9E);
         }
         Row::Retain => {
             let mut client = case.client("client");
@@ -330,7 +340,7 @@ fn reach(row: Row, case: &Case) {
             let options = SubOptions::new(qos(1));
             assert_eq!(client.subscribe_opt("t", options), 1);
             let out = Out { topic: "t", payload: b"x", qos: 1, retain: true, ..Out::default() };
-            case.ends(&mut client, &out, 0x9A);
+            case.check_publish(&mut client, &out, 0x9A);
         }
     }
 }
@@ -342,9 +352,9 @@ fn hits(broker: &Broker, row: Row, mode: &str) -> f64 {
     broker.metric_sum(&metric)
 }
 
-/// Reaches all rows in one version and one mode.
-fn reach_all(version: Version, observed: bool) {
-    runs_once("limits are of one tenant, and counted by metrics of the whole broker");
+/// Exceeds every limit in one protocol version and mode, and checks the hit counters.
+fn exceed_all(version: Version, observed: bool) {
+    runs_once("it sets one tenant's limits and reads broker-wide metrics");
     for def in &LIMITS {
         let (value, more) = setting(def.row);
         let name = def.name;
@@ -353,7 +363,7 @@ fn reach_all(version: Version, observed: bool) {
             format!("[node]\nshards = 2\n{more}[tenant.default.limits]\n{name} = {value}\n{observe}");
         eprintln!("{name}, {version:?}, observed: {observed}");
         let case = Case { broker: Broker::with(&config), version, observed };
-        reach(def.row, &case);
+        exceed(def.row, &case);
         if def.row == Row::TopicAliasMaximum && !version.is_v5() {
             continue;
         }
@@ -365,27 +375,27 @@ fn reach_all(version: Version, observed: bool) {
 }
 
 #[test]
-fn every_limit_is_reached_in_3_1_1() {
-    reach_all(Version::V311, false);
+fn every_tenant_limit_is_enforced_for_mqtt311() {
+    exceed_all(Version::V311, false);
 }
 
 #[test]
-fn every_limit_is_reached_in_5() {
-    reach_all(Version::V5, false);
+fn every_tenant_limit_is_enforced_for_mqtt5() {
+    exceed_all(Version::V5, false);
 }
 
 #[test]
-fn every_limit_only_counts_in_3_1_1_when_it_is_observed() {
-    reach_all(Version::V311, true);
+fn observe_only_limits_are_counted_but_not_enforced_for_mqtt311() {
+    exceed_all(Version::V311, true);
 }
 
 #[test]
-fn every_limit_only_counts_in_5_when_it_is_observed() {
-    reach_all(Version::V5, true);
+fn observe_only_limits_are_counted_but_not_enforced_for_mqtt5() {
+    exceed_all(Version::V5, true);
 }
 
 #[test]
-fn a_reload_puts_limits_in_force_and_counts_hold_over_a_crash() {
+fn a_reload_applies_limits_and_usage_counts_survive_a_crash() {
     runs_once("it reads broker-wide metrics");
     let mut broker = Broker::with("[tenant.default.limits]\n");
     for id in ["a", "b"] {
@@ -414,7 +424,7 @@ fn a_reload_puts_limits_in_force_and_counts_hold_over_a_crash() {
 }
 
 #[test]
-fn one_tenant_at_its_limits_takes_nothing_from_another() {
+fn one_tenant_at_its_limits_does_not_affect_another() {
     runs_once("it has tenants of its own");
     let broker = Broker::with(
         "[tenants]\nnames = [\"one\", \"two\"]\ndefault = \"\"\n[tenant.one.limits]\nconnections = 1\n\

@@ -1,18 +1,18 @@
-//! Files that were made for mosquitto, taken as they are: passwords by the distribution's `mosquitto_passwd` and as
-//! mosquitto 2.1 writes them, and an access control list written by hand.
+//! Mosquitto files work unchanged: password files from the distribution's `mosquitto_passwd` and in Mosquitto 2.1's
+//! formats, and an ACL file.
 
 use mast_tests::{Broker, Client, Connect, Version};
 use std::process::Command;
 
-/// The password `secret` in the three forms of mosquitto 2.1: salt and hash have 64 bytes each. Made with Python
-/// (argon2-cffi, hashlib).
-const OF_2_1: [&str; 3] = [
+/// The password `secret` in Mosquitto 2.1's three hash formats, with 64-byte salts and hashes. Generated with Python
+/// (argon2-cffi and hashlib).
+const MOSQUITTO_2_1_HASHES: [&str; 3] = [
     "argon:$argon2id$v=19$m=47104,t=1,p=1$AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyAhIiMkJSYnKCkqKywtLi8wMTIzNDU2Nzg5Ojs8PT4/QA$m0m1/8Qlu6cSKsdR3JN67bAkSxey0oHIUkXOxGC8Q8Gmche6seXH+3AysDkicJqd8LbflcHxFePXx+OilTv9jA",
     "pbkdf:$7$20000$AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyAhIiMkJSYnKCkqKywtLi8wMTIzNDU2Nzg5Ojs8PT4/QA==$7S9xLbZPoh5luYrELP3i3TyYAUz+iP6NGawVqtXitVt2TUjSz1JwsTxqI73Mvc+2KWNd5gF+/ygIlRvU1+qyDQ==",
     "sha:$6$AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyAhIiMkJSYnKCkqKywtLi8wMTIzNDU2Nzg5Ojs8PT4/QA==$6NfUvv818/9bVj04rznnWvFWYBW+NfJIiD+BRd9quOanjICno6sXd9HIMP/Bwz74l6MI+PZ0vuow6+E3VJyT1g==",
 ];
 
-/// As people write them: comments, empty lines, more blanks than needed, topics with blanks in them.
+/// An untidy ACL file: comments, empty lines, extra spaces and topics that contain spaces.
 const ACL: &str = "\
 # everybody, also without a name
 
@@ -47,8 +47,9 @@ fn broker() -> Broker {
     passwd(&broker, &["-c", "-b", "FILE", "ann", "secret"]);
     passwd(&broker, &["-b", "FILE", "bob", "pass:word with blanks"]);
     passwd(&broker, &["-H", "sha512", "-b", "FILE", "old", "secret"]);
-    let made = std::fs::read_to_string(broker.dir().join("users")).expect("mosquitto_passwd made it");
-    broker.write("users", &format!("{made}{}\n", OF_2_1.join("\n")));
+    let generated =
+        std::fs::read_to_string(broker.dir().join("users")).expect("mosquitto_passwd wrote the file");
+    broker.write("users", &format!("{generated}{}\n", MOSQUITTO_2_1_HASHES.join("\n")));
     broker.write("acl", ACL);
     broker.configure(
         "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n[auth]\npassword_file = \"{dir}/users\"\n\
@@ -59,7 +60,7 @@ fn broker() -> Broker {
 }
 
 #[test]
-fn password_files_of_mosquitto_let_in_whom_they_let_in_there() {
+fn mosquitto_password_files_work_in_every_hash_format() {
     let broker = broker();
     for (user, password) in [
         ("ann", "secret"),
@@ -77,10 +78,10 @@ fn password_files_of_mosquitto_let_in_whom_they_let_in_there() {
 }
 
 #[test]
-fn an_access_control_list_of_mosquitto_means_what_it_means_there() {
+fn a_mosquitto_acl_file_grants_the_same_access_as_in_mosquitto() {
     let broker = broker();
     let login = |user: &str, password: &str| Connect::v5("c1").login(user, password).open(&broker);
-    let may = |client: &mut Client, topic: &str| client.publish(topic, "x", 1) < 0x80;
+    let can_publish = |client: &mut Client, topic: &str| client.publish(topic, "x", 1) < 0x80;
     let mut ann = login("ann", "secret");
     for (topic, allowed) in [
         ("ann/x", true),
@@ -93,19 +94,19 @@ fn an_access_control_list_of_mosquitto_means_what_it_means_there() {
         ("users/ann/x", true),
         ("users/bob/x", false),
     ] {
-        assert_eq!(may(&mut ann, topic), allowed, "{topic}");
+        assert_eq!(can_publish(&mut ann, topic), allowed, "{topic}");
     }
     ann.disconnect();
     let mut bob = login("bob", "pass:word with blanks");
-    assert!(!may(&mut bob, "ann/x") && may(&mut bob, "users/bob/x"));
+    assert!(!can_publish(&mut bob, "ann/x") && can_publish(&mut bob, "users/bob/x"));
     assert!(bob.subscribe("ann/#", 1) < 0x80);
     let mut ann = Connect::v5("c2").login("ann", "secret").open(&broker);
-    assert!(may(&mut ann, "ann/x"));
+    assert!(can_publish(&mut ann, "ann/x"));
     assert_eq!(bob.message().topic, "ann/x");
-    // Rules before the first user are for those without a name alone.
-    let mut nobody = broker.client("c3");
-    assert!(nobody.subscribe("public/#", 1) < 0x80);
-    assert!(!may(&mut nobody, "public/news of the day") && !may(&mut nobody, "ann/x"));
-    assert!(may(&mut ann, "public/news of the day"));
-    assert_eq!(nobody.message().text(), "x");
+    // Rules before the first `user` line apply only to anonymous clients.
+    let mut anonymous = broker.client("c3");
+    assert!(anonymous.subscribe("public/#", 1) < 0x80);
+    assert!(!can_publish(&mut anonymous, "public/news of the day") && !can_publish(&mut anonymous, "ann/x"));
+    assert!(can_publish(&mut ann, "public/news of the day"));
+    assert_eq!(anonymous.message().text(), "x");
 }

@@ -1,4 +1,4 @@
-//! Tokens whose keys come from a server, and tokens that are renewed while a client is connected.
+//! JWT authentication with keys from a JWKS server, and re-authentication on an open connection.
 
 use std::{
     process::Command,
@@ -25,12 +25,13 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs()
 }
 
-/// A secret by its number, and the key of a set for it.
+/// Returns the HMAC secret of key `number`.
 fn secret(number: u32) -> String {
     format!("secret number {number} of the tests, 32 bytes and more")
 }
 
-fn set(numbers: &[u32]) -> Value {
+/// Builds a JWKS document with the given keys.
+fn jwks(numbers: &[u32]) -> Value {
     let keys: Vec<Value> = numbers
         .iter()
         .map(|n| json!({ "kty": "oct", "alg": "HS256", "kid": format!("k{n}"), "k": base64_of(secret(*n).as_bytes()) }))
@@ -38,7 +39,7 @@ fn set(numbers: &[u32]) -> Value {
     json!({ "keys": keys })
 }
 
-/// Base 64 for URLs, without padding.
+/// Encodes as URL-safe Base64 without padding.
 fn base64_of(bytes: &[u8]) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let mut text = String::new();
@@ -61,63 +62,63 @@ fn token(number: u32, tenant: &str, user: &str, seconds: u64) -> String {
 const TENANTS: &str = "[tenant.acme]\n[tenant.globex]\n[limits]\nlogin_rate_per_source = 0\n\
     [listener.main]\nbind = [\"{ip}\"]\nport = 1883\n";
 
-fn by_url(url: &str, more: &str) -> Broker {
+fn broker_with_jwks(url: &str, more: &str) -> Broker {
     Broker::with(&format!("[jwt]\nalgorithms = [\"HS256\"]\njwks_url = \"{url}\"\n{more}\n{TENANTS}"))
 }
 
-fn code(broker: &Broker, token: &str) -> u8 {
+fn connack_reason(broker: &Broker, token: &str) -> u8 {
     Connect::v5("c").password(token.as_bytes()).attempt(broker).1.reason()
 }
 
 #[test]
-fn keys_are_fetched_from_a_server_and_a_new_one_when_a_token_names_it() {
+fn jwks_keys_are_fetched_at_start_and_again_for_an_unknown_key_id() {
     let keys = Arc::new(Mutex::new(vec![1]));
     let shown = Arc::clone(&keys);
-    let server = Server::start(move |_| Answer::ok(set(&shown.lock().expect("the keys"))));
-    let broker = by_url(&server.url("/keys"), "jwks_pause = \"100ms\"\njwks_refresh = \"1h\"");
-    assert_eq!(code(&broker, &token(1, "acme", "u", 600)), 0);
+    let server = Server::start(move |_| Answer::ok(jwks(&shown.lock().expect("the keys"))));
+    let broker = broker_with_jwks(&server.url("/keys"), "jwks_pause = \"100ms\"\njwks_refresh = \"1h\"");
+    assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0);
     assert!(server.seen()[0].line.starts_with("GET /keys "));
     *keys.lock().expect("the keys") = vec![2];
-    // Rotated: the new key is fetched because a token names it, and the old one is gone with that.
-    broker.until("the new key", || code(&broker, &token(2, "acme", "u", 600)) == 0);
-    assert_eq!(code(&broker, &token(1, "acme", "u", 600)), 0x86);
+    // After a rotation, a token with the new key ID triggers a fetch, which also removes the old key.
+    broker.until("the new key", || connack_reason(&broker, &token(2, "acme", "u", 600)) == 0);
+    assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0x86);
 }
 
 #[test]
-fn tokens_with_unknown_keys_do_not_make_the_broker_ask_again_and_again() {
-    let server = Server::start(|_| Answer::ok(set(&[1])));
-    let broker = by_url(&server.url("/"), "jwks_pause = \"1h\"\njwks_refresh = \"1h\"");
-    assert_eq!(code(&broker, &token(1, "acme", "u", 600)), 0);
+fn unknown_key_ids_do_not_trigger_repeated_jwks_fetches() {
+    let server = Server::start(|_| Answer::ok(jwks(&[1])));
+    let broker = broker_with_jwks(&server.url("/"), "jwks_pause = \"1h\"\njwks_refresh = \"1h\"");
+    assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0);
     for n in 10..30 {
-        assert_eq!(code(&broker, &token(n, "acme", "u", 600)), 0x86);
+        assert_eq!(connack_reason(&broker, &token(n, "acme", "u", 600)), 0x86);
     }
     assert_eq!(server.seen().len(), 1);
 }
 
 #[test]
-fn until_keys_could_be_fetched_tokens_are_refused_and_later_failures_keep_them() {
+fn tokens_are_refused_until_the_first_jwks_fetch_and_later_failures_keep_the_keys() {
     let works = Arc::new(AtomicBool::new(false));
     let now = Arc::clone(&works);
     let server = Server::start(move |_| match now.load(Ordering::SeqCst) {
-        true => Answer::ok(set(&[1])),
+        true => Answer::ok(jwks(&[1])),
         false => Answer::with(503, "{}"),
     });
-    let broker = by_url(&server.url("/"), "jwks_pause = \"100ms\"\njwks_refresh = \"1s\"");
-    assert_eq!(code(&broker, &token(1, "acme", "u", 600)), 0x88);
+    let broker = broker_with_jwks(&server.url("/"), "jwks_pause = \"100ms\"\njwks_refresh = \"1s\"");
+    assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0x88);
     broker.until("a warning", || broker.log().contains("token keys could not be fetched"));
     works.store(true, Ordering::SeqCst);
-    broker.until("the keys", || code(&broker, &token(1, "acme", "u", 600)) == 0);
-    // Fetched again at intervals, and kept when that fails.
+    broker.until("the keys", || connack_reason(&broker, &token(1, "acme", "u", 600)) == 0);
+    // The keys are refreshed periodically, and kept if a refresh fails.
     works.store(false, Ordering::SeqCst);
     let before = server.seen().len();
     broker.until("another try", || server.seen().len() > before + 1);
-    assert_eq!(code(&broker, &token(1, "acme", "u", 600)), 0);
+    assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0);
     // A reload keeps them as well.
     assert!(broker.reload());
-    assert_eq!(code(&broker, &token(1, "acme", "u", 600)), 0);
+    assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0);
 }
 
-fn by_secret() -> Broker {
+fn broker_with_secret() -> Broker {
     let mut broker = Broker::prepared();
     broker.write("secret", &secret(1));
     broker.configure(&format!(
@@ -128,7 +129,7 @@ fn by_secret() -> Broker {
     broker
 }
 
-fn by_method(id: &str, method: &str, token: &str) -> Connect {
+fn connect_with_method(id: &str, method: &str, token: &str) -> Connect {
     Connect::v5(id).prop(Property::AuthMethod(method)).prop(Property::AuthData(token.as_bytes()))
 }
 
@@ -138,29 +139,29 @@ fn renew(client: &mut Client, token: &str) {
 }
 
 #[test]
-fn the_method_jwt_takes_a_token_and_a_new_one_while_connected() {
+fn the_jwt_auth_method_accepts_a_token_and_renews_it_while_connected() {
     covers!["MQTT-4.12.0-1", "MQTT-4.12.1-1", "MQTT-4.12.1-2", "MQTT-4.12.0-5"];
-    let broker = by_secret();
-    let mut short = by_method("short", "JWT", &token(1, "acme", "u", 4)).open(&broker);
-    let mut long = by_method("long", "JWT", &token(1, "acme", "u", 4)).open(&broker);
+    let broker = broker_with_secret();
+    let mut short = connect_with_method("short", "JWT", &token(1, "acme", "u", 4)).open(&broker);
+    let mut long = connect_with_method("long", "JWT", &token(1, "acme", "u", 4)).open(&broker);
     assert_eq!(long.connack().props().auth_method(), Some("JWT"));
     renew(&mut long, &token(1, "acme", "u", 600));
     let done = long.expect(PacketType::Auth);
     assert_eq!((done.reason(), done.props().auth_method()), (0, Some("JWT")));
-    // The one that was not renewed ends; the other lives on behind that time.
+    // The connection that was not renewed expires; the renewed one stays open.
     short.expect_end(0x87);
     long.ping();
     assert!(long.publish("t", "x", 1) < 0x80);
-    // Renewed to an earlier end, it ends then.
+    // A renewal can also shorten the lifetime.
     renew(&mut long, &token(1, "acme", "u", 2));
     assert_eq!(long.expect(PacketType::Auth).reason(), 0);
     long.expect_end(0x87);
 }
 
 #[test]
-fn nobody_becomes_another_by_a_new_token_and_a_bad_one_ends_the_connection() {
+fn reauthenticating_with_an_invalid_token_or_another_identity_closes_the_connection() {
     covers!["MQTT-4.12.1-2"];
-    let broker = by_secret();
+    let broker = broker_with_secret();
     for bad in [
         token(1, "acme", "somebody else", 600),
         token(1, "globex", "u", 600),
@@ -169,25 +170,25 @@ fn nobody_becomes_another_by_a_new_token_and_a_bad_one_ends_the_connection() {
         "no token".to_owned(),
         String::new(),
     ] {
-        let mut c = by_method("c", "JWT", &token(1, "acme", "u", 600)).open(&broker);
+        let mut c = connect_with_method("c", "JWT", &token(1, "acme", "u", 600)).open(&broker);
         renew(&mut c, &bad);
         c.expect_end(0x87);
     }
     for bad in [token(2, "acme", "u", 600), token(1, "acme", "u", 0), "no token".to_owned(), String::new()] {
-        by_method("d", "JWT", &bad).expect_refusal(&broker, 0x87);
+        connect_with_method("d", "JWT", &bad).expect_refusal(&broker, 0x87);
     }
 }
 
 #[test]
-fn a_method_that_is_not_offered_is_refused_where_it_is_not() {
+fn an_auth_method_that_the_listener_does_not_support_is_refused() {
     covers!["MQTT-4.12.0-1"];
-    let broker = by_secret();
+    let broker = broker_with_secret();
     let good = token(1, "acme", "u", 600);
-    by_method("c", "SCRAM-SHA-1", &good).expect_refusal(&broker, 0x8C);
-    // A listener without tokens in its chain takes none this way either.
+    connect_with_method("c", "SCRAM-SHA-1", &good).expect_refusal(&broker, 0x8C);
+    // A listener without `jwt` in its chain does not support the JWT method.
     let at = |connect: Connect| connect.attempt_on(mast_tests::ws::tcp(broker.at(1884))).1.reason();
-    assert_eq!(at(by_method("c", "JWT", &good)), 0x8C);
-    // Without a method there is nothing to renew.
+    assert_eq!(at(connect_with_method("c", "JWT", &good)), 0x8C);
+    // Re-authentication requires an authentication method in CONNECT.
     let mut c = Connect::v5("c").password(good.as_bytes()).open(&broker);
     renew(&mut c, &good);
     c.expect_end(0x82);
@@ -196,11 +197,11 @@ fn a_method_that_is_not_offered_is_refused_where_it_is_not() {
 #[test]
 fn mqttjs_renews_its_token() {
     runs_once("a real client");
-    let broker = by_secret();
-    let place = target_dir().join("real-clients/node/node_modules");
-    assert!(place.exists(), "run tests/setup.sh first");
+    let broker = broker_with_secret();
+    let node_modules = target_dir().join("real-clients/node/node_modules");
+    assert!(node_modules.exists(), "run tests/setup.sh first");
     let output = Command::new("node")
-        .env("NODE_PATH", place)
+        .env("NODE_PATH", node_modules)
         .arg(workspace().join("tests/clients/mqttjs_reauth.js"))
         .arg(format!("mqtt://{}", broker.address()))
         .args([token(1, "acme", "u", 4), token(1, "acme", "u", 600), token(1, "acme", "another", 600)])
