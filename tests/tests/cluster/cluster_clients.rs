@@ -1,5 +1,5 @@
-//! Clients of a cluster: whatever works on one broker works with publisher and subscriber on different edges, and what is
-//! acknowledged survives its members. `MAST_CLUSTER_ROUNDS` sets the number of rounds of each failure.
+//! Clients of a cluster: single-node behaviour also holds when publisher and subscriber use different edges, and
+//! acknowledged messages survive node failures. `MAST_CLUSTER_ROUNDS` sets the number of rounds for each failure.
 
 use mast_tests::client::qos;
 use mast_tests::cluster::{Cluster, apis};
@@ -15,36 +15,36 @@ fn text(client: &mut Client) -> String {
 }
 
 #[test]
-fn clients_of_two_edges_are_clients_of_one_broker() {
+fn two_edges_behave_like_one_broker() {
     let mut cluster = Cluster::start();
     let [one, two] = &mut cluster.edges[..] else { panic!("two edges") };
-    messages_cross(one, two);
-    sessions_move(one, two);
-    wills_and_groups(one, two);
-    administration_holds_everywhere(one, two);
+    check_delivery_across_edges(one, two);
+    check_session_migration(one, two);
+    check_wills_and_groups(one, two);
+    check_admin_changes_on_both_edges(one, two);
 
-    // The session's edge dies: its client goes on at the other one.
-    let mut stays = Connect::v5("stays").lasting().open(one);
-    stays.subscribe("s/#", 2);
+    // When the session's edge is killed, the client resumes on the other edge.
+    let mut resuming = Connect::v5("stays").lasting().open(one);
+    resuming.subscribe("s/#", 2);
     one.kill();
     let mut publisher = two.client("publisher");
     assert_eq!(publisher.publish("s/1", "while away", 2), 0);
-    let mut stays = Connect::v5("stays").lasting().open(two);
-    assert!(stays.connack().session_present());
-    assert_eq!(text(&mut stays), "while away");
+    let mut resuming = Connect::v5("stays").lasting().open(two);
+    assert!(resuming.connack().session_present());
+    assert_eq!(text(&mut resuming), "while away");
 }
 
-/// More than the store takes at once.
+/// The subscriptions do not fit into one commit.
 #[test]
 fn a_session_may_have_thousands_of_subscriptions() {
     let cluster = Cluster::start();
     let [one, two] = &cluster.edges[..] else { panic!("two edges") };
     let filters: Vec<String> = (0..2500).map(|n| format!("many/{n}")).collect();
-    let asked: Vec<_> = filters.iter().map(|f| (f.as_str(), SubOptions::new(qos(1)))).collect();
+    let subscriptions: Vec<_> = filters.iter().map(|f| (f.as_str(), SubOptions::new(qos(1)))).collect();
     let many = Connect::v5("many").lasting();
     let mut session = many.open(one);
-    for some in asked.chunks(900) {
-        assert!(session.subscribe_all(some, &[]).codes().iter().all(|code| *code == 1));
+    for chunk in subscriptions.chunks(900) {
+        assert!(session.subscribe_all(chunk, &[]).codes().iter().all(|code| *code == 1));
     }
     session.disconnect();
     let mut publisher = two.client("publisher");
@@ -53,7 +53,7 @@ fn a_session_may_have_thousands_of_subscriptions() {
     assert!(session.connack().session_present());
     assert_eq!(text(&mut session), "kept");
     session.disconnect();
-    // Its end is as large.
+    // Deleting the session does not fit into one commit either.
     let mut session = Connect::v5("many").open(one);
     assert!(!session.connack().session_present());
     assert!(publisher.publish("many/7", "nobody's", 1) < 0x80);
@@ -62,7 +62,7 @@ fn a_session_may_have_thousands_of_subscriptions() {
     many.open(two).assert_quiet();
 }
 
-fn messages_cross(one: &Broker, two: &Broker) {
+fn check_delivery_across_edges(one: &Broker, two: &Broker) {
     let mut subscriber = two.client("subscriber");
     assert_eq!(subscriber.subscribe("x/#", 2), 2);
     let mut publisher = one.client("publisher");
@@ -78,7 +78,7 @@ fn messages_cross(one: &Broker, two: &Broker) {
     assert_eq!((kept.text(), kept.retain), ("kept", true));
 }
 
-fn sessions_move(one: &Broker, two: &Broker) {
+fn check_session_migration(one: &Broker, two: &Broker) {
     let mut mover = Connect::v5("mover").lasting().open(one);
     mover.subscribe("m/#", 2);
     mover.disconnect();
@@ -88,15 +88,15 @@ fn sessions_move(one: &Broker, two: &Broker) {
     }
     let mut mover = Connect::v5("mover").lasting().open(two);
     assert!(mover.connack().session_present());
-    let came: Vec<String> = mover.messages(50).iter().map(|m| m.text().to_owned()).collect();
-    assert_eq!(came, (0..50).map(|n: u8| n.to_string()).collect::<Vec<_>>());
+    let received: Vec<String> = mover.messages(50).iter().map(|m| m.text().to_owned()).collect();
+    assert_eq!(received, (0..50).map(|n: u8| n.to_string()).collect::<Vec<_>>());
 
-    // Taken over while it is connected.
+    // A takeover from the other edge while the client is connected.
     let _again = Connect::v5("mover").lasting().open(one);
     mover.expect_end(Reason::SESSION_TAKEN_OVER.0);
 }
 
-fn wills_and_groups(one: &Broker, two: &Broker) {
+fn check_wills_and_groups(one: &Broker, two: &Broker) {
     let mut watcher = two.client("watcher");
     watcher.subscribe("will/#", 1);
     Connect::v5("mortal").will("will/mortal", "gone", 1, false).open(one).reset();
@@ -116,19 +116,19 @@ fn wills_and_groups(one: &Broker, two: &Broker) {
     assert_eq!(
         done,
         (0..10).map(|n| n.to_string()).collect::<Vec<_>>(),
-        "each job once, and half of them each"
+        "each job is delivered once, half to each worker"
     );
     workers.iter_mut().for_each(Client::assert_quiet);
 }
 
-/// It stands still for longer than its lease, so the other one takes it for gone.
+/// The edge is stalled for longer than its lease, so the other edge declares it dead.
 #[test]
-fn an_edge_that_froze_shares_subscriptions_again() {
+fn shared_subscriptions_work_again_after_an_edge_was_stalled() {
     let cluster = Cluster::with("lease = \"5s\"\ngrace = \"2s\"");
     let [one, two] = &cluster.edges[..] else { panic!("two edges") };
     let mut publisher = two.client("publisher");
     let mut share = |workers: &mut [Client; 2], group: &str| {
-        // So many that shards have some in common.
+        // Use enough groups that some of them share a shard.
         for n in 0..8 {
             let mut got = [false; 2];
             two.until("a message for each member", || {
@@ -157,7 +157,7 @@ fn an_edge_that_froze_shares_subscriptions_again() {
     share(&mut before, "before");
     let mut watcher = two.client("watcher");
     watcher.subscribe("will/#", 1);
-    let _mortal = Connect::v5("mortal").will("will/mortal", "gone", 1, false).open(one);
+    let _with_will = Connect::v5("mortal").will("will/mortal", "gone", 1, false).open(one);
 
     one.signal(Signal::STOP);
     assert_eq!(text(&mut watcher), "gone");
@@ -166,62 +166,63 @@ fn an_edge_that_froze_shares_subscriptions_again() {
     share(&mut before, "before");
 }
 
-fn administration_holds_everywhere(one: &Broker, two: &Broker) {
+fn check_admin_changes_on_both_edges(one: &Broker, two: &Broker) {
     let apis = apis([one, two]);
     apis[0].post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
     let user = json!({ "name": "ann", "password": "secret of ann" });
     two.until("the tenant at the other edge", || {
-        let made = apis[1].post("/api/v1/tenants/acme/users", &user);
-        made.status == 201
+        let created = apis[1].post("/api/v1/tenants/acme/users", &user);
+        created.status == 201
     });
     one.until("the user at the first edge", || {
         let login = Connect::v5("a").login("ann", "secret of ann");
         login.attempt(one).1.reason() == 0
     });
-    let mut villain = one.client("villain");
+    let mut banned = one.client("villain");
     apis[1].post("/api/v1/bans", &json!({ "client_id": "villain" })).ok();
-    villain.expect_end(Reason::ADMINISTRATIVE_ACTION.0);
+    banned.expect_end(Reason::ADMINISTRATIVE_ACTION.0);
 }
 
-/// `MAST_CLUSTER_ROUNDS` rounds of each failure that is a cut, or is none. Restarts are in `cluster_drain`.
-fn failures_break_nothing(cuts: bool) {
+/// Runs `MAST_CLUSTER_ROUNDS` rounds of the network partitions, or of all other failures. `cluster_drain` tests rolling
+/// restarts.
+fn assert_failures_are_survived(partitions: bool) {
     let rounds = std::env::var("MAST_CLUSTER_ROUNDS").ok().and_then(|n| n.parse().ok());
     let failures: Vec<Failure> = FAILURES
         .iter()
         .map(|(_, f)| *f)
-        .filter(|f| f.is_cut() == cuts && *f != Failure::RollingRestart)
+        .filter(|f| f.is_cut() == partitions && *f != Failure::RollingRestart)
         .collect();
-    // A cut takes half a minute.
-    let report = run(rounds.unwrap_or(if cuts { 1 } else { 3 }), &failures, |_, _| {});
+    // Each partition lasts 30 seconds.
+    let report = run(rounds.unwrap_or(if partitions { 1 } else { 3 }), &failures, |_, _| {});
     println!("{report:?}");
     assert!(report.acknowledged > 0, "{report:?}");
     assert!(report.is_clean(), "{report:?}");
 }
 
 #[test]
-fn members_that_die_or_freeze_lose_double_and_reorder_nothing() {
-    failures_break_nothing(false);
+fn killed_or_stalled_nodes_cause_no_loss_duplication_or_reordering() {
+    assert_failures_are_survived(false);
 }
 
 #[test]
-fn a_leaders_death_disconnects_nobody() {
+fn killing_the_stream_leader_disconnects_no_clients() {
     println!("{:?}", mast_tests::crowd::run(300, 1));
 }
 
 #[test]
-fn as_root_members_that_are_cut_off_lose_double_and_reorder_nothing() {
-    failures_break_nothing(true);
+fn as_root_partitioned_nodes_cause_no_loss_duplication_or_reordering() {
+    assert_failures_are_survived(true);
 }
 
 #[test]
-fn as_root_an_edge_with_unsent_data_leaves_a_silent_core() {
-    /// Less than two of nats-server's default write deadlines.
+fn as_root_an_edge_with_unsent_data_reconnects_promptly_when_its_core_is_unreachable() {
+    /// Less than twice nats-server's default write deadline.
     const RECONNECT_TIMEOUT: Duration = Duration::from_secs(19);
     let cluster = Cluster::in_network();
     let edge = &cluster.edges[0];
     let (mut client, mut reader) = (edge.client("writer"), cluster.edges[1].client("reader"));
     reader.subscribe("t", 0);
-    // The link compresses, so the payload must not repeat itself.
+    // The link is compressed, so the payload must be incompressible.
     let payload = Vec::from_iter((0..50_000).flat_map(|n| RandomState::new().hash_one(n).to_le_bytes()));
     let attempts =
         || edge.log().matches("i/o timeout").count() + edge.log().matches("no route to host").count();

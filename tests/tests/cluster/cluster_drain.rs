@@ -1,5 +1,5 @@
-//! An edge sends its clients to the others, the API answers for all edges, and a cluster is restarted member by member under
-//! load. `MAST_CLUSTER_ROUNDS` sets the number of such restarts.
+//! Draining an edge, cluster-wide API responses, and rolling restarts under load. `MAST_CLUSTER_ROUNDS` sets the number
+//! of rolling restarts.
 
 use mast_tests::cluster::Cluster;
 use mast_tests::cluster_kill::{Failure, run};
@@ -11,8 +11,8 @@ fn node(status: &Value, name: &str) -> Value {
     nodes.iter().find(|node| node["name"] == name).cloned().unwrap_or_else(|| panic!("{name}: {status}"))
 }
 
-/// The connection ends with 0x9C and the address of another edge.
-fn expect_sent_to(client: &mut Client, other: &Broker) {
+/// Asserts that the connection closes with 0x9C (use another server) and the address of `other`.
+fn expect_redirect_to(client: &mut Client, other: &Broker) {
     let seen = client.expect_closed();
     let last = seen.last().expect("a DISCONNECT");
     assert_eq!(last.reason(), 0x9C, "{last:?}");
@@ -20,28 +20,29 @@ fn expect_sent_to(client: &mut Client, other: &Broker) {
 }
 
 #[test]
-fn a_drained_edge_sends_its_clients_to_another_without_their_wills() {
-    // Who does not come back is gone after 7 s.
+fn a_drained_edge_redirects_its_clients_without_publishing_their_wills() {
+    // A client that does not reconnect within 7 s (lease plus grace) has its will published.
     let cluster = Cluster::with("lease = \"5s\"\ngrace = \"2s\"");
     let edges = &cluster.edges;
     let (one, two) = (&edges[0], &edges[1]);
     let [_, api] = cluster.apis();
-    everything_is_listed(&cluster, &api);
+    check_cluster_wide_listing(&cluster, &api);
 
     let mut watcher = two.client("watcher");
     watcher.subscribe("will/#", 1);
-    let lasting =
+    let persistent_with_will =
         |connect: Connect, name: &str| connect.lasting().will(&format!("will/{name}"), name, 1, false);
-    let (v5, v311) = (lasting(Connect::v5("v5"), "v5"), lasting(Connect::v311("v311"), "v311"));
+    let (v5, v311) =
+        (persistent_with_will(Connect::v5("v5"), "v5"), persistent_with_will(Connect::v311("v311"), "v311"));
     let brief = Connect::v5("brief").will("will/brief", "brief", 1, false);
     let mut stay = [v5.open(one), v311.open(one)];
     stay.iter_mut().for_each(|client| assert_eq!(client.subscribe("s/#", 2), 2));
-    let mut goes = brief.open(one);
+    let mut clean_client = brief.open(one);
     let mut lost = Connect::v5("lost").will("will/lost", "lost", 1, false).open(one);
 
     api.run(&["drain", "edge1", "--rate", "1000", "--wait"]);
-    for client in [&mut stay[0], &mut goes, &mut lost] {
-        expect_sent_to(client, two);
+    for client in [&mut stay[0], &mut clean_client, &mut lost] {
+        expect_redirect_to(client, two);
     }
     assert!(stay[1].expect_closed().is_empty());
     assert_eq!(one.http("/readyz").map(|(status, _)| status), Some(503));
@@ -63,15 +64,15 @@ fn a_drained_edge_sends_its_clients_to_another_without_their_wills() {
         assert!(client.connack().session_present());
         assert_eq!(client.message().text(), "while away");
     }
-    // By then those of the others would have gone out as well.
+    // By the time this will arrives, the other clients' wills would also have been published.
     assert_eq!(watcher.message().text(), "lost");
     watcher.assert_quiet();
 
     api.run(&["drain", "edge1", "--undo"]);
-    one.until("the edge to let clients in", || Connect::v5("late").attempt(one).1.reason() == 0);
+    one.until("the edge to accept clients", || Connect::v5("late").attempt(one).1.reason() == 0);
     assert_eq!(one.http("/readyz").map(|(status, _)| status), Some(200));
 
-    // Nobody else takes its clients, and it is wanted all the same.
+    // With `--force`, the last edge can be drained although its clients have nowhere to go.
     api.run(&["drain", "edge1"]);
     api.run(&["drain", "edge2", "--force", "--wait"]);
     assert_eq!(two.http("/readyz").map(|(status, _)| status), Some(503));
@@ -83,13 +84,13 @@ fn a_drained_edge_sends_its_clients_to_another_without_their_wills() {
     }
 }
 
-/// What one edge is asked it answers for all.
-fn everything_is_listed(cluster: &Cluster, api: &Api) {
+/// Checks that one edge's API reports the nodes and sessions of the whole cluster.
+fn check_cluster_wide_listing(cluster: &Cluster, api: &Api) {
     let edges = &cluster.edges;
     let mut status = Value::Null;
-    edges[1].until("the members to know each other", || {
+    edges[1].until("all nodes to be listed", || {
         status = api.get("/api/v1/cluster").ok();
-        // A core looks once a second whether the new stream has a leader.
+        // A core checks once a second whether the new stream has a leader.
         status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 5) && status["problems"] == json!([])
     });
     for name in ["core1", "core2", "core3", "edge1", "edge2"] {
@@ -117,7 +118,7 @@ fn everything_is_listed(cluster: &Cluster, api: &Api) {
             None => break,
         }
     }
-    assert_eq!(sorted(seen), all, "each once, page by page");
+    assert_eq!(sorted(seen), all, "pagination lists each session once");
     assert_eq!(api.get("/api/v1/tenants/default/usage").ok()["connections"], 6);
 
     assert_eq!(api.get(&format!("{sessions}/c0")).ok()["node"], "edge1");
@@ -125,15 +126,14 @@ fn everything_is_listed(cluster: &Cluster, api: &Api) {
     api.get(&format!("{sessions}/nobody")).is(404, "missing");
     api.run(&["session", "disconnect", "c0"]);
     clients.remove(0).expect_end(0x98);
-    edges[0].until("the session of a client that is gone to be deleted", || {
-        api.delete(&format!("{sessions}/c0")).status == 204
-    });
+    edges[0]
+        .until("the offline session to be deleted", || api.delete(&format!("{sessions}/c0")).status == 204);
     assert_eq!(sorted(api.get(sessions).items("client")), all[1..]);
     clients.into_iter().for_each(Client::disconnect);
 }
 
 #[test]
-fn a_cluster_is_restarted_member_by_member_under_load() {
+fn a_rolling_restart_under_load_loses_no_messages() {
     let rounds = std::env::var("MAST_CLUSTER_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(1);
     let report = run(rounds, &[Failure::RollingRestart], |_, _| {});
     println!("{report:?}");

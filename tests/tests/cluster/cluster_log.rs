@@ -1,11 +1,11 @@
-//! The log of a cluster has an age and a size. Sessions, subscriptions and retained messages have neither.
+//! A cluster's log is limited by age and size. These limits do not affect sessions, subscriptions or retained messages.
 
 use mast_tests::client::Out;
 use mast_tests::{Api, Broker, Connect, Property, SubOptions, ws};
 use std::time::Duration;
 
 #[test]
-fn a_session_outlives_twice_what_the_log_keeps() {
+fn a_session_survives_twice_the_logs_maximum_age() {
     let mut broker = Broker::of_cluster("[offline]\nmax_age = \"5s\"\n");
     let connect = Connect::v5("away").lasting();
     let mut session = connect.open(&broker);
@@ -19,7 +19,7 @@ fn a_session_outlives_twice_what_the_log_keeps() {
     }
     assert!(publisher.retain("kept", "still here", 1) < 0x80);
     std::thread::sleep(Duration::from_secs(12));
-    // An edge remembers the newest messages longer than the log keeps them.
+    // Restart, because an edge caches recent messages for longer than the log keeps them.
     broker.restart();
     let mut publisher = broker.client("publisher");
 
@@ -33,7 +33,7 @@ fn a_session_outlives_twice_what_the_log_keeps() {
         assert_eq!(new.props.sub_ids, [77]);
         session.assert_quiet();
         session.disconnect();
-        // The next turn is another edge's.
+        // The next connection goes to the other edge.
         assert!(publisher.publish_out(&new_out) < 0x80);
     }
     let mut late = broker.client("late");
@@ -54,7 +54,7 @@ fn a_shared_subscription_outlives_a_restart_of_all_edges() {
 }
 
 #[test]
-fn a_flood_at_the_logs_limit_takes_nothing_from_another_tenant() {
+fn one_tenant_filling_the_log_does_not_affect_another_tenants_data() {
     let broker = Broker::of_cluster(
         "[cluster]\nmax_bytes = \"64MiB\"\n\
          [listener.plant]\nbind = [\"{ip}\"]\nport = 1883\ntenant = \"plant\"\n\
@@ -71,18 +71,18 @@ fn a_flood_at_the_logs_limit_takes_nothing_from_another_tenant() {
 
     let payload = vec![b'x'; 256 << 10];
     let mut floods = [0, 1].map(|n| Connect::v5(&format!("flood{n}")).open_on(ws::tcp(broker.at(1884))));
-    let (mut taken, mut refused) = (0, 0);
-    while refused < 20 && taken < 1000 {
+    let (mut accepted, mut refused) = (0, 0);
+    while refused < 20 && accepted < 1000 {
         for flood in &mut floods {
             match flood.publish("telemetry", &payload, 1) {
-                code if code < 0x80 => taken += 1,
+                code if code < 0x80 => accepted += 1,
                 _ => refused += 1,
             }
         }
     }
-    println!("{taken} messages taken, {refused} refused");
+    println!("{accepted} messages accepted, {refused} refused");
 
-    // Twice, for both edges.
+    // Run twice, once on each edge.
     for n in 0..2 {
         let mut fresh = plant(Connect::v5(&format!("fresh{n}")).lasting());
         assert_eq!(fresh.subscribe("state", 1), 1);
@@ -97,7 +97,7 @@ fn a_flood_at_the_logs_limit_takes_nothing_from_another_tenant() {
 }
 
 #[test]
-fn a_tenants_oldest_messages_go_beyond_its_own_limit() {
+fn a_tenant_over_its_log_limit_loses_its_oldest_messages() {
     let broker = Broker::of_cluster(
         "[store]\ntail_ring = \"1MiB\"\n\
          [listener.plant]\nbind = [\"{ip}\"]\nport = 1883\ntenant = \"plant\"\n\
@@ -121,14 +121,14 @@ fn a_tenants_oldest_messages_go_beyond_its_own_limit() {
     let api = Api::first(&broker);
     let used = |tenant: &str| {
         let limit = api.get(&format!("/api/v1/tenants/{tenant}/limits/log_bytes")).ok();
-        limit["used"].as_u64().expect("its use is counted")
+        limit["used"].as_u64().expect("the usage is reported")
     };
-    broker.until("the oldest messages to go", || used("telemetry") <= 4 << 20);
+    broker.until("the oldest messages to be trimmed", || used("telemetry") <= 4 << 20);
     let plant = used("plant");
     assert!(plant > 10 << 20, "{plant}");
     publish(1, b"the last one");
 
-    // What is left arrives, up to the end. The edges' memory is too small to have more than the log.
+    // The remaining messages arrive, up to the last. The edges' caches are too small to hold any that were trimmed.
     let mut count = [0, 0];
     for (port, count) in [1883, 1884].into_iter().zip(&mut count) {
         let mut session = Connect::v5("away").lasting().open_on(ws::tcp(broker.at(port)));

@@ -1,5 +1,4 @@
-//! The roles of a cluster: cores that run nats-server, what they say when something is in the way, and that no server
-//! outlives its mast.
+//! The core role: supervising nats-server, reporting startup problems, and stopping the server when mast exits.
 
 use mast_tests::Broker;
 use mast_tests::broker::fresh_ip;
@@ -11,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 #[test]
-fn one_core_is_ready_and_its_server_ends_with_it() {
+fn a_single_core_restarts_its_nats_server_and_stops_it_on_exit() {
     let mut core = member("[cluster]\nrole = \"core\"\n", fresh_ip());
     core.launch();
     assert!(core.log().contains("this core is the only one"), "{}", core.log());
@@ -24,23 +23,23 @@ fn one_core_is_ready_and_its_server_ends_with_it() {
     core.launch();
     let server = servers(&core);
     core.kill();
-    core.until("the end of a server whose mast was killed", || !lives(server[0]));
+    core.until("nats-server to exit after mast was killed", || !lives(server[0]));
 
     core.launch();
     let server = servers(&core);
     let pid = rustix::process::Pid::from_raw(server[0] as i32).expect("a process id");
     rustix::process::kill_process(pid, Signal::KILL).expect("it runs");
     core.until("a new server", || servers(&core).iter().any(|pid| *pid != server[0]));
-    core.until("its death in the metrics", || core.metric("mast_nats_server_deaths_total") == 1.0);
+    core.until("the server's exit in the metrics", || core.metric("mast_nats_server_deaths_total") == 1.0);
     core.wait_ready();
 }
 
 #[test]
-fn the_three_cores_of_the_example_keep_three_copies_and_edges_find_them() {
+fn the_example_cores_keep_three_replicas_and_an_edge_connects_to_them() {
     let ip = fresh_ip();
     let mut cores: Vec<Broker> = (1..=3).map(|n| member(&example(&format!("core{n}.toml")), ip)).collect();
     cores[0].spawn();
-    cores[0].until("what the first core waits for", || {
+    cores[0].until("/readyz to name the missing core", || {
         let ready = cores[0].http("/readyz");
         ready.is_some_and(|(status, text)| status == 503 && text.contains(&format!("{ip}:6222")))
     });
@@ -48,10 +47,10 @@ fn the_three_cores_of_the_example_keep_three_copies_and_edges_find_them() {
     cores[2].spawn();
     cores.iter_mut().for_each(Broker::wait_ready);
     let stream = "{\"name\":\"T\",\"subjects\":[\"t.>\"],\"num_replicas\":3,\"storage\":\"file\"}";
-    let mut made = None;
+    let mut created = None;
     cores[0].until("a stream with three copies", || {
-        made = NatsClient::to(&cores[0]).and_then(|mut core| core.ask("$JS.API.STREAM.CREATE.T", stream));
-        made.as_ref().is_some_and(|answer| answer.contains("\"num_replicas\":3"))
+        created = NatsClient::to(&cores[0]).and_then(|mut core| core.ask("$JS.API.STREAM.CREATE.T", stream));
+        created.as_ref().is_some_and(|answer| answer.contains("\"num_replicas\":3"))
     });
 
     let mut edge = member(&example("edge1.toml"), ip);
@@ -60,7 +59,7 @@ fn the_three_cores_of_the_example_keep_three_copies_and_edges_find_them() {
     assert!(edge.log().contains("replicas=3"), "{}", edge.log());
     edge.kill();
 
-    // Whoever leads hands over first; the others go on.
+    // The leader hands over before it stops, and the other cores stay ready.
     let mut leader = None;
     cores[0].until("a leader of the stream", || {
         leader = cores.iter().position(|core| core.metric("mast_cluster_streams_led") >= 1.0);
@@ -72,7 +71,7 @@ fn the_three_cores_of_the_example_keep_three_copies_and_edges_find_them() {
     cores.iter_mut().for_each(Broker::wait_ready);
 }
 
-/// The bytes of all files in a directory that is in use.
+/// Returns the total size of the files in a directory, which may change meanwhile.
 fn size_of(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
@@ -110,7 +109,7 @@ fn a_replaced_core_is_ready_only_once_it_has_the_data() {
 }
 
 #[test]
-fn another_secret_or_name_is_said() {
+fn a_mismatched_cluster_secret_or_name_is_reported() {
     let ip = fresh_ip();
     let with =
         |n: u8, more: &str| example(&format!("core{n}.toml")).replace("role =", &format!("{more}\nrole ="));
@@ -118,18 +117,18 @@ fn another_secret_or_name_is_said() {
     let mut second = member(&with(2, "secret = \"a secret of the second\""), ip);
     first.spawn();
     second.spawn();
-    first.until("the other secret", || first.log().contains("cluster.secret must be the same"));
-    first.until("the same in /readyz", || {
+    first.until("the secret mismatch in the log", || first.log().contains("cluster.secret must be the same"));
+    first.until("the secret mismatch in /readyz", || {
         first.http("/readyz").is_some_and(|(_, text)| text.contains("cluster.secret must be the same"))
     });
     second.kill();
     let mut second = member(&with(2, "secret = \"a secret of the first\"\nname = \"other\""), ip);
     second.spawn();
-    second.until("the other name", || second.log().contains("cluster.name must be the same"));
+    second.until("the name mismatch in the log", || second.log().contains("cluster.name must be the same"));
 }
 
 #[test]
-fn what_keeps_a_core_from_starting_is_named_with_the_way_out() {
+fn core_startup_errors_name_the_cause_and_the_fix() {
     let fails = |core: &mut Broker, code: i32, words: &[&str]| {
         core.spawn();
         assert_eq!(core.wait_exit().code(), Some(code), "{}", core.log());
@@ -142,8 +141,8 @@ fn what_keeps_a_core_from_starting_is_named_with_the_way_out() {
     fails(&mut core, 1, &["7422", "cluster.leaf_port"]);
     drop(taken);
 
-    let script = |name: &str, says: &str| -> PathBuf {
-        let path = core.write(name, &format!("#!/bin/sh\necho '{says}'\n"));
+    let script = |name: &str, output: &str| -> PathBuf {
+        let path = core.write(name, &format!("#!/bin/sh\necho '{output}'\n"));
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("its permissions");
         path
     };

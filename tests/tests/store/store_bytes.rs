@@ -1,4 +1,4 @@
-//! The journal's bytes: what is written reads back, and nothing that is not ours is taken for ours.
+//! The journal's encoding: records round-trip, and damaged or misplaced bytes are rejected.
 
 use mast::store::record::{GroupWriter, Record, align, decode, read_group};
 use mast::store::segment::{HEADER, HeaderError, SegmentHeader};
@@ -22,9 +22,9 @@ fn group(first: u64, base: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_group_reads_back_as_it_was_written() {
+fn a_record_group_reads_back_as_it_was_written() {
     let raw = group(10, 0);
-    let group = read_group(&raw, SALT, 0).expect("it is whole");
+    let group = read_group(&raw, SALT, 0).expect("a valid group");
     assert_eq!((group.header.first, group.header.synced, group.header.wall), (10, 9, Wall(5)));
     assert_eq!((group.consumed, group.end() as usize), (4, align(raw.len())));
     let parts: Vec<_> = group.parts().collect();
@@ -38,7 +38,7 @@ fn a_group_reads_back_as_it_was_written() {
 }
 
 #[test]
-fn a_group_found_at_another_place_or_under_another_salt_is_not_ours() {
+fn a_record_group_is_rejected_at_another_offset_or_with_another_salt() {
     let mut raw = vec![0; 64];
     raw.extend(group(10, 64));
     assert!(read_group(&raw, SALT, 64).is_some());
@@ -47,7 +47,7 @@ fn a_group_found_at_another_place_or_under_another_salt_is_not_ours() {
 }
 
 #[test]
-fn any_flipped_bit_makes_a_group_invalid() {
+fn any_flipped_bit_or_truncation_invalidates_a_record_group() {
     let raw = group(10, 0);
     let len = read_group(&raw, SALT, 0).map_or(0, |g| 40 + g.records.len());
     for bit in 0..len * 8 {
@@ -61,12 +61,12 @@ fn any_flipped_bit_makes_a_group_invalid() {
 }
 
 #[test]
-fn a_resealed_group_is_the_same_group_elsewhere() {
+fn a_record_group_resealed_at_another_offset_has_the_same_records() {
     let raw = group(10, 0);
-    let original = read_group(&raw, SALT, 0).expect("it is whole");
+    let original = read_group(&raw, SALT, 0).expect("a valid group");
     let mut copy = vec![0; 4096];
     original.reseal(99, 0, 3, &mut copy);
-    let there = read_group(&copy, 99, 4096).expect("it is whole");
+    let there = read_group(&copy, 99, 4096).expect("a valid group");
     assert_eq!(there.header.first, 10);
     let text = |g: &mast::store::record::Group<'_>| {
         g.parts().map(|(_, seq, record)| format!("{seq} {record:?}")).collect::<Vec<_>>()
@@ -75,22 +75,22 @@ fn a_resealed_group_is_the_same_group_elsewhere() {
 }
 
 #[test]
-fn a_moved_append_keeps_its_sequence_and_uses_up_none() {
+fn a_moved_append_keeps_its_sequence_number_and_consumes_no_new_one() {
     let raw = group(10, 0);
-    let original = read_group(&raw, SALT, 0).expect("it is whole");
+    let original = read_group(&raw, SALT, 0).expect("a valid group");
     let (_, body) = original.bodies().next().expect("a record");
     let mut out = Vec::new();
     let mut writer = GroupWriter::begin(&mut out, SALT, 0);
     writer.moved(10, body);
     writer.finish(50, 49, Wall(6));
-    let once = read_group(&out, SALT, 0).expect("it is whole");
+    let once = read_group(&out, SALT, 0).expect("a valid group");
     assert_eq!(once.consumed, 0);
     let (_, again) = once.bodies().next().expect("a record");
     let mut out = Vec::new();
     let mut writer = GroupWriter::begin(&mut out, SALT, 0);
     writer.moved(10, again);
     writer.finish(60, 59, Wall(7));
-    let twice = read_group(&out, SALT, 0).expect("it is whole");
+    let twice = read_group(&out, SALT, 0).expect("a valid group");
     let (_, seq, record) = twice.parts().next().expect("a record");
     let Record::Append(view) = record else { panic!("{record:?}") };
     assert_eq!((seq, view.moved, view.message.topic), (10, Some(10), "t/ü"));
@@ -112,7 +112,7 @@ fn random_bytes_are_decoded_without_panic() {
 }
 
 #[test]
-fn a_segment_header_reads_back_and_tells_damage_from_another_format() {
+fn a_segment_header_round_trips_and_distinguishes_damage_from_an_unknown_format() {
     let header =
         SegmentHeader { id: 3, salt: SALT, base: 100, prev_id: 2, prev_end: 4096, wall: Wall(8), gap: true };
     let raw = header.encode();
@@ -127,7 +127,7 @@ fn a_segment_header_reads_back_and_tells_damage_from_another_format() {
 }
 
 #[test]
-fn an_index_file_reads_back_and_any_damage_makes_it_void() {
+fn an_index_file_round_trips_and_any_damage_invalidates_it() {
     let header =
         SegmentHeader { id: 3, salt: SALT, base: 100, prev_id: 0, prev_end: 0, wall: Wall(8), gap: false };
     let logged = |seq, expires, moved| Logged { seq, offset: 4200, size: 77, topic: 0, expires, moved };

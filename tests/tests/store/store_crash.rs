@@ -1,10 +1,10 @@
-//! Power cuts on the fault model: whatever was not synced may be lost, kept or torn; what comes back is a prefix of
-//! the commit order that holds everything acknowledged.
+//! Simulated power cuts: unsynced writes may be lost, kept or torn. The recovered state must be a prefix of the commit
+//! order that includes every acknowledged commit.
 
 use mast_core::rng::Rng;
 use mast_tests::store::history::{History, read_image};
 
-/// Crashes `history` at `cuts` random points, the last always among them, and judges each.
+/// Crashes `history` at `cuts` points and checks each recovery. One point is the end; the others are random.
 fn crash_everywhere(history: &History, seed: u64, cuts: u64) {
     let mut rng = Rng::new(seed);
     let files = &history.under.files;
@@ -14,21 +14,21 @@ fn crash_everywhere(history: &History, seed: u64, cuts: u64) {
         let acked = files.notes(at).into_iter().max().unwrap_or(0);
         let mut draw = |n| rng.below(n);
         let disk = files.crash(at, &mut draw);
-        if let Err(wrong) = history.judge(&disk, acked) {
-            panic!("seed {seed}, cut {cut} at {at} of {ops}: {wrong}");
+        if let Err(error) = history.judge(&disk, acked) {
+            panic!("seed {seed}, cut {cut} at {at} of {ops}: {error}");
         }
-        // And once more while it was opening and being read.
+        // Crash again during the recovery.
         let again = rng.below(disk.ops() as u64 + 1) as usize;
         let mut draw = |n| rng.below(n);
         let disk = disk.crash(again, &mut draw);
-        if let Err(wrong) = history.judge(&disk, acked) {
-            panic!("seed {seed}, cut {cut} at {at} of {ops}, then at {again} of opening: {wrong}");
+        if let Err(error) = history.judge(&disk, acked) {
+            panic!("seed {seed}, cut {cut} at {at} of {ops}, then at {again} of opening: {error}");
         }
     }
 }
 
 #[test]
-fn after_a_power_cut_a_prefix_with_all_acknowledged_commits_is_there() {
+fn a_power_cut_recovers_a_prefix_with_all_acknowledged_commits() {
     for seed in 0..12 {
         let mut history = History::start(seed, false);
         for _ in 0..60 {
@@ -39,7 +39,7 @@ fn after_a_power_cut_a_prefix_with_all_acknowledged_commits_is_there() {
 }
 
 #[test]
-fn after_a_power_cut_amid_trimming_and_cleaning_what_is_needed_is_there() {
+fn a_power_cut_during_trimming_and_compaction_loses_no_needed_data() {
     for seed in 100..108 {
         let mut history = History::start(seed, true);
         for _ in 0..150 {
@@ -64,8 +64,8 @@ fn a_crash_at_every_single_operation_of_a_short_history_loses_nothing_acknowledg
         for _ in 0..3 {
             let mut draw = |n| rng.below(n);
             let disk = files.crash(at, &mut draw);
-            if let Err(wrong) = history.judge(&disk, acked) {
-                panic!("cut at {at}: {wrong}");
+            if let Err(error) = history.judge(&disk, acked) {
+                panic!("cut at {at}: {error}");
             }
         }
     }
@@ -80,14 +80,14 @@ fn a_killed_process_loses_nothing_it_wrote() {
     let files = &history.under.files;
     for at in (0..=files.ops()).rev().step_by(7) {
         let acked = files.notes(at).into_iter().max().unwrap_or(0);
-        if let Err(wrong) = history.judge(&files.kill(at), acked) {
-            panic!("killed at {at}: {wrong}");
+        if let Err(error) = history.judge(&files.kill(at), acked) {
+            panic!("killed at {at}: {error}");
         }
     }
 }
 
 #[test]
-fn a_store_that_came_back_goes_on_and_crashes_again() {
+fn a_recovered_store_keeps_working_and_survives_further_crashes() {
     for seed in 200..206 {
         let mut rng = Rng::new(seed);
         let mut history = History::start(seed, seed % 2 == 0);
@@ -100,11 +100,11 @@ fn a_store_that_came_back_goes_on_and_crashes_again() {
             let acked = files.notes(ops).into_iter().max().unwrap_or(0);
             let mut draw = |n| rng.below(n);
             let disk = files.crash(ops, &mut draw);
-            // The images beyond what came back are void: the store goes on from there.
-            let came_back =
-                read_image(&disk.copy(), &history.under.options, &history.under.clock).expect("it opens");
-            let n = history.images.iter().rposition(|i| i.head == came_back.head).expect("a prefix");
-            assert!(n as u64 >= acked || history.images[acked as usize].head <= came_back.head);
+            // The store continues from the recovered state, so discard the expected states after it.
+            let recovered = read_image(&disk.copy(), &history.under.options, &history.under.clock)
+                .expect("the store opens");
+            let n = history.images.iter().rposition(|i| i.head == recovered.head).expect("a prefix");
+            assert!(n as u64 >= acked || history.images[acked as usize].head <= recovered.head);
             history.images.truncate(n + 1);
             history.go_on(disk);
         }

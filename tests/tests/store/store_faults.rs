@@ -1,4 +1,4 @@
-//! What the embedded store does when the disk is full, fails or lies.
+//! The embedded store on a disk that is full, fails or returns corrupt data.
 
 use mast::store::files::Files;
 use mast::store::files::fault::FaultFiles;
@@ -21,7 +21,7 @@ fn bench() -> Bench<Inline> {
     Bench::new(Inline::on(FaultFiles::new(64 << 20), crash_options(&clock), clock, false))
 }
 
-/// Which bytes are damaged in turn: every one with `MAST_EVERY_BYTE`, else every `usual`th.
+/// The step between tested offsets: 1 with `MAST_EVERY_BYTE`, otherwise `usual`.
 fn stride(usual: usize) -> usize {
     if std::env::var_os("MAST_EVERY_BYTE").is_some() { 1 } else { usual }
 }
@@ -54,7 +54,7 @@ fn a_flipped_bit_in_a_sealed_segment_is_refused_and_the_file_named() {
     let files = b.store.files.copy();
     let segments = names(&files, ".seg");
     assert!(segments.len() >= 3, "{segments:?}");
-    let intact = open(&files.copy(), true).expect("it opens");
+    let intact = open(&files.copy(), true).expect("the store opens");
     let len = files.open(&segments[0]).expect("a file").len().expect("a length");
     let (mut refused, mut harmless) = (0, 0);
     let used = (0..80).chain((4096..len).step_by(stride(17)));
@@ -67,7 +67,7 @@ fn a_flipped_bit_in_a_sealed_segment_is_refused_and_the_file_named() {
                 refused += 1;
             }
             Err(error) => panic!("{offset}: {error}"),
-            // Padding, or what lies behind the segment's end.
+            // The bit was in padding or after the segment's last record.
             Ok(seqs) => {
                 assert_eq!(seqs, intact, "{offset}");
                 harmless += 1;
@@ -78,12 +78,12 @@ fn a_flipped_bit_in_a_sealed_segment_is_refused_and_the_file_named() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_last_segment_is_torn_at_its_end_and_refused_before() {
+fn a_flipped_bit_in_the_last_segment_is_refused_unless_it_is_in_the_final_commit() {
     let mut b = bench();
     fill(&mut b, 30);
     let files = b.store.files.copy();
     let segment = names(&files, ".seg").pop().expect("a segment");
-    let intact = open(&files.copy(), false).expect("it opens");
+    let intact = open(&files.copy(), false).expect("the store opens");
     let (mut torn, mut refused) = (0, 0);
     for offset in (4096..16_000).step_by(stride(7)) {
         let disk = files.copy();
@@ -95,7 +95,7 @@ fn a_flipped_bit_in_the_last_segment_is_torn_at_its_end_and_refused_before() {
             }
             Ok(seqs) => {
                 assert!(intact.starts_with(&seqs), "{offset}");
-                // Only the last commit has nothing behind it that proves it was synced.
+                // Only the final commit may count as a torn write, because no later commit proves that it was synced.
                 assert!(seqs.len() + 1 >= intact.len(), "{offset}");
                 torn += usize::from(seqs.len() < intact.len());
             }
@@ -105,7 +105,7 @@ fn a_flipped_bit_in_the_last_segment_is_torn_at_its_end_and_refused_before() {
 }
 
 #[test]
-fn a_damaged_record_is_reported_and_reading_goes_on_behind_it() {
+fn a_damaged_record_is_reported_and_later_records_are_still_read() {
     let mut b = bench();
     fill(&mut b, 200);
     assert!(b.store.running().checkpoint());
@@ -119,17 +119,17 @@ fn a_damaged_record_is_reported_and_reading_goes_on_behind_it() {
     for _ in 0..2 {
         let page = b.log(log_read(&["#"], 0));
         assert_eq!(page.lost, [intact[0].seq]);
-        assert_eq!(page.entries[..], intact[1..], "the rest is whole");
+        assert_eq!(page.entries[..], intact[1..], "the other records are intact");
     }
     let page = b.page(Read::At { partition: Partition(0), seqs: vec![intact[0].seq, intact[1].seq] });
     assert_eq!((page.lost, page.entries), (vec![intact[0].seq], vec![intact[1].clone()]));
     let damaged = b.store.client.health().damaged.expect("it is reported");
     assert!(damaged.contains(&segments[0]), "{damaged}");
-    assert_eq!(b.store.client.stats().damage, 1, "each place is told once");
+    assert_eq!(b.store.client.stats().damage, 1, "each damaged location is counted once");
 }
 
 #[test]
-fn what_a_sealed_segment_lost_at_its_end_is_told_and_the_next_segment_is_read() {
+fn a_truncated_sealed_segment_reports_its_lost_records_and_the_next_segment_is_read() {
     let mut b = bench();
     fill(&mut b, 200);
     let segments = names(&b.store.files, ".seg");
@@ -143,7 +143,7 @@ fn what_a_sealed_segment_lost_at_its_end_is_told_and_the_next_segment_is_read() 
 }
 
 #[test]
-fn a_read_that_the_file_system_refuses_is_tried_again_before_it_counts_as_damage() {
+fn a_failed_read_is_retried_before_it_counts_as_damage() {
     let mut b = bench();
     fill(&mut b, 3);
     b.store.files.fail_reads(4);
@@ -158,7 +158,7 @@ fn a_read_that_the_file_system_refuses_is_tried_again_before_it_counts_as_damage
     assert!(refused > 0 && page.lost.is_empty() && page.entries.len() == 3, "{refused}: {page:?}");
     b.store.files.fail_reads(u32::MAX);
     for tries in 0.. {
-        assert!(tries < 100, "it never gave up");
+        assert!(tries < 100, "the read was retried without limit");
         if let ReadResult::Page(page) = b.read(Read::Log(log_read(&["#"], 0))) {
             assert_eq!((page.lost.len(), page.entries.len()), (3, 0));
             break;
@@ -167,18 +167,18 @@ fn a_read_that_the_file_system_refuses_is_tried_again_before_it_counts_as_damage
 }
 
 #[test]
-fn a_lost_or_damaged_index_file_is_made_again() {
+fn a_missing_or_damaged_index_file_is_rebuilt() {
     let mut b = bench();
     fill(&mut b, 200);
     b.store.running().tick();
     b.store.running().tick();
     let files = b.store.files.copy();
-    let intact = open(&files.copy(), false).expect("it opens");
+    let intact = open(&files.copy(), false).expect("the store opens");
     let index = names(&files, ".idx");
     assert!(index.len() >= 2, "{index:?}");
     files.flip(&index[0], 90, 1).expect("a byte");
     files.remove(&index[1]).expect("a removal");
-    assert_eq!(open(&files, false).expect("it opens"), intact);
+    assert_eq!(open(&files, false).expect("the store opens"), intact);
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_missing_segment_is_refused() {
 }
 
 #[test]
-fn a_covered_segment_that_is_gone_with_its_index_file_is_named_and_refused() {
+fn a_missing_checkpointed_segment_is_reported_even_if_its_index_file_is_gone_too() {
     let mut b = bench();
     fill(&mut b, 200);
     assert!(b.store.running().checkpoint());
@@ -216,7 +216,7 @@ fn a_covered_segment_that_is_gone_with_its_index_file_is_named_and_refused() {
     for gone in &segments {
         let disk = b.store.files.copy();
         disk.remove(gone).expect("a removal");
-        // It may have none yet.
+        // The segment may not have an index file yet.
         disk.remove(&gone.replace(".seg", ".idx")).unwrap_or_default();
         let error = open(&disk, false).expect_err("a segment is missing").to_string();
         assert!(error.contains(gone.as_str()) && error.contains("missing"), "{gone}: {error}");
@@ -225,7 +225,7 @@ fn a_covered_segment_that_is_gone_with_its_index_file_is_named_and_refused() {
 }
 
 #[test]
-fn segments_that_are_freed_are_never_taken_for_lost_wherever_a_crash_falls() {
+fn freed_segments_are_never_reported_missing_after_a_crash_at_any_point() {
     let mut b = bench();
     fill(&mut b, 200);
     assert!(b.store.running().checkpoint());
@@ -250,7 +250,7 @@ fn segments_that_are_freed_are_never_taken_for_lost_wherever_a_crash_falls() {
 }
 
 #[test]
-fn an_unknown_format_is_refused_with_both_numbers() {
+fn an_unknown_format_is_refused_with_the_found_and_supported_versions() {
     let mut b = bench();
     fill(&mut b, 1);
     let disk = b.store.files.copy();
@@ -261,11 +261,11 @@ fn an_unknown_format_is_refused_with_both_numbers() {
 }
 
 #[test]
-fn a_full_disk_refuses_messages_but_not_cursors_and_heals() {
+fn a_full_disk_refuses_messages_but_accepts_cursors_and_recovers() {
     let mut b = bench();
     fill(&mut b, 10);
     b.store.running().tick();
-    // What is free now is all there will be: the rest of this segment and the spare.
+    // Leave no free space. Only the rest of the current segment and the spare segment remain.
     let used: u64 = 64 << 20;
     let free = b.store.files.free_bytes().expect("a number");
     b.store.files.set_capacity(used - free);
@@ -284,7 +284,7 @@ fn a_full_disk_refuses_messages_but_not_cursors_and_heals() {
     let health = b.store.client.health();
     assert!(health.full && health.reason.is_some(), "{health:?}");
     b.done(vec![put("cursor", "moves on", Expect::Any)]);
-    assert!(!seqs(&b.log(log_read(&["#"], 0))).is_empty(), "reads go on");
+    assert!(!seqs(&b.log(log_read(&["#"], 0))).is_empty(), "reads still work");
     b.store.files.set_capacity(64 << 20);
     b.store.running().tick();
     b.done(vec![logged(message(ACME, "t/again", b"x"))]);
@@ -295,7 +295,7 @@ fn a_full_disk_refuses_messages_but_not_cursors_and_heals() {
 }
 
 #[test]
-fn a_full_disk_heals_when_trimming_frees_a_segment() {
+fn a_full_disk_recovers_when_trimming_frees_a_segment() {
     let mut b = bench();
     b.store.running().tick();
     let free = b.store.files.free_bytes().expect("a number");
@@ -317,7 +317,7 @@ fn a_full_disk_heals_when_trimming_frees_a_segment() {
 }
 
 #[test]
-fn a_store_whose_checkpoints_fail_says_so_when_nothing_more_fits() {
+fn a_store_that_fills_up_because_checkpoints_fail_reports_the_cause() {
     let clock = TestClock::at(1000);
     let mut options = crash_options(&clock);
     options.checkpoint_bytes = 10_000;
@@ -341,7 +341,7 @@ fn a_store_whose_checkpoints_fail_says_so_when_nothing_more_fits() {
 }
 
 #[test]
-fn a_disk_that_takes_no_writes_is_not_filled_with_spare_files() {
+fn failing_writes_do_not_accumulate_spare_files() {
     let mut b = bench();
     fill(&mut b, 5);
     b.store.files.fail_writes(40);
@@ -354,7 +354,7 @@ fn a_disk_that_takes_no_writes_is_not_filled_with_spare_files() {
 }
 
 #[test]
-fn a_failed_sync_is_refused_for_good_and_the_journal_goes_on_elsewhere() {
+fn a_commit_whose_sync_fails_is_never_recovered_and_a_new_segment_is_started() {
     let mut b = bench();
     fill(&mut b, 5);
     // Written and acknowledged, but not yet synced when the sync fails.
@@ -367,31 +367,31 @@ fn a_failed_sync_is_refused_for_good_and_the_journal_goes_on_elsewhere() {
     let health = b.store.client.health();
     assert!(health.writable, "{health:?}");
     let next = b.done(vec![logged(message(ACME, "t/next", b"x")), put("failed", "now", Expect::Absent)]);
-    assert_eq!(next, 13, "the refused commit took no number");
+    assert_eq!(next, 13, "the refused commit consumed no sequence number");
     assert_eq!(names(&b.store.files, ".seg").len(), 2, "a new segment");
     for lost in [false, true] {
         let mut draw = |_| 0;
         let ops = b.store.files.ops();
         let disk = if lost { b.store.files.crash(ops, &mut draw) } else { b.store.files.kill(ops) };
         let clock = TestClock::at(1000);
-        let image = read_image(&disk, &crash_options(&clock), &clock).expect("it opens");
+        let image = read_image(&disk, &crash_options(&clock), &clock).expect("the store opens");
         let topics: Vec<&str> = image.log.values().map(|m| &*m.0).skip(5).collect();
         assert_eq!(topics, ["t/stored", "t/next"], "lost {lost}");
     }
 }
 
 #[test]
-fn while_no_new_segment_can_be_begun_the_outcome_is_unknown_and_commits_are_refused() {
+fn if_no_new_segment_can_be_created_the_outcome_is_unknown_and_later_commits_are_refused() {
     let mut b = bench();
     fill(&mut b, 5);
-    // The sync fails, and so does whatever is tried next.
+    // The sync fails, and so do the attempts to start a new segment.
     b.store.files.fail_syncs("journal-", 1);
     b.store.files.fail_syncs("spare-", 3);
     assert_eq!(b.commit(vec![logged(message(ACME, "t/failed", b"x"))]), CommitResult::Unknown);
     assert!(!b.store.client.health().writable);
     let refused = b.commit(vec![put("k2", "x", Expect::Any)]);
     assert_eq!(refused, CommitResult::Refused(Refusal::Unavailable));
-    assert_eq!(seqs(&b.log(log_read(&["#"], 0))).len(), 5, "reads go on");
+    assert_eq!(seqs(&b.log(log_read(&["#"], 0))).len(), 5, "reads still work");
     for _ in 0..4 {
         b.store.running().tick();
     }
@@ -403,7 +403,7 @@ fn while_no_new_segment_can_be_begun_the_outcome_is_unknown_and_commits_are_refu
 }
 
 #[test]
-fn a_write_that_fails_half_way_is_refused_for_good() {
+fn a_partially_written_commit_is_refused_and_never_recovered() {
     let mut b = bench();
     fill(&mut b, 5);
     b.store.files.fail_writes(1);
@@ -415,7 +415,7 @@ fn a_write_that_fails_half_way_is_refused_for_good() {
 }
 
 #[test]
-fn a_failed_checkpoint_loses_nothing_and_is_made_up_for() {
+fn a_failed_checkpoint_loses_nothing_and_the_next_one_succeeds() {
     let mut b = bench();
     fill(&mut b, 5);
     b.done(vec![retained(message(ACME, "r", b"kept"))]);
@@ -428,7 +428,7 @@ fn a_failed_checkpoint_loses_nothing_and_is_made_up_for() {
     let mut draw = |_| 0;
     let disk = b.store.files.crash(ops, &mut draw);
     let clock = TestClock::at(1000);
-    let image = read_image(&disk, &crash_options(&clock), &clock).expect("it opens");
+    let image = read_image(&disk, &crash_options(&clock), &clock).expect("the store opens");
     assert_eq!((image.keys.len(), image.retained.len(), image.log.len()), (2, 1, 5));
 }
 
@@ -446,7 +446,7 @@ fn random_histories_survive_random_faults() {
             }
             history.step();
         }
-        // An outcome that was unknown is settled once the journal goes on.
+        // An unknown outcome is resolved once the journal is writable again.
         for _ in 0..4 {
             history.under.running().tick();
         }
@@ -489,17 +489,17 @@ fn data_of_a_tenant_that_is_not_configured_is_kept_and_reported() {
     let ears = Ears::default();
     let only = Registry::new(&["acme"]).expect("a good name");
     let opened = InlineStore::open(crash_options(&clock), Arc::new(disk.clone()), only, ears.sinks());
-    let (store, restored) = opened.expect("it opens");
+    let (store, restored) = opened.expect("the store opens");
     assert_eq!(restored.len(), 1, "only the head: {restored:?}");
     let health = store.client().health();
     assert_eq!(health.unknown_tenants, [("zeta".to_owned(), 2)]);
     store.shutdown();
-    let image = read_image(&disk, &crash_options(&clock), &clock).expect("it opens");
-    assert_eq!(image.retained.len(), 1, "it is back with its tenant");
+    let image = read_image(&disk, &crash_options(&clock), &clock).expect("the store opens");
+    assert_eq!(image.retained.len(), 1, "the data returns once its tenant is configured");
 }
 
 #[test]
-fn a_commit_that_fits_in_no_segment_is_refused() {
+fn a_commit_larger_than_a_segment_is_refused() {
     let mut b = bench();
     let big = vec![7u8; 20 << 10];
     let refused = b.commit(vec![logged(message(ACME, "t", &big))]);
@@ -529,7 +529,7 @@ fn a_salvage_copies_everything_but_the_damaged_commit() {
     fill(&mut b, 100);
     let clock = TestClock::at(1000);
     let options = crash_options(&clock);
-    let intact = read_image(&b.store.files.copy(), &options, &clock).expect("it opens");
+    let intact = read_image(&b.store.files.copy(), &options, &clock).expect("the store opens");
     let segments = names(&b.store.files, ".seg");
     let disk = b.store.files.copy();
     disk.flip(&segments[0], 6000, 0).expect("a byte");
@@ -537,7 +537,7 @@ fn a_salvage_copies_everything_but_the_damaged_commit() {
     let (copy, report) = salvaged(&disk);
     assert!(report.damaged.iter().any(|d| d.contains(&segments[0])), "{report:?}");
     let [(first, last)] = report.missing[..] else { panic!("{report:?}") };
-    let image = read_image(&copy, &options, &clock).expect("it opens");
+    let image = read_image(&copy, &options, &clock).expect("the store opens");
     assert_eq!(image.head, intact.head);
     assert_eq!(image.keys, intact.keys);
     let mut wanted = intact.log;
@@ -553,7 +553,7 @@ fn a_salvage_survives_a_damaged_header_and_a_lost_checkpoint() {
     b.done(vec![retained(message(ACME, "r", b"kept"))]);
     let clock = TestClock::at(1000);
     let options = crash_options(&clock);
-    let intact = read_image(&b.store.files.copy(), &options, &clock).expect("it opens");
+    let intact = read_image(&b.store.files.copy(), &options, &clock).expect("the store opens");
     let disk = b.store.files.copy();
     let segments = names(&disk, ".seg");
     disk.flip(&segments[1], 20, 0).expect("a byte");
@@ -561,6 +561,6 @@ fn a_salvage_survives_a_damaged_header_and_a_lost_checkpoint() {
     let (copy, report) = salvaged(&disk);
     assert!(report.state_lost);
     assert!(report.missing.is_empty(), "{report:?}");
-    let image = read_image(&copy, &options, &clock).expect("it opens");
+    let image = read_image(&copy, &options, &clock).expect("the store opens");
     assert_eq!(image, intact, "the journal still held everything");
 }

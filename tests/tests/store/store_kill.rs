@@ -1,4 +1,5 @@
-//! `kill -9` of a real process that commits, at random moments: what was printed as acknowledged is there.
+//! Kills a committing process with SIGKILL at random moments. Every commit that it printed as acknowledged must be
+//! recovered.
 
 use mast::store::files::os::OsFiles;
 use mast::store::{InlineStore, StoreClient};
@@ -12,7 +13,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-/// Runs a victim until it has acknowledged `acks` commits, kills it, and returns the last number acknowledged.
+/// Runs `store_victim` until it has acknowledged `acks` commits, kills it, and returns the last acknowledged number.
 fn run_and_kill(dir: &TempDir, first: u64, acks: u64) -> u64 {
     let mut command = Command::new(env!("CARGO_BIN_EXE_store_victim"));
     let mut victim =
@@ -20,14 +21,14 @@ fn run_and_kill(dir: &TempDir, first: u64, acks: u64) -> u64 {
     let mut lines = BufReader::new(victim.stdout.take().expect("a pipe")).lines();
     let mut last = 0;
     for _ in 0..acks {
-        last = lines.next().expect("it goes on").expect("a line").parse().expect("a number");
+        last = lines.next().expect("more output").expect("a line").parse().expect("a number");
     }
     victim.kill().expect("a kill");
-    // What it had printed before it died counts as well; a line cut short does not.
+    // Include the lines that it printed before it died, except for a truncated one.
     for line in lines.map_while(Result::ok) {
         last = line.parse().map_or(last, |n: u64| n.max(last));
     }
-    victim.wait().expect("an end");
+    victim.wait().expect("an exit status");
     last
 }
 
@@ -42,7 +43,7 @@ fn read_all(client: &StoreClient, store: &mut InlineStore, ears: &Ears) -> Vec<u
 }
 
 #[test]
-fn a_killed_process_leaves_a_prefix_with_all_it_had_acknowledged() {
+fn a_killed_process_recovers_a_prefix_with_all_acknowledged_commits() {
     let dir = TempDir::new();
     let mut rng = Rng::new(42);
     let mut first = 1;

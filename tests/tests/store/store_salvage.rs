@@ -1,4 +1,5 @@
-//! Damage at many places of the checkpoint and the journal: it is never served, and a salvage keeps it small.
+//! Damages the checkpoint and the journal in many places. Damaged data is never served, and a salvage loses as little
+//! as possible.
 
 use mast::store::files::Files;
 use mast::store::files::fault::FaultFiles;
@@ -21,7 +22,8 @@ fn salvaged(from: &FaultFiles) -> (Image, SalvageReport) {
     (image(&to).expect("the copy opens"), report)
 }
 
-/// A store whose checkpoint has two versions of each record. A queued message keeps the journal complete.
+/// Builds a store whose checkpoint has two versions of each record. With `keep_journal`, a queued message prevents
+/// trimming of the journal.
 fn stored(keep_journal: bool) -> FaultFiles {
     let clock = TestClock::at(1000);
     let mut b = Bench::new(Inline::on(FaultFiles::new(64 << 20), crash_options(&clock), clock, false));
@@ -44,7 +46,7 @@ fn stored(keep_journal: bool) -> FaultFiles {
     b.store.files.copy()
 }
 
-/// How many keys and retained messages are missing. None may be outdated.
+/// Counts the missing keys and retained messages, and asserts that the others are up to date.
 fn missing(intact: &Image, found: &Image) -> usize {
     assert!(found.keys.iter().all(|(key, value)| intact.keys.get(key) == Some(value)));
     assert!(found.retained.iter().all(|(topic, value)| intact.retained.get(topic) == Some(value)));
@@ -61,7 +63,7 @@ fn pages(disk: &FaultFiles) -> Vec<u64> {
 #[test]
 fn a_flipped_bit_in_the_checkpoint_is_never_served_and_costs_at_most_one_record() {
     let disk = stored(false);
-    let (intact, mut lost) = (image(&disk).expect("it opens"), 0);
+    let (intact, mut lost) = (image(&disk).expect("the store opens"), 0);
     let within =
         if std::env::var_os("MAST_EVERY_BYTE").is_some() { Vec::from_iter(0..400) } else { vec![2, 9, 300] };
     for offset in pages(&disk).into_iter().flat_map(|page| within.iter().map(move |at| page + at)) {
@@ -83,7 +85,7 @@ fn a_flipped_bit_in_the_checkpoint_is_never_served_and_costs_at_most_one_record(
 fn a_zeroed_page_is_reported_and_filled_from_a_complete_journal() {
     for keep_journal in [false, true] {
         let disk = stored(keep_journal);
-        let (intact, mut lost) = (image(&disk).expect("it opens"), 0);
+        let (intact, mut lost) = (image(&disk).expect("the store opens"), 0);
         for page in pages(&disk) {
             let disk = disk.copy();
             disk.open("state.redb").and_then(|file| file.write_at(&[0; 4096], page)).expect("a write");
@@ -101,7 +103,7 @@ fn a_zeroed_page_is_reported_and_filled_from_a_complete_journal() {
 #[test]
 fn a_commit_with_a_damaged_header_is_recovered() {
     let disk = stored(true);
-    let intact = image(&disk).expect("it opens");
+    let intact = image(&disk).expect("the store opens");
     let segment =
         disk.list().expect("a list").into_iter().find(|name| name.ends_with(".seg")).expect("a segment");
     disk.remove("state.redb").expect("a checkpoint");
