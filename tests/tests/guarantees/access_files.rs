@@ -84,7 +84,7 @@ fn a_misleading_password_line_is_an_error() {
 }
 
 #[test]
-fn indentation_spaces_and_other_scripts_keep_their_meaning() {
+fn indentation_spaces_and_non_latin_text_in_access_files_keep_their_meaning() {
     let mut broker = Broker::prepared();
     let topics = ["居間\u{3000}1", "\u{2764}\u{FE0F}", "خانه\u{200C}ها", "a b", "deny", "denylist/a"];
     let grants: String = topics.iter().map(|topic| format!("topic read {topic}\n")).collect();
@@ -122,7 +122,7 @@ fn the_import_names_every_misleading_line_and_writes_nothing() {
 }
 
 #[test]
-fn the_import_skips_nothing_in_a_dynamic_security_file_silently() {
+fn the_import_reports_every_ignored_entry_of_a_dynamic_security_file() {
     let broker = Broker::prepared();
     sh(&broker, "mkdir case");
     let plugin = Mosquitto::dynamic_security();

@@ -132,7 +132,7 @@ fn a_change_is_active_on_the_other_edge_or_the_response_names_that_edge() {
 }
 
 #[test]
-fn a_limit_that_the_file_lifts_is_not_accepted_and_then_ignored() {
+fn setting_a_limit_that_the_configuration_file_removes_is_refused() {
     let broker =
         Broker::with("[tenant_limits]\nconnections = 5\n[tenant.default.limits]\nconnections = 'none'");
     Api::first(&broker)

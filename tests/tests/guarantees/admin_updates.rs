@@ -49,7 +49,7 @@ struct Fixture {
 enum Step {
     /// Sends the object as it was read.
     WriteBack(&'static str),
-    /// The same, which must fail with this code.
+    /// Sends the object as it was read, which must fail with this error code.
     Refused(&'static str, &'static str),
     /// Sends this body. The object then differs by exactly its fields.
     Partial(&'static str, Value),
@@ -66,7 +66,7 @@ struct Row {
     /// If the route has no GET: another path, and the JSON pointer to the object.
     read: Option<(&'static str, &'static str)>,
     steps: Vec<Step>,
-    /// Behaviour that a read does not show, such as that of a secret.
+    /// Checks behaviour that a read does not show, such as the use of a secret.
     works: fn(&Fixture) -> bool,
 }
 
@@ -127,7 +127,7 @@ fn repeat_partitions(fixture: &Fixture, count: &Value) {
     fixture.api.put("/api/v1/cluster/partitions", &json!({ "count": count })).ok();
 }
 
-/// Later rows use the objects of earlier ones.
+/// One row per kind of resource. Later rows use the objects that earlier ones create.
 fn table() -> Vec<Row> {
     use Step::{Custom, Partial, Refused, WriteBack};
     const LIMIT: &str = "/tenants/{tenant}/limits/{name}";
@@ -373,18 +373,18 @@ fn check_all(broker: Broker, is_cluster: bool) {
 }
 
 #[test]
-fn updates_change_only_what_they_name_on_a_single_node() {
+fn admin_updates_change_only_the_given_fields_on_a_single_node() {
     check_all(Broker::with(CONFIG), false);
 }
 
 #[test]
-fn updates_change_only_what_they_name_in_a_cluster() {
+fn admin_updates_change_only_the_given_fields_in_a_cluster() {
     let servers = Servers::start(1);
     check_all(edge(&servers, "a", 8, CONFIG), true);
 }
 
 #[test]
-fn the_table_has_every_update_of_the_openapi_document() {
+fn the_update_tests_cover_every_write_operation_in_the_openapi_document() {
     let broker = Broker::start();
     let (document, mut documented) = (Api::first(&broker).get("/api/v1/openapi.json").ok(), BTreeSet::new());
     for (path, item) in document["paths"].as_object().expect("paths") {

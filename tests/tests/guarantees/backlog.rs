@@ -1,4 +1,4 @@
-//! The messages that offline sessions are owed.
+//! Backlogs of offline sessions: expiry, counting and alarms.
 
 use crate::support::{node_and_cluster, subscribe_and_leave};
 use mast_tests::client::Out;
@@ -17,7 +17,7 @@ fn expire_backlogs(broker: &Broker) {
 }
 
 #[test]
-fn expired_backlogs_are_counted_and_leave_the_log() {
+fn expired_backlogs_are_counted_and_trimmed_from_the_log() {
     let mut broker = Broker::with("[store]\nmin_age = '0s'\ncheckpoint_interval = '100ms'");
     expire_backlogs(&broker);
     let api = Api::first(&broker);
@@ -33,18 +33,18 @@ fn expired_backlogs_are_counted_in_a_cluster() {
 }
 
 #[test]
-fn the_session_list_shows_what_each_session_is_owed() {
+fn the_session_list_shows_each_sessions_backlog() {
     for broker in node_and_cluster("") {
         subscribe_and_leave(&broker, "busy", "t");
         subscribe_and_leave(&broker, "idle", "u");
         let mut writer = broker.client("writer");
         (0..30).for_each(|_| assert_eq!(writer.publish("t", "x", 1), 0));
-        for (client, owed) in [("busy", 30), ("idle", 0)] {
+        for (client, backlog) in [("busy", 30), ("idle", 0)] {
             broker.until("the backlog", || {
                 let list = Api::first(&broker)
                     .get(&format!("/api/v1/tenants/default/sessions?client_prefix={client}"))
                     .ok();
-                list["items"][0]["queued"] == owed && list["items"][0]["lag"] == owed
+                list["items"][0]["queued"] == backlog && list["items"][0]["lag"] == backlog
             });
         }
     }

@@ -70,7 +70,7 @@ fn counted(client: &str, messages: &[Pub]) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn a_backup_under_load_goes_from_a_node_to_a_cluster_and_back() {
+fn a_backup_taken_under_load_restores_from_a_node_to_a_cluster_and_back() {
     let node = Broker::start();
     let readers = [("all", "t/#", 2), ("lower", "t/+/+", 1), ("worker", "$share/g/t/#", 1)];
     for (client, filter, qos) in readers {
@@ -93,9 +93,13 @@ fn a_backup_under_load_goes_from_a_node_to_a_cluster_and_back() {
     for (client, _, qos) in readers.into_iter().chain([("late", "", 1)]) {
         let messages = until_end(&mut Connect::v5(client).lasting().open(&back));
         let counts = counted(client, &messages);
-        let owed = if client == "late" { second.to_vec() } else { [first.clone(), second.clone()].concat() };
-        assert_eq!(counts.len(), owed.len(), "{client}: {counts:?}");
-        assert!(owed.iter().all(|(topic, count)| counts[topic] >= *count), "{client}: {counts:?} {owed:?}");
+        let acknowledged =
+            if client == "late" { second.to_vec() } else { [first.clone(), second.clone()].concat() };
+        assert_eq!(counts.len(), acknowledged.len(), "{client}: {counts:?}");
+        assert!(
+            acknowledged.iter().all(|(topic, count)| counts[topic] >= *count),
+            "{client}: {counts:?} {acknowledged:?}"
+        );
         assert!(messages.iter().all(|m| m.qos == qos.min(if m.topic.ends_with('2') { 2 } else { 1 })));
     }
     let mut reader = back.client("reader");
@@ -131,7 +135,7 @@ fn sessions_resume_where_they_stopped_after_each_restore() {
         if std::fs::read_to_string(broker.dir().join("mast.toml")).is_ok_and(|text| text.contains("edge")) {
             broker.until("a trimmed log", || logged(&Api::first(&broker)) < 60);
         }
-        // Stores every cursor.
+        // A clean shutdown stores every cursor.
         broker.restart();
         sh(&broker, "mast backup backup");
         broker = restore(&broker, stopped(config));
@@ -160,23 +164,23 @@ fn sessions_resume_where_they_stopped_after_each_restore() {
     }
 }
 
-fn of_tenant(broker: &Broker, port: u16, client: &str) -> Client {
+fn tenant_client(broker: &Broker, port: u16, client: &str) -> Client {
     Connect::v5(client).lasting().open_on(std::net::TcpStream::connect(broker.at(port)).expect("a listener"))
 }
 
 /// Gives each tenant a user, a retained message and a queued one, all marked with `mark`.
 fn fill_tenants(broker: &Broker, mark: &str) {
     for (port, tenant) in [(18831, "acme"), (18832, "bolt")] {
-        let mut device = of_tenant(broker, port, &format!("{tenant}-device"));
+        let mut device = tenant_client(broker, port, &format!("{tenant}-device"));
         device.subscribe("t", 1);
         device.disconnect();
-        of_tenant(broker, port, "writer").retain("t", format!("{tenant}-{mark}"), 1);
+        tenant_client(broker, port, "writer").retain("t", format!("{tenant}-{mark}"), 1);
         sh(broker, &format!("mast ban add --tenant {tenant} --client-id {tenant}-{mark}"));
     }
 }
 
 #[test]
-fn a_tenants_backup_neither_holds_nor_changes_another_tenant() {
+fn a_tenants_backup_neither_contains_nor_changes_another_tenant() {
     let servers = [Servers::start(1), Servers::start(1)];
     let [one, other] = [0, 1].map(|ix| edge_config(&servers[ix], TENANTS));
     for (from, to, running) in [(TENANTS, &*one, "stop these edges"), (&*other, TENANTS, "in use")] {
@@ -198,7 +202,7 @@ fn a_tenants_backup_neither_holds_nor_changes_another_tenant() {
         sh(&target, &format!("{restore} --force"));
         target.launch();
         for (port, tenant, mark) in [(18831, "acme", "acme-source"), (18832, "bolt", "bolt-target")] {
-            let mut device = of_tenant(&target, port, &format!("{tenant}-device"));
+            let mut device = tenant_client(&target, port, &format!("{tenant}-device"));
             assert_eq!(device.message().text(), mark);
             device.subscribe("#", 1);
             assert_eq!(device.message().text(), mark);
@@ -252,7 +256,7 @@ fn the_help_of_restore_lists_only_flags_that_affect_it() {
 }
 
 #[test]
-fn a_stopped_node_is_backed_up_and_only_force_replaces_data() {
+fn a_stopped_node_can_be_backed_up_and_restoring_over_data_requires_force() {
     let mut broker = Broker::start();
     subscribe_and_leave(&broker, "device", "t");
     broker.client("writer").publish("t", "kept", 1);

@@ -21,7 +21,7 @@ pub fn expect_numbers(client: &mut Client, total: usize) {
     let mut next = 0;
     while next < total {
         let number: usize = client.message().text().parse().expect("a number");
-        assert!(number <= next, "{number} came before {next}");
+        assert!(number <= next, "{number} arrived before {next}");
         next = next.max(number + 1);
     }
 }
@@ -72,7 +72,7 @@ fn a_backlog_for_a_cluster_survives_an_outage_a_crash_and_a_failover() {
 }
 
 #[test]
-fn every_version_and_transport_carries_both_directions_without_echo() {
+fn a_bridge_forwards_both_ways_without_echo_over_every_version_and_transport() {
     let authority = Authority::new("ca");
     let mut hub = Mosquitto::prepared(
         "allow_anonymous true\nlistener 8080 {ip}\nprotocol websockets\nsocket_domain ipv4\n\
@@ -91,25 +91,28 @@ fn every_version_and_transport_carries_both_directions_without_echo() {
         (format!("ws://{ip}:8080/mqtt"), "5", ""),
     ];
     for (n, (url, protocol, more)) in cases.into_iter().enumerate() {
-        let (mut there, mut state) = (hub.open(&Connect::v5("")), hub.open(&Connect::v5("")));
-        there.subscribe(&format!("site{n}/#"), 1);
+        let (mut remote, mut state) = (hub.open(&Connect::v5("")), hub.open(&Connect::v5("")));
+        remote.subscribe(&format!("site{n}/#"), 1);
         state.subscribe(&format!("state{n}"), 1);
         let keys = format!(
             "protocol = '{protocol}'\nclient_id = 's{n}'\nremote_state_topic = 'state{n}'\ntopics = ['# both 1 a/ site{n}/']\n{more}"
         );
         let mut site = site(&[url], &keys);
         assert_eq!(state.message().text(), "1");
-        let mut here = site.client("");
-        here.subscribe("a/#", 1);
+        let mut local_client = site.client("");
+        local_client.subscribe("a/#", 1);
         for (received, payload) in [(1.0, "kept"), (2.0, "")] {
             site.client("").retain("a/up", payload, 1);
-            assert_eq!([there.message().topic, here.message().topic], [format!("site{n}/up"), "a/up".into()]);
+            assert_eq!(
+                [remote.message().topic, local_client.message().topic],
+                [format!("site{n}/up"), "a/up".into()]
+            );
             hub.open(&Connect::v5("")).retain(&format!("site{n}/down"), payload, 1);
             assert_eq!(
-                [there.message().topic, here.message().topic],
+                [remote.message().topic, local_client.message().topic],
                 [format!("site{n}/down"), "a/down".into()]
             );
-            // A subscription follows a retained message only once that is acknowledged.
+            // Wait until the retained message is stored, so that a new subscription receives it.
             site.until("the acknowledgement to the bridge", || site.metric(RECEIVED) >= received);
             for (mut late, filter) in
                 [(site.client(""), "a/#".to_owned()), (hub.open(&Connect::v5("")), format!("site{n}/#"))]
@@ -123,29 +126,29 @@ fn every_version_and_transport_carries_both_directions_without_echo() {
                 late.assert_quiet();
             }
         }
-        here.assert_quiet();
-        there.assert_quiet();
+        local_client.assert_quiet();
+        remote.assert_quiet();
         site.kill();
         assert_eq!(state.message().text(), "0");
     }
 }
 
 #[test]
-fn the_remote_limits_are_obeyed_and_an_oversized_message_becomes_a_dead_letter() {
+fn a_bridge_obeys_the_remote_limits_and_dead_letters_an_oversized_message() {
     let hub = Broker::with("[mqtt]\nreceive_maximum = 2\nmax_packet_size = '1KiB'\nretain_available = false");
     let mut reader = hub.client("");
     reader.subscribe("#", 1);
     let site = site(&[format!("mqtt://{}", hub.address())], "topics = ['up/#']\ndead_letter_topic = 'dead'");
-    let (mut writer, mut undertaker) = (site.client(""), site.client(""));
-    undertaker.subscribe("dead", 1);
+    let (mut writer, mut dead_letters) = (site.client(""), site.client(""));
+    dead_letters.subscribe("dead", 1);
     writer.publish("up/large", vec![0; 2000], 1);
     publish_many(&mut writer, 300, |n, id| retain("up/n", id, &n.to_string()));
     expect_numbers(&mut reader, 300);
-    assert!(undertaker.message().props.user.contains(&("mast-topic".into(), "up/large".into())));
+    assert!(dead_letters.message().props.user.contains(&("mast-topic".into(), "up/large".into())));
     assert_eq!(site.log().matches("connector connected").count(), 1, "the bridge never had to reconnect");
 }
 
-/// The path of the migration guide.
+/// Uses the bridge configuration from the migration guide.
 #[test]
 fn a_stock_mosquitto_bridge_into_a_cluster_has_no_echo_and_no_loss_across_a_failover() {
     let servers = Servers::start(1);
@@ -180,7 +183,7 @@ fn a_stock_mosquitto_bridge_into_a_cluster_has_no_echo_and_no_loss_across_a_fail
         (edges[1].client(""), "new"),
     ];
     readers.iter_mut().for_each(|(client, topic)| _ = client.subscribe(topic, 1));
-    // More than a device's queue holds.
+    // The second batch exceeds a device client's queue limit.
     let mut next = 0;
     for count in [500, 10_500] {
         for (writer, topic) in sides.iter_mut().zip(["old", "new"]) {

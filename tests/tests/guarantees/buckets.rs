@@ -1,4 +1,4 @@
-//! What a NATS client sees of a cluster's data.
+//! A cluster's data as a standard NATS client sees it.
 
 use crate::support::*;
 use futures_util::TryStreamExt;
@@ -22,7 +22,7 @@ fn entries(servers: &Servers, bucket: &str) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn a_stock_client_lists_and_reads_the_buckets_and_clients_have_no_consumers() {
+fn a_standard_nats_client_can_read_the_buckets_and_sessions_need_no_consumers() {
     let servers = Servers::start(1);
     let edge = edge(&servers, "a", 8, "max_bytes = '64MiB'\ntrim_interval = '1s'");
     let _online: Vec<_> = (0..20)
@@ -57,7 +57,7 @@ fn a_stock_client_lists_and_reads_the_buckets_and_clients_have_no_consumers() {
 }
 
 #[test]
-fn telemetry_is_packed_and_keeps_its_order_when_the_setting_changes() {
+fn telemetry_messages_are_batched_in_the_log_and_keep_their_order_when_the_setting_changes() {
     let config = |filters| format!("[cluster]\npartitions = 4\ntelemetry = [{filters}]");
     let mut broker = Broker::of_cluster(&config("'dev/+/telemetry'"));
     let api = Api::first(&broker);

@@ -1,4 +1,4 @@
-//! The admin commands in an operator's first hour.
+//! Everyday use of the admin commands.
 
 use crate::support::{assert_contains, sh, try_sh};
 use mast_tests::{Api, Broker};
@@ -8,7 +8,7 @@ const RULES: &str =
     r#"{"rules":[{"name":"r","effect":"allow","action":"all","groups":["pumps"],"sources":["10.0.0.0/8"]}]}"#;
 
 #[test]
-fn mast_tenant_scopes_tokens_rules_and_bans() {
+fn the_mast_tenant_variable_scopes_tokens_rules_and_bans() {
     let broker = Broker::with("[tenant.acme]");
     broker.write("rules", RULES);
     for command in ["token create", "ban add --client-id x --expires-in 1d"] {
@@ -65,7 +65,7 @@ fn invisible_characters_are_escaped_in_tables() {
 }
 
 #[test]
-fn startup_advice_knows_about_stored_users() {
+fn startup_authentication_advice_takes_stored_users_into_account() {
     let mut broker = Broker::start();
     sh(&broker, "echo pw | mast user create ann");
     let earlier = broker.log().len();
@@ -77,7 +77,7 @@ fn startup_advice_knows_about_stored_users() {
 const USE_TOKEN: &str = "| sed -n 's/^token: //p' > token; mast tenant list --token-file token";
 
 #[test]
-fn the_end_of_the_bootstrap_token_is_announced_and_the_data_directory_recovers_access() {
+fn revoking_the_bootstrap_token_is_announced_and_the_data_directory_can_restore_access() {
     let broker = Broker::start();
     assert_contains(&sh(&broker, "mast token create"), &["bootstrap token is now revoked"]);
     assert_contains(&try_sh(&broker, "mast token reset --data-dir .").1, &["invalid recovery key"]);
@@ -86,7 +86,7 @@ fn the_end_of_the_bootstrap_token_is_announced_and_the_data_directory_recovers_a
 }
 
 #[test]
-fn the_cluster_secret_recovers_access() {
+fn the_cluster_secret_can_restore_admin_access() {
     let broker = Broker::of_cluster("[cluster]\nsecret = 'the-secret-of-this-test'");
     let reset =
         |secret| try_sh(&broker, &format!("MAST__CLUSTER__SECRET={secret} mast token reset {USE_TOKEN}")).1;

@@ -6,7 +6,7 @@ use mast_tests::Connect;
 use serde_json::json;
 
 #[test]
-fn an_application_gets_its_whole_backlog_and_a_device_the_last_10000() {
+fn an_application_client_gets_its_whole_backlog_and_a_device_the_last_10000_messages() {
     let total = rounds("MAST_BACKLOG", 11_000);
     for broker in
         node_and_cluster("[offline]\napplication_clients = ['backend-*']\n[mqtt]\nreceive_maximum = 1000")
@@ -28,7 +28,7 @@ fn an_application_gets_its_whole_backlog_and_a_device_the_last_10000() {
 }
 
 #[test]
-fn the_credentials_type_overrides_the_pattern_and_survives_a_restart() {
+fn a_credentials_client_type_overrides_the_client_id_pattern_and_survives_a_restart() {
     let mut broker = start_after(
         &format!("printf {JWT_SECRET} > secret"),
         "[offline]\napplication_clients = ['*-app']\n[jwt]\nalgorithms = ['HS256']\nsecret_file = '{dir}/secret'",

@@ -14,7 +14,7 @@ fn acknowledged_bursts_survive_the_loss_of_the_leader_and_of_an_edge() {
     let mut reader = Connect::v5("reader").lasting().open(&edges[0]);
     reader.subscribe("t", 1);
     reader.disconnect();
-    let mut owed = BTreeSet::new();
+    let mut pending = BTreeSet::new();
     for round in 0..5 {
         let start = |n: usize| {
             let socket = edges[n % 2].tcp();
@@ -42,13 +42,13 @@ fn acknowledged_bursts_survive_the_loss_of_the_leader_and_of_an_edge() {
                 "round {round}: {} acknowledged",
                 acks.len()
             );
-            owed.extend(acks.iter().map(|ack| format!("{round}/{n}/{}", ack.id())));
+            pending.extend(acks.iter().map(|ack| format!("{round}/{n}/{}", ack.id())));
         }
     }
     let mut reader = Connect::v5("reader").lasting().open(&edges[1]);
     reader.publish("t", "end", 1);
     for message in std::iter::repeat_with(|| reader.message()).take_while(|m| m.text() != "end") {
-        owed.remove(message.text());
+        pending.remove(message.text());
     }
-    assert_eq!(owed, BTreeSet::new());
+    assert_eq!(pending, BTreeSet::new());
 }

@@ -21,7 +21,7 @@ fn held(api: &Api, core: &str) -> usize {
 }
 
 #[test]
-fn the_number_of_partitions_is_raised() {
+fn the_partition_count_can_be_raised_under_load() {
     let report = under_load(Cluster::with("trim_interval = '2s'"), |cluster, progress| {
         subscribe_and_leave(&cluster.edges[0], "offline", "t");
         let (apis, mut writer) = (cluster.apis(), cluster.edges[0].client("writer"));
@@ -42,7 +42,7 @@ fn the_number_of_partitions_is_raised() {
 }
 
 #[test]
-fn one_core_becomes_three() {
+fn a_cluster_grows_from_one_core_to_three_under_load() {
     let ip = fresh_ip();
     let edges = ["edge1.toml", "edge2.toml"].map(|name| member(&example(name), ip)).into();
     let cluster = Cluster { cores: vec![member(&core_config(1, 1, ip), ip)], edges, ip, network: None };
@@ -63,7 +63,7 @@ fn one_core_becomes_three() {
 }
 
 #[test]
-fn three_cores_become_five_and_one_is_removed() {
+fn a_cluster_grows_from_three_cores_to_five_and_removes_one_under_load() {
     let report = under_load(Cluster::with("partitions = 2"), |cluster, progress| {
         let [api, _] = cluster.apis();
         add_cores(cluster, 5);

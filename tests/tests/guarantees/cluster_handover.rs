@@ -1,4 +1,5 @@
-//! Sessions and shared groups of an edge that stops. Lease and grace outlast the tests, so only a handover passes.
+//! Sessions and shared groups of an edge that stops. The lease and grace periods outlast the tests, so they pass only
+//! if the edge hands over.
 
 use crate::support::edge;
 use mast_tests::cluster::Cluster;
@@ -41,28 +42,28 @@ fn a_shared_group_moves_when_its_leader_stops_and_every_member_gets_a_share() {
     let mut writer = edges[1].client("writer");
     let stopped = std::time::Instant::now();
     assert!(edges[0].terminate().success());
-    let (mut owed, mut served, mut jobs) = (BTreeSet::new(), BTreeSet::new(), 0..);
+    let (mut pending, mut served, mut jobs) = (BTreeSet::new(), BTreeSet::new(), 0..);
     edges[1].until("a share for every member, and every job", || {
         if served.len() < members.len() {
             let job = jobs.next().expect("endless").to_string();
             assert_eq!(writer.publish("jobs", &job, 1), 0);
-            owed.insert(job);
+            pending.insert(job);
         }
         for (n, member) in members.iter_mut().enumerate() {
             member.ping();
             for job in member.waiting() {
                 member.acknowledge(&job);
-                owed.remove(job.text());
+                pending.remove(job.text());
                 served.insert(n);
             }
         }
-        served.len() == members.len() && owed.is_empty()
+        served.len() == members.len() && pending.is_empty()
     });
     println!("handover took {:?}", stopped.elapsed());
 }
 
 #[test]
-fn consumers_leave_a_core_before_it_stops() {
+fn jetstream_consumers_move_off_a_core_before_it_stops() {
     let mut cluster = Cluster::start();
     let mut reader = Connect::v5("reader").lasting().open(&cluster.edges[0]);
     reader.subscribe("t", 1);

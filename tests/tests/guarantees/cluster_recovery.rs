@@ -1,4 +1,4 @@
-//! What an edge's crash or short outage must not leave behind.
+//! Recovery after an edge crashes or is briefly disconnected.
 
 use crate::support::{edge, subscribe};
 use mast_core::codec::PacketType;
@@ -43,7 +43,7 @@ fn new_shared_groups_get_what_is_published_after_their_leader_dies() {
 }
 
 #[test]
-fn an_edge_whose_pending_writes_all_conflict_becomes_ready_without_traffic() {
+fn an_edge_whose_pending_writes_all_conflict_recovers_without_further_traffic() {
     let ip = fresh_ip();
     let mut core = member(&core_config(1, 1, ip), ip);
     let mut edges = ["edge1.toml", "edge2.toml"]

@@ -6,7 +6,8 @@ use mast_tests::nats::Servers;
 use mast_tests::{Api, Client, Property};
 use std::collections::BTreeSet;
 
-/// The lanes of a fresh edge number their batches alike, so this is when batch ids could collide.
+/// A new edge's commit queues all start with the same batch numbers, so their batch IDs are most likely to collide
+/// then.
 fn bursts_arrive_once(shards: u16) {
     let servers = Servers::start(3);
     for round in 0..rounds("MAST_FRESH_EDGES", 3) {
@@ -14,11 +15,11 @@ fn bursts_arrive_once(shards: u16) {
         let mut reader = edge.client("reader");
         reader.subscribe("load/#", 1);
         let mut writers: Vec<Client> = (0..48).map(|n| edge.client(&format!("w{n}"))).collect();
-        let mut owed = BTreeSet::new();
+        let mut pending = BTreeSet::new();
         for burst in 0..3 {
             let packets = |n: usize| -> Vec<u8> {
                 let texts: Vec<String> = (1..=60).map(|id| format!("{n}/{burst}/{id}")).collect();
-                owed.extend(texts.clone());
+                pending.extend(texts.clone());
                 (1..).zip(&texts).flat_map(|(id, text)| publish(&format!("load/{n}"), id, text)).collect()
             };
             let bursts: Vec<Vec<u8>> = (0..writers.len()).map(packets).collect();
@@ -29,9 +30,9 @@ fn bursts_arrive_once(shards: u16) {
         }
         writers[0].publish("load/end", "end", 1);
         for message in std::iter::repeat_with(|| reader.message()).take_while(|m| m.text() != "end") {
-            assert!(owed.remove(message.text()), "round {round}: {} arrived twice", message.text());
+            assert!(pending.remove(message.text()), "round {round}: {} arrived twice", message.text());
         }
-        assert_eq!(owed.len(), 0, "round {round}: acknowledged messages were lost");
+        assert_eq!(pending.len(), 0, "round {round}: acknowledged messages were lost");
     }
 }
 
@@ -65,7 +66,7 @@ fn large_properties_and_packets_of_the_announced_size_are_delivered() {
 }
 
 #[test]
-fn the_size_limit_is_the_clusters_and_is_not_set_on_the_stream() {
+fn the_cluster_uses_the_highest_edge_size_limit_and_does_not_set_it_on_the_stream() {
     let servers = Servers::start(1);
     let first = edge(&servers, "a", 1, "max_bytes = '128MiB'");
     let limit = || Api::first(&first).get("/api/v1/cluster").ok()["stream"]["max_bytes"].clone();

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 
 const FIRST: &str = "e80f533";
-/// Added connectors, console accounts, backups and cluster level 3.
+/// This release added connectors, console accounts, backups and cluster format level 3.
 const SECOND: &str = "97677fd";
 
 fn unpack(release: &str, kind: &str) -> String {
@@ -83,7 +83,7 @@ fn cluster_section() -> String {
     )
 }
 
-fn opens_whole(release: &str, kind: &str, config: &str) {
+fn check_release_data(release: &str, kind: &str, config: &str) {
     let broker = start_after(&unpack(release, kind), &settings(config));
     check_data(release, &broker);
     let released = std::fs::read_to_string(format!("{FIXTURES}/{release}/{kind}.txt")).expect("the list");
@@ -99,21 +99,21 @@ fn opens_whole(release: &str, kind: &str, config: &str) {
 }
 
 #[test]
-fn a_single_node_keeps_its_data_routes_flags_keys_and_metrics() {
+fn a_single_node_keeps_the_data_routes_flags_keys_and_metrics_of_earlier_releases() {
     for release in [FIRST, SECOND] {
-        opens_whole(release, "single", "");
+        check_release_data(release, "single", "");
     }
 }
 
 #[test]
-fn a_cluster_keeps_its_data_and_metrics() {
+fn a_cluster_keeps_the_data_and_metrics_of_earlier_releases() {
     for release in [FIRST, SECOND] {
-        opens_whole(release, "cluster", &cluster_section());
+        check_release_data(release, "cluster", &cluster_section());
     }
 }
 
 #[test]
-fn the_backups_of_a_node_and_of_a_cluster_restore_whole() {
+fn node_and_cluster_backups_from_an_earlier_release_restore_completely() {
     for kind in ["single", "cluster"] {
         // The restored tokens are those of the source.
         let restore = format!(
@@ -148,7 +148,7 @@ fn a_migration_that_is_killed_at_each_stage_completes() {
 }
 
 #[test]
-fn recordings_are_read_to_their_end() {
+fn recordings_from_earlier_releases_are_read_to_the_end() {
     for release in [FIRST, SECOND] {
         let scratch = Broker::prepared();
         let files = sh(&scratch, &format!("{}; ls recordings/*", unpack(release, "single")));
@@ -161,7 +161,7 @@ fn recordings_are_read_to_their_end() {
 }
 
 #[test]
-fn new_edges_wait_for_an_old_one_and_name_it() {
+fn migration_waits_for_an_edge_of_the_old_format_and_logs_its_name() {
     use mast_core::store::port::{Expect, Write};
     use mast_tests::contract::{ACME, Bench, TENANTS, message, retained};
     use mast_tests::store::shared::{Node, options};

@@ -6,7 +6,7 @@ use mast_tests::{Api, Broker};
 use serde_json::json;
 
 #[test]
-fn a_login_survives_a_restart_and_follows_its_account() {
+fn a_console_login_survives_a_restart_and_reflects_changes_to_its_account() {
     let mut broker = Broker::start();
     let mut browser = Browser::with_role(&broker, None, "admin");
     assert_contains(&browser.cookie, &["HttpOnly", "SameSite=Strict"]);
@@ -32,7 +32,7 @@ fn a_login_survives_a_restart_and_follows_its_account() {
 }
 
 #[test]
-fn a_login_ends_with_its_tenant_its_token_or_its_lifetime() {
+fn a_console_login_ends_with_its_tenant_its_token_or_its_lifetime() {
     let broker = Broker::start();
     sh(&broker, "mast tenant create acme");
     let (account, credentials) =
@@ -47,7 +47,7 @@ fn a_login_ends_with_its_tenant_its_token_or_its_lifetime() {
 }
 
 #[test]
-fn guesses_are_throttled_without_locking_out_other_accounts() {
+fn password_guesses_are_throttled_without_locking_out_other_accounts() {
     let broker = Broker::start();
     let statuses: Vec<_> = (0..40)
         .map(|_| Browser::attempt(&broker, &json!({ "name": "admin", "password": "guess" })).status)
@@ -64,7 +64,7 @@ fn guesses_are_throttled_without_locking_out_other_accounts() {
 }
 
 #[test]
-fn the_endpoint_serves_tls_and_warns_before_its_certificate_expires() {
+fn the_admin_endpoint_serves_tls_and_warns_before_its_certificate_expires() {
     let (mut broker, authority) = (Broker::prepared(), Authority::new("ca"));
     broker.write("ca.pem", &authority.pem);
     certs::write(broker.dir(), "admin", &authority.server_for_days(broker.admin().ip(), 3));
@@ -95,7 +95,7 @@ fn the_endpoint_serves_tls_and_warns_before_its_certificate_expires() {
 }
 
 #[test]
-fn reload_reports_each_edge() {
+fn reload_reports_the_outcome_on_each_edge() {
     let broker = Broker::of_cluster("");
     broker.configure("[store]\nmin_age = '7s'");
     assert_contains(

@@ -12,12 +12,12 @@ const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
 const FOR_VIEWERS: &str = "/explain /password";
 const FOR_OPERATORS: &str =
     "/{client} /disconnect /queue /publish /retained/message /bans /bans/{id} /drain /test";
-/// These do not rely on a role.
+/// Routes that need no role.
 const PUBLIC: [&str; 5] = ["/console", "/login", "/oidc-login", "/oidc-callback", "/token-reset"];
 /// The other paths outside a tenant that its accounts may use.
 const SHARED: &str = "GET/tenants GET/scope GET/audit GET/overview GET/alarms GET/tokens POST/tokens GET/operators POST/operators GET/bans POST/bans";
 
-/// A body that gets past parsing.
+/// Returns a request body for `path` that passes parsing.
 fn body(path: &str) -> &'static str {
     match path.rsplit('/').find(|part| !part.starts_with('{')).unwrap_or_default() {
         "tenants" | "users" | "operators" if path.ends_with('}') => "{}",
@@ -136,7 +136,7 @@ fn websocket(broker: &Broker, browser: &Browser, tenant: &str) -> Option<Ws<TcpS
 }
 
 #[test]
-fn the_mqtt_stream_is_confined_to_its_tenant_role_and_login() {
+fn the_consoles_mqtt_websocket_is_confined_to_its_tenant_role_and_login() {
     let broker = Broker::start();
     let (api, mut device) = (Api::first(&broker), broker.client("device"));
     sh(&broker, "mast tenant create other; mast publish -t other --retain t secret");

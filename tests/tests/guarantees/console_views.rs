@@ -23,7 +23,7 @@ fn column(broker: &Broker, path: &str, field: &str) -> Value {
 }
 
 #[test]
-fn clients_are_found_and_sorted_and_their_queues_shown_and_purged() {
+fn clients_can_be_searched_and_sorted_and_their_queues_shown_and_purged() {
     for mut broker in node_and_cluster("") {
         let mut writer = broker.client("writer");
         for (client, backlog) in [("pump-a", 2), ("pump-b", 300), ("pump-c", 0), ("Pump-d", 7), ("valve", 5)]
@@ -67,7 +67,7 @@ fn clients_are_found_and_sorted_and_their_queues_shown_and_purged() {
 }
 
 #[test]
-fn subscribers_groups_topics_counters_and_alarms_cover_all_edges() {
+fn subscriber_group_topic_counter_and_alarm_views_cover_all_edges() {
     for broker in node_and_cluster("[tenant_limits]\nretained_messages = 5") {
         for (client, filter) in
             [("a", "$share/g/jobs/#"), ("b", "$share/g/jobs/#"), ("c", "+/1"), ("d", "other")]
@@ -102,7 +102,7 @@ fn subscribers_groups_topics_counters_and_alarms_cover_all_edges() {
 }
 
 #[test]
-fn a_trace_follows_its_client_and_shows_no_password() {
+fn a_packet_trace_follows_its_client_across_reconnects_and_shows_no_password() {
     for broker in node_and_cluster("") {
         sh(&broker, "echo secret | mast user create ann");
         let connect = Connect::v5("device").login("ann", "secret");
@@ -131,7 +131,7 @@ fn a_trace_follows_its_client_and_shows_no_password() {
 }
 
 #[test]
-fn a_csv_is_imported_whole_or_not_at_all() {
+fn a_user_csv_is_imported_completely_or_not_at_all() {
     let broker =
         Broker::with("[[rule]]\nname = 'guests'\neffect = 'allow'\naction = 'all'\ngroups = ['guests']");
     broker.write(

@@ -56,7 +56,7 @@ fn an_expired_token_is_listed_for_its_tenant_and_a_forged_one_is_not() {
 }
 
 #[test]
-fn the_acl_of_a_credential_is_enforced() {
+fn an_acl_from_the_auth_server_is_enforced() {
     // The password is the ACL to return.
     let server = Server::start(|request| {
         let request: Value = serde_json::from_str(&request.body).expect("JSON");

@@ -101,7 +101,7 @@ fn an_edge_skips_a_dead_url_and_leaves_a_server_in_lame_duck_mode() {
 }
 
 #[test]
-fn unsuitable_limits_and_credentials_stop_the_edge_with_the_setting_to_change() {
+fn unsuitable_nats_limits_or_credentials_stop_the_edge_and_name_the_setting() {
     for (server, own, expected) in [
         ("jetstream { limits { batch { max_msgs: 999 } },", "", "batch.max_msgs"),
         ("max_payload: 4KB\njetstream {", "", "max_payload is 4096"),
@@ -121,7 +121,7 @@ fn unsuitable_limits_and_credentials_stop_the_edge_with_the_setting_to_change() 
 }
 
 #[test]
-fn filters_that_exceed_max_payload_do_not_stop_the_feed() {
+fn many_long_filters_that_exceed_nats_max_payload_do_not_stop_delivery() {
     let servers = Servers::configured(1, |_, _, text| text + "max_payload: 8KB");
     let edge = edge(&servers, "edge", 8, "");
     let mut client = edge.client("many");
@@ -130,7 +130,7 @@ fn filters_that_exceed_max_payload_do_not_stop_the_feed() {
 }
 
 #[test]
-fn a_permission_violation_is_logged() {
+fn a_nats_permission_violation_is_logged() {
     let servers = Servers::configured(1, |_, _, text| {
         text + "no_auth_user: u\nauthorization { users: [{ user: u, password: p, permissions: { subscribe: { deny: 'mast.interest.*' } } }] }"
     });
@@ -139,7 +139,7 @@ fn a_permission_violation_is_logged() {
 }
 
 #[test]
-fn check_doctor_and_startup_agree_on_an_unusable_credential() {
+fn config_check_doctor_and_startup_all_report_an_unusable_nats_credential() {
     let script = r#"printf '[cluster]\nrole = "edge"\nnats = "nats://%s"\nnats_token_file = "absent"' $HOST > edge.toml
         for command in 'config check' doctor ''; do mast -c edge.toml --data-dir data $command || echo "$command: $?."; done"#;
     let output = crate::support::sh(&Broker::prepared(), script);

@@ -1,4 +1,4 @@
-//! Files as editors save them, and values as people type them.
+//! Configuration and access files in the encodings that editors use, and values in their common spellings.
 
 use crate::support::{JWT_SECRET, assert_contains, jwt, login, sh, start_after, try_sh};
 use mast_tests::{Broker, Connect};
@@ -37,7 +37,7 @@ fn configuration_passwords_and_acl_read_the_same_in_every_encoding() {
 }
 
 #[test]
-fn an_ambiguous_jwt_secret_works_in_both_readings_and_is_reported() {
+fn a_jwt_secret_with_a_bom_or_extra_newline_works_raw_or_cleaned_and_is_reported() {
     let mut broker = Broker::prepared();
     broker.configure("[jwt]\nsecret_file = '{dir}/secret'\nalgorithms = ['HS256']");
     let [bom, utf16, ..] = variants(JWT_SECRET);
@@ -82,7 +82,7 @@ fn values_are_accepted_in_their_usual_spellings() {
 }
 
 #[test]
-fn a_tilde_is_the_home_directory() {
+fn a_tilde_in_a_path_expands_to_the_home_directory() {
     let mut broker = Broker::prepared();
     broker.env("HOME", &broker.dir().display().to_string());
     broker.add_user("ann", "pw");
@@ -94,7 +94,7 @@ fn a_tilde_is_the_home_directory() {
 }
 
 #[test]
-fn a_variable_with_too_few_underscores_is_reported() {
+fn an_environment_variable_with_too_few_underscores_is_reported() {
     let broker = Broker::prepared();
     for name in ["MAST_AUTH__PASSWORD_FILE", "MAST_AUTH_PASSWORD_FILE"] {
         let output = sh(&broker, &format!("{name}=users mast config check"));

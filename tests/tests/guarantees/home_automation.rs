@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 const ENTITIES: usize = 1500;
 
 #[test]
-fn one_packet_subscribes_to_every_entity() {
+fn one_subscribe_packet_with_1500_filters_is_granted_and_gets_all_retained_messages() {
     let names: Vec<String> = (0..ENTITIES).map(|n| format!("zigbee2mqtt/device {n}/availability")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let options = SubOptions { qos: qos(1), ..SubOptions::default() };
@@ -35,7 +35,7 @@ fn one_packet_subscribes_to_every_entity() {
 }
 
 #[test]
-fn one_packet_joins_thousands_of_groups_in_little_memory() {
+fn one_subscribe_packet_joins_3000_shared_groups_with_little_memory() {
     let broker = Broker::start();
     let names: Vec<String> = (0..3000).map(|n| format!("$share/hubs/device/{n}")).collect();
     let filters: Vec<_> = names.iter().map(|name| (name.as_str(), SubOptions::new(qos(1)))).collect();

@@ -47,7 +47,7 @@ fn assert_user_agent(heads: &Mutex<Vec<String>>) {
 }
 
 #[test]
-fn a_login_is_repeated_when_the_server_closes_a_reused_connection() {
+fn an_auth_request_is_retried_when_the_server_closes_a_reused_connection() {
     let (url, heads) = closing_server(|_| ok(""));
     let broker = Broker::with(&format!("[http_auth]\nurl = '{url}'\nwire = 'status'"));
     assert_eq!(["a", "b", "c", "d", "e", "f"].map(|user| login(&broker, user, "pw")), [0; 6]);
@@ -71,7 +71,7 @@ fn a_download_survives_a_connection_that_closes_after_a_redirect() {
 }
 
 #[test]
-fn the_cli_repeats_a_read_once_and_never_a_change() {
+fn the_cli_retries_a_read_once_and_never_retries_a_write() {
     let server = Server::start(|_| Answer { status: None, ..Answer::ok("") });
     let script = format!(
         "export MAST_TOKEN=t MAST_ADMIN={}; mast tenant list || mast tenant create acme || true",

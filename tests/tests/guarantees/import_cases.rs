@@ -70,6 +70,7 @@ fn listening(mut client: Client) -> Client {
 }
 
 #[track_caller]
+/// Publishes to `topic`. The subscriber must receive it on the topic `arrives_as`, or not at all if that is `None`.
 fn expect(publisher: &mut Client, topic: &str, subscriber: &mut Client, arrives_as: Option<&str>) {
     publisher.publish(topic, "x", 1);
     if let Some(topic) = arrives_as {
@@ -79,7 +80,7 @@ fn expect(publisher: &mut Client, topic: &str, subscriber: &mut Client, arrives_
 }
 
 #[test]
-fn container_file() {
+fn a_container_configuration_is_imported() {
     let (broker, report) = imported("01-container");
     assert_contains(
         &report,
@@ -99,7 +100,7 @@ fn container_file() {
 }
 
 #[test]
-fn include_dir() {
+fn a_configuration_with_an_include_dir_is_imported() {
     let (broker, _) = imported("02-include-dir");
     assert!(
         is_refused(&broker, 25101, anonymous())
@@ -119,7 +120,7 @@ fn include_dir() {
 }
 
 #[test]
-fn per_listener_settings() {
+fn per_listener_settings_are_imported() {
     let (broker, _) = imported("03-per-listener");
     for (port, connect) in [(25101, anonymous()), (25101, user("finn", "")), (25102, user("oda", ""))] {
         assert!(is_refused(&broker, port, connect));
@@ -137,7 +138,7 @@ fn per_listener_settings() {
 }
 
 #[test]
-fn tls_and_client_certificates() {
+fn tls_and_client_certificate_settings_are_imported() {
     let mut broker = prepare(
         "04-tls",
         "sed -i s/=IP:/=DNS:localhost,IP:/ make-certs.sh; sh make-certs.sh; mv certs/server.key certs/elsewhere",
@@ -169,7 +170,7 @@ fn tls_and_client_certificates() {
 }
 
 #[test]
-fn bridge_uplink() {
+fn a_bridge_is_imported_as_a_connector() {
     let mut remote = Mosquitto::prepared("password_file remote.pw\npersistence true");
     let script = format!(
         "cp remote.pw {}; sed -i 's/^address.*/address {}/' mosquitto.conf",
@@ -205,7 +206,7 @@ fn bridge_uplink() {
 }
 
 #[test]
-fn dynamic_security() {
+fn generated_dynamic_security_files_give_the_same_deliveries_as_on_mosquitto() {
     let (broker, _) = imported("06-dynamic-security");
     for connect in [anonymous(), user("gone", ""), user("pump", "pump-2")] {
         assert!(is_refused(&broker, 25101, connect));
@@ -218,7 +219,7 @@ fn dynamic_security() {
 }
 
 #[test]
-fn database() {
+fn sessions_and_retained_messages_are_imported_from_mosquitto_db() {
     let (broker, report) = imported("07-database");
     assert_contains(&report, &["sessions: 1, subscriptions: 1, queued messages: 3, retained messages: 2"]);
     let (success, second) = try_sh(&broker, &format!("cd case; {IMPORT}"));
@@ -240,7 +241,7 @@ fn database() {
 }
 
 #[test]
-fn old_style() {
+fn a_configuration_with_retired_options_is_imported() {
     let (broker, report) = imported("08-old-style");
     assert_contains(
         &report,
@@ -255,7 +256,7 @@ fn old_style() {
 }
 
 #[test]
-fn foreign_plugin() {
+fn an_unknown_auth_plugin_is_reported_and_refuses_all_clients() {
     let mut broker = prepare("09-foreign-plugin", "echo allow_anonymous true >> mosquitto.conf");
     let report = import_and_start(&mut broker, 3);
     let (_, decisions) = report.split_once("Needs a decision").expect("decisions");
@@ -266,7 +267,7 @@ fn foreign_plugin() {
 }
 
 #[test]
-fn named_plugins_of_version_2_1() {
+fn the_named_plugins_of_mosquitto_2_1_are_imported() {
     let (broker, _) = imported("10-version-2-1");
     assert!(
         is_refused(&broker, 25101, anonymous())
@@ -279,7 +280,7 @@ fn named_plugins_of_version_2_1() {
 }
 
 #[test]
-fn all_mistakes_are_reported_at_once_and_nothing_is_written() {
+fn all_import_errors_are_reported_at_once_and_nothing_is_written() {
     let broker = Broker::prepared();
     broker.write("rules", "topic read a\ntopic look b\nuser\n");
     broker.write("mosquitto.db", "garbage");
@@ -305,7 +306,7 @@ fn all_mistakes_are_reported_at_once_and_nothing_is_written() {
 }
 
 #[test]
-fn restrictions_without_an_equivalent_lock_their_listener() {
+fn a_listener_with_an_unsupported_restriction_is_imported_refusing_all_clients() {
     let options = [
         "mount_point a/",
         "psk_hint h",

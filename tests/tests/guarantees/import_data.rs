@@ -1,4 +1,4 @@
-//! Stored data that Mosquitto itself wrote, or that follows its formats, continues on mast.
+//! Importing stored data that Mosquitto wrote, or that follows its formats.
 
 use crate::import_cases::{IMPORT, import_and_start};
 use crate::support::{assert_contains, publish, publish_many, sh, try_sh};
@@ -21,7 +21,7 @@ pub fn take_over(original: &Mosquitto) -> Broker {
 }
 
 #[test]
-fn sessions_continue_with_their_queues_properties_and_unfinished_exchanges() {
+fn imported_sessions_keep_their_queues_properties_and_unfinished_exchanges() {
     let hub = Mosquitto::with("allow_anonymous true");
     let mut collector = hub.open(&Connect::v5("collector"));
     collector.subscribe("up/#", 1);
@@ -122,7 +122,7 @@ INSERT INTO client_msgs VALUES ('kept', 5, 1, 1, 1, 11), ('kept', 6, 1, 2, 1, 11
 "#;
 
 #[test]
-fn the_sqlite_database_of_version_2_1_is_read() {
+fn the_sqlite_database_of_mosquitto_2_1_is_imported() {
     let mut broker = Broker::prepared();
     broker.write("create.py", SQLITE);
     sh(&broker, "mkdir case; cd case; python3 ../create.py
@@ -151,7 +151,7 @@ fn the_sqlite_database_of_version_2_1_is_read() {
 }
 
 #[test]
-fn version_5_is_read_and_a_cut_database_is_refused() {
+fn a_version_5_database_is_imported_and_a_truncated_one_is_refused() {
     let path = mast_tests::broker::workspace().join("tests/fixtures/mosquitto/07-database/data/mosquitto.db");
     let v6 = std::fs::read(path).expect("the fixture");
     // Version 5 lacks the client's port, padding and user name.
@@ -179,7 +179,7 @@ fn version_5_is_read_and_a_cut_database_is_refused() {
 }
 
 #[test]
-fn data_that_may_be_missing_needs_a_decision() {
+fn the_import_asks_for_a_decision_if_mosquitto_is_running_or_its_data_is_missing() {
     let original = Mosquitto::with("persistence true\npid_file pid");
     let scratch = Broker::prepared();
     let dry_run = |script: &str| {

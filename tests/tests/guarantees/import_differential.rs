@@ -14,7 +14,7 @@ use std::net::TcpStream;
 const USERS: [&str; 4] = ["", "a", "b", "c"];
 const LEVELS: [&str; 3] = ["a", "b", "%u"];
 const ROLES: [&str; 4] = ["r0", "r*", "r2", "r3"];
-/// The password `pw`.
+/// The salt and hash of the password `pw`.
 const SALT: &str = "SMboB0p624c5akzw";
 const HASH: &str = "h4svjh0TeV3cR5D/+QTXUM31QVgzRhzkr7/jGhcS7RapBAeaPm7UACPqC9OI5/MfviezNUBUgvpCGUl7ssvJag==";
 
@@ -146,12 +146,12 @@ fn compare(options: &str, file: fn(&mut Draw) -> String) {
 }
 
 #[test]
-fn acl_files() {
+fn generated_acl_files_give_the_same_deliveries_as_on_mosquitto() {
     compare("password_file users\nacl_file rules", Draw::acl_file);
 }
 
 #[test]
-fn dynamic_security() {
+fn generated_dynamic_security_files_give_the_same_deliveries_as_on_mosquitto() {
     compare(
         &format!("plugin {}\nplugin_opt_config_file rules", Mosquitto::dynamic_security().display()),
         Draw::dynamic_security,

@@ -24,7 +24,8 @@ fn envelopes(body: &str) -> Vec<Value> {
     serde_json::from_str(body).expect("an array")
 }
 
-/// `received` returns the ID and the payload of everything that the target has stored.
+/// Runs a connector through an outage of its target and the loss of its edge, and checks that every message arrives in
+/// order. `received` returns the ID and payload of each message that the target has stored.
 fn survives(mut settings: Value, set_down: impl Fn(bool), received: impl Fn() -> Vec<(String, String)>) {
     let servers = Servers::start(1);
     let mut edges = Vec::from(["a", "b"].map(|name| edge(&servers, name, 8, "lease = '5s'")));
@@ -57,7 +58,7 @@ fn survives(mut settings: Value, set_down: impl Fn(bool), received: impl Fn() ->
     for (id, payload) in received() {
         let number: usize = payload.parse().expect("a number");
         let next = &mut next[number % TOPICS];
-        assert!(number <= *next, "{number} came before {next}");
+        assert!(number <= *next, "{number} arrived before {next}");
         *next = (*next).max(number + TOPICS);
         assert_eq!(*ids.entry(number).or_insert(id.clone()), id, "a repeated message keeps its ID");
     }
@@ -65,11 +66,11 @@ fn survives(mut settings: Value, set_down: impl Fn(bool), received: impl Fn() ->
 }
 
 #[test]
-fn a_webhook_survives_an_outage_and_the_death_of_its_owner() {
+fn a_webhook_connector_survives_an_outage_and_the_loss_of_its_edge() {
     let (down, stored) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
     let (is_down, store) = (Arc::clone(&down), Arc::clone(&stored));
     let server = Server::start(move |request| {
-        // It keeps what it refuses too, so that repeated IDs are compared.
+        // Record refused requests too, so that the IDs of retried messages are compared.
         let text = |envelope: &Value, field: &str| envelope[field].as_str().expect("text").to_owned();
         store.lock().expect("a lock").extend(
             envelopes(&request.body).iter().map(|envelope| (text(envelope, "id"), text(envelope, "payload"))),
@@ -84,7 +85,7 @@ fn a_webhook_survives_an_outage_and_the_death_of_its_owner() {
 }
 
 #[test]
-fn kafka_survives_an_outage_and_the_death_of_its_owner() {
+fn a_kafka_connector_survives_an_outage_and_the_loss_of_its_edge() {
     let cluster = Kafka::start();
     let received = || {
         let parse = |record: String| {
@@ -131,7 +132,7 @@ fn with_stream(subjects: &str) -> Servers {
 }
 
 #[test]
-fn jetstream_survives_an_outage_and_the_death_of_its_owner() {
+fn a_jetstream_connector_survives_an_outage_and_the_loss_of_its_edge() {
     let target = with_stream("t.>");
     let received = || {
         stream_messages(&target)
@@ -149,7 +150,7 @@ fn jetstream_survives_an_outage_and_the_death_of_its_owner() {
 }
 
 #[test]
-fn nats_carries_both_directions_and_topics_cannot_inject() {
+fn a_nats_connector_forwards_both_ways_and_escapes_topics_and_properties() {
     let target = with_stream("out.>");
     let brokers = [(); 3].map(|()| Broker::start());
     let settings = [
@@ -223,7 +224,7 @@ fn a_webhook_is_signed_and_a_rejected_message_becomes_a_dead_letter() {
 }
 
 #[test]
-fn client_events_arrive_in_order() {
+fn client_events_reach_a_webhook_in_order() {
     for broker in node_and_cluster("") {
         let server = Server::start(|_| Answer::ok(""));
         let api = Api::first(&broker);
@@ -266,7 +267,7 @@ fn client_events_arrive_in_order() {
 }
 
 #[test]
-fn a_tenant_reaches_only_allowed_destinations_and_never_reads_a_secret() {
+fn a_tenant_connector_reaches_only_allowed_destinations_and_never_exposes_secrets() {
     let (allowed, other) = (Server::start(|_| Answer::ok("")), Server::start(|_| Answer::ok("")));
     let port = allowed.url("").rsplit(':').next().expect("a port").to_owned();
     // A host name allows only public addresses, so `localhost` grants nothing.

@@ -43,7 +43,7 @@ fn an_edge_with_5000_command_subscriptions_receives_no_telemetry() {
 }
 
 #[test]
-fn a_new_filter_is_in_effect_at_suback_and_after_a_move() {
+fn a_new_filter_is_active_at_suback_and_after_the_session_moves_to_another_edge() {
     let cluster = Cluster::start();
     for round in 0..rounds("MAST_NEW_FILTERS", 20) {
         let topic = format!("a{round}/b{round}");
@@ -59,7 +59,7 @@ fn a_new_filter_is_in_effect_at_suback_and_after_a_move() {
         assert_eq!(reader.message().text(), "live");
         reader.disconnect();
         near.publish(&topic, "queued", 1);
-        // This edge has never followed the topic, so its ring cannot serve the replay.
+        // This edge has never followed the topic, so its cache of recent messages cannot serve the replay.
         let mut reader = connect.open(&cluster.edges[1]);
         while reader.message().text() != "queued" {}
         for qos in [0, 1] {

@@ -22,7 +22,7 @@ fn restore(target: &mut Broker, file: &std::path::Path) -> String {
 }
 
 #[test]
-fn a_restored_tenant_neither_takes_nor_loses_a_bare_user_name() {
+fn restoring_a_tenant_does_not_change_which_tenant_owns_an_unqualified_user_name() {
     let (source, mut target) = (Broker::start(), Broker::start());
     create_tenant_with_sensor(&source, "acme");
     create_tenant_with_sensor(&target, "bolt");
@@ -38,7 +38,7 @@ fn a_restored_tenant_neither_takes_nor_loses_a_bare_user_name() {
 }
 
 #[test]
-fn a_tenants_audit_records_join_those_of_the_target_once() {
+fn restoring_a_tenant_merges_its_audit_records_without_duplicates() {
     let (source, mut target) = (Broker::with("[tenant.acme]"), Broker::start());
     sh(&source, "echo password | mast user create ann --tenant acme");
     create_tenant_with_sensor(&source, "other");
@@ -79,7 +79,7 @@ fn an_interrupted_backup_leaves_no_file() {
 }
 
 #[test]
-fn in_namespace_a_full_data_disk_is_named_at_once_and_a_stopped_node_is_backed_up() {
+fn in_namespace_backup_reports_a_full_data_disk_and_works_once_the_node_is_stopped() {
     let broker = Broker::prepared();
     broker.configure("[store]\nsegment_size = '4MiB'\nreserve_bytes = '1MiB'\ncheckpoint_interval = '1h'\n");
     broker.write(

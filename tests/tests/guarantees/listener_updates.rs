@@ -56,7 +56,7 @@ fn renewing_a_certificate_keeps_the_other_settings() {
 }
 
 #[test]
-fn every_tls_key_of_the_file_can_be_set_shown_and_cleared() {
+fn every_tls_configuration_key_can_be_set_shown_and_cleared_on_a_stored_listener() {
     let mut broker = start();
     sh(&broker, &format!("{CREATE} {PAIR}"));
     let api = Api::first(&broker);
@@ -105,7 +105,7 @@ fn every_tls_key_of_the_file_can_be_set_shown_and_cleared() {
 }
 
 #[test]
-fn an_invalid_update_changes_nothing() {
+fn an_invalid_listener_update_changes_nothing() {
     let broker = start();
     let api = create_mutual(&broker);
     let before = api.get(LISTENER).ok();
@@ -133,7 +133,7 @@ fn an_invalid_update_changes_nothing() {
 }
 
 #[test]
-fn a_client_ca_without_a_requirement_warns() {
+fn a_client_ca_without_require_client_cert_causes_a_warning() {
     let broker = start();
     let warning = "warning: client_ca is set, but clients without a certificate can still connect";
     assert_contains(&sh(&broker, &format!("{CREATE} {PAIR} --client-ca $PWD/ca.pem")), &[warning]);
@@ -215,7 +215,7 @@ fn a_listener_that_failed_to_open_raises_an_alarm_and_opens_by_itself() {
 }
 
 #[test]
-fn an_update_on_one_edge_applies_on_another() {
+fn a_listener_update_on_one_edge_applies_on_another() {
     let (files, servers) = (start(), Servers::start(1));
     let [mut first, mut second] = ["a", "b"].map(|name| edge(&servers, name, 8, ""));
     let (dir, address) = (files.dir().display(), second.address().ip());

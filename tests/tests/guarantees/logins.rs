@@ -62,13 +62,13 @@ fn a_device_with_a_wrong_password_does_not_lock_out_its_address() {
 }
 
 #[test]
-fn a_trailing_nul_makes_another_password() {
+fn a_password_with_a_trailing_nul_is_refused() {
     let broker = fleet(1, "");
     assert_eq!([login(&broker, "u0", "secret\0"), login(&broker, "u0", "secret")], [0x86, 0]);
 }
 
 #[test]
-fn a_bare_name_stays_with_its_first_holder_and_qualified_names_reach_both() {
+fn an_unqualified_user_name_stays_with_its_first_tenant_and_qualified_names_reach_both() {
     let mut broker = fleet(1, "[tenant.acme]\n[tenant.zeta]");
     for (tenant, user) in [("zeta", "ann"), ("zeta", "acme:ann"), ("acme", "ann"), ("acme", "u0")] {
         create_user(&broker, tenant, user);
@@ -104,7 +104,7 @@ fn one_tenants_users_and_guesses_do_not_affect_anothers_listener() {
 }
 
 #[test]
-fn a_stored_user_does_not_hide_another_tenants_user_of_the_authentication_server() {
+fn a_stored_user_does_not_shadow_another_tenants_user_on_the_auth_server() {
     let server = Server::start(|_| Answer::ok(json!({ "result": "allow", "tenant": "acme" })));
     let broker =
         Broker::with(&format!("[tenant.acme]\n[tenant.zeta]\n[http_auth]\nurl = '{}'", server.url("/")));
@@ -127,7 +127,7 @@ fn refused_logins_are_logged_and_listed_with_client_user_and_cause() {
 }
 
 #[test]
-fn anonymous_access_ends_on_reload_although_a_new_address_needs_a_restart() {
+fn a_reload_ends_anonymous_access_even_if_the_new_address_needs_a_restart() {
     let broker = Broker::start();
     broker.add_user("ann", "pw");
     broker.configure("[auth]\npassword_file = '{dir}/users'\n[listener.main]\nbind = ['{ip}']\nport = 1999");

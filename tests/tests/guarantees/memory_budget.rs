@@ -1,4 +1,4 @@
-//! What does not fit into the caches is read from disk. benches/compare measures the memory itself.
+//! Data that does not fit into the caches is read from disk. benches/compare measures the memory usage itself.
 
 use crate::support::*;
 use mast_tests::{Broker, Connect};
@@ -60,7 +60,7 @@ fn a_live_message_is_never_followed_by_an_older_retained_one() {
 }
 
 #[test]
-fn a_backlog_beyond_the_ring_is_delivered_in_order_after_a_crash() {
+fn a_backlog_larger_than_the_cache_is_delivered_in_order_after_a_crash() {
     let mut broker = Broker::with(&format!("{SMALL}[offline]\napplication_clients = ['app']"));
     subscribe_and_leave(&broker, "app", "t/#");
     publish_many(&mut broker.client("writer"), 30_000, |n, id| {

@@ -1,4 +1,4 @@
-//! A release file needs no other program, and a build from source can download the one that it lacks.
+//! A release binary needs no other program, and a build from source can download nats-server.
 
 use crate::support::{assert_contains, sh, try_sh};
 use mast_tests::Broker;
@@ -23,7 +23,7 @@ MAST_TOKEN="$(cat state/edge/bootstrap-token)" ./mast backup --address 127.0.0.1
 "#;
 
 #[test]
-fn in_namespace_one_file_runs_all_three_roles_without_flags_or_a_path() {
+fn in_namespace_one_binary_runs_all_three_roles_without_configuration_or_path() {
     let dir = tempfile::tempdir().expect("a directory");
     let output = Command::new("unshare")
         .args(["-rnpf", "--mount-proc", "bash", "-ec", THREE_ROLES])
@@ -53,7 +53,7 @@ sys.exit(subprocess.call([*sys.argv[1:], "--from", url]))
 "#;
 
 #[test]
-fn the_download_is_installed_only_with_the_right_checksum() {
+fn the_nats_server_download_is_installed_only_with_the_right_checksum() {
     let scratch = Broker::prepared();
     scratch.write("mirror.py", MIRROR);
     let server = mast_tests::nats::binary();

@@ -5,7 +5,7 @@ use crate::support::{assert_contains, sh};
 use mast_tests::{Api, Broker};
 
 #[test]
-fn open_metrics_raise_an_alarm_while_a_tenant_has_a_token_or_an_account() {
+fn unauthenticated_metrics_raise_an_alarm_while_a_tenant_has_a_token_or_an_account() {
     let mut broker = Broker::with("[tenant.acme]");
     let raised = |broker: &Broker| !alarms(broker, "metrics").is_empty();
     sh(&broker, "echo password | mast operator create root --role admin");
@@ -28,7 +28,7 @@ fn open_metrics_raise_an_alarm_while_a_tenant_has_a_token_or_an_account() {
 }
 
 #[test]
-fn open_metrics_raise_an_alarm_if_single_sign_on_maps_a_group_to_a_tenant() {
+fn unauthenticated_metrics_raise_an_alarm_if_single_sign_on_maps_a_group_to_a_tenant() {
     let broker = Broker::with(
         "[tenant.acme]\n[admin]\npublic_url = 'http://localhost'\n\
          [oidc]\nissuer = 'http://{ip}:1'\nroles = ['staff=acme:viewer']",

@@ -165,7 +165,7 @@ fn a_reconnect_does_not_overtake_the_previous_connection() {
 }
 
 #[test]
-fn messages_behind_a_superseded_connect_are_delivered_or_counted() {
+fn messages_pipelined_after_a_superseded_connect_are_delivered_or_counted_as_dropped() {
     for broker in node_and_cluster("") {
         let mut reader = broker.client("reader");
         reader.subscribe("data", 0);

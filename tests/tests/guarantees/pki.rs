@@ -79,7 +79,7 @@ pub fn accepts_identity(broker: &Broker, identity: &Arc<ClientConfig>) -> bool {
         )
 }
 
-/// Those of the space-separated certificate names that can connect. `nobody` has no certificate.
+/// Returns those of the space-separated certificate names that can connect. `nobody` has no certificate.
 pub fn accepted(broker: &Broker, names: &str) -> String {
     let accepts =
         |name: &&str| accepts_identity(broker, &identity(broker, name.trim_start_matches("nobody")));

@@ -145,7 +145,7 @@ fn the_sys_tree_has_mosquittos_topics_for_each_tenant() {
 }
 
 #[test]
-fn only_its_own_key_raises_the_window_of_clean_sessions() {
+fn the_in_flight_window_of_clean_sessions_is_raised_only_by_max_inflight_clean() {
     for (key, clean) in [("max_inflight = 64", 64), ("max_inflight_clean = 100", 100)] {
         let broker = Broker::with(&format!("[mqtt]\n{key}"));
         for (connect, window) in [(Connect::v5("clean"), clean), (Connect::v5("persistent").lasting(), 64)] {

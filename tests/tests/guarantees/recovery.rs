@@ -1,4 +1,4 @@
-//! What startup and `mast salvage` make of a damaged store.
+//! How startup and `mast salvage` handle a damaged store.
 
 use crate::support::*;
 use mast_tests::{Api, Broker, Client, Connect};
@@ -115,7 +115,7 @@ fn restricted_client(broker: &Broker) -> Client {
 }
 
 #[test]
-fn a_flipped_bit_in_the_checkpoint_costs_at_most_its_record() {
+fn a_flipped_bit_in_the_checkpoint_loses_at_most_its_record() {
     let mut broker = stored();
     flip(&checkpoint(&broker), "<payload 7>", 2);
     assert_contains(&refused_start(&mut broker), &["state.redb", "mast salvage"]);
@@ -154,7 +154,7 @@ fn damage_to_the_structure_of_the_checkpoint_is_refused_and_repaired() {
 }
 
 #[test]
-fn lost_rules_bans_and_tenants_close_their_tenant_until_its_ban_is_removed() {
+fn salvage_bans_a_tenant_that_lost_its_rules_a_ban_or_its_record() {
     let mut broker = stored();
     for (record, offset, lost) in [
         ("\x01{\"of\":\"default\"", 30, "rules: \"default\""),
@@ -176,7 +176,7 @@ fn lost_rules_bans_and_tenants_close_their_tenant_until_its_ban_is_removed() {
 }
 
 #[test]
-fn a_lost_user_is_locked_and_keeps_its_name() {
+fn salvage_replaces_a_lost_user_with_a_locked_one_of_the_same_name() {
     let mut broker = stored();
     flip(&checkpoint(&broker), "\"name\":\"ann\",\"hash\"", 40);
     assert_eq!(losses(&salvage(&mut broker, 4)), ["user: \"default/ann\""]);
@@ -186,7 +186,7 @@ fn a_lost_user_is_locked_and_keeps_its_name() {
 }
 
 #[test]
-fn a_lost_checkpoint_closes_every_tenant() {
+fn salvage_bans_all_clients_if_the_checkpoint_is_lost() {
     let mut broker = stored();
     for (damage, error) in [("rm", "missing"), ("truncate -s 0", "empty"), ("truncate -s 4096", "truncated")]
     {
@@ -221,7 +221,7 @@ fn store_lines(broker: &mut Broker) -> String {
 }
 
 #[test]
-fn startup_says_what_it_discards_at_the_end_of_the_journal() {
+fn startup_logs_what_it_discards_at_the_end_of_the_journal() {
     let mut broker = killed_with_a_queue(|_| {});
     let segment = segments(&broker).remove(0);
     let bytes = std::fs::read(&segment).expect("a segment");
@@ -245,14 +245,14 @@ fn startup_says_what_it_discards_at_the_end_of_the_journal() {
     edit(&segment, |bytes| bytes.truncate(middle));
     assert_contains(&salvage(&mut broker, 3), &["lost: queued message", "any from sequence"]);
 
-    // Only its record shows that the last commit existed.
+    // Damage the last commit's header, so that only its record shows that it existed.
     reset(&mut broker);
     let header =
         (4096..last).rev().find(|at| bytes[*at..].starts_with(&bytes[4096..4104])).expect("a commit");
     edit(&segment, |bytes| bytes[header..header + 40].fill(0xAA));
     assert_contains(&store_lines(&mut broker), &["WARN", "damaged commit"]);
 
-    // What a kill in the middle of a write leaves.
+    // Simulate a kill in the middle of a write.
     reset(&mut broker);
     edit(&segment, |bytes| bytes[last..].fill(0));
     let lines = store_lines(&mut broker);
@@ -261,14 +261,14 @@ fn startup_says_what_it_discards_at_the_end_of_the_journal() {
         "{lines}"
     );
 
-    // Only unused space is cut.
+    // Truncating unused space is not reported.
     reset(&mut broker);
     edit(&segment, |bytes| bytes.truncate(bytes.len() / 2));
     assert_eq!(store_lines(&mut broker), "");
 }
 
 #[test]
-fn a_ban_that_is_lost_with_the_end_of_the_journal_keeps_the_broker_closed() {
+fn losing_a_ban_at_the_end_of_the_journal_fails_startup_and_salvage_bans_all_clients() {
     let mut broker = killed_with_a_queue(|broker| drop(sh(broker, "mast ban add --client-id thief")));
     let segment = segments(&broker).remove(0);
     flip(&segment, "thief", 0);
@@ -290,7 +290,7 @@ fn a_ban_that_is_lost_with_the_end_of_the_journal_keeps_the_broker_closed() {
 }
 
 #[test]
-fn a_damaged_or_half_salvaged_target_says_what_to_do() {
+fn a_damaged_restore_target_or_an_unfinished_salvage_is_reported_with_a_fix() {
     let mut broker = killed_with_a_queue(|broker| drop(sh(broker, "mast backup backup")));
     sh(&broker, "truncate -s 4096 data/store/state.redb");
     let output = try_sh(&broker, "mast restore backup --data-dir data --force").1;

@@ -14,10 +14,11 @@ fn probe(broker: &Broker) -> Client {
 }
 
 struct Case {
-    /// A shell command.
+    /// The shell command that creates the resource.
     create: &'static str,
     ends_with_tenant: bool,
-    /// Given the node to test, and the first node, which holds the files and the listener's address.
+    /// Returns whether the resource is active. It gets the node to test, and the first node, which holds the files and
+    /// the listener's address.
     in_effect: fn(&Broker, &Broker) -> bool,
 }
 
@@ -124,7 +125,7 @@ fn replace_tenant(first: &Broker) {
 }
 
 #[test]
-fn every_resource_survives_a_restart_and_ends_with_its_tenant() {
+fn every_admin_resource_survives_a_restart_and_is_deleted_with_its_tenant() {
     let mut node = Broker::with(LISTENERS);
     create_all(&node);
     expect_all(&node, &node, false);

@@ -1,4 +1,4 @@
-//! Certificate revocation lists: which ones count, and what they do to open connections.
+//! Certificate revocation lists: which ones apply, and their effect on open connections.
 
 use crate::pki::{self, accepted, accepts_identity, alarms, connect, identity, run, tls};
 use crate::support::{assert_contains, sh, try_sh};
@@ -26,7 +26,7 @@ fn load_crls(broker: &Broker, script: &str) {
 }
 
 #[test]
-fn the_newest_crl_counts_in_any_order() {
+fn the_newest_crl_applies_regardless_of_its_position_in_the_file() {
     let broker = start("");
     for (older, newer, expected) in [
         ("01 2020", "02 2021 0A", "bob"),
@@ -48,7 +48,7 @@ fn the_newest_crl_counts_in_any_order() {
 }
 
 #[test]
-fn an_appended_crl_applies_or_is_refused() {
+fn an_appended_crl_either_applies_or_fails_the_reload() {
     let broker = start("crl ca 01 2020 > old; crl ca 02 2021 0A > new");
     for script in
         [r#"printf %s "$(cat old)"; cat new"#, "openssl crl -in old -text; openssl crl -in new -text"]
@@ -93,7 +93,7 @@ fn a_version_1_crl_is_enforced_from_startup() {
 }
 
 #[test]
-fn revocation_closes_open_connections_and_ends_resumption() {
+fn revocation_closes_open_connections_and_prevents_tls_session_resumption() {
     let websocket = "[listener.web]\nkind = 'ws'\nbind = ['{ip}']\nport = 8084\nsecure = true\n";
     let script = "cp ca.pem trusted.pem; crl ca 01 2020 > crl.pem; leaf cat ca 0C";
     let broker = pki::start(script, &format!("{MUTUAL}{websocket}"));
@@ -117,7 +117,7 @@ fn revocation_closes_open_connections_and_ends_resumption() {
     Connect::v5("late").start_on(late).expect_closed();
     bob.ping();
 
-    // No reload, and no new connection that would notice the file.
+    // The change must be noticed without a reload or a new connection.
     write_crls(&broker, "crl ca 03 2022 0A 0B");
     bob.expect_end(0x87);
     browser.expect_end(0x87);
@@ -147,7 +147,7 @@ fn a_crl_set_through_the_api_closes_connections_even_after_the_listener_is_delet
 }
 
 #[test]
-fn a_revoked_intermediate_ends_its_clients() {
+fn revoking_an_intermediate_ca_disconnects_and_refuses_its_clients() {
     for trusted in ["ca.pem", "ca.pem mid.pem"] {
         let broker = start(&format!(
             "intermediate mid ca 05; cat {trusted} > trusted.pem; crl mid 01 2020 > mid.crl
@@ -224,7 +224,7 @@ fn a_crl_that_is_not_understood_is_refused_and_raises_an_alarm() {
 }
 
 #[test]
-fn a_crl_of_another_key_or_scope_replaces_nothing() {
+fn a_crl_of_another_key_or_scope_does_not_supersede_the_existing_one() {
     let broker = start(
         "root forger ca; leaf cat ca 0C crlDistributionPoints=URI:http://ca.example/1
          intermediate mid ca 05; leaf dan mid 0D; cat mid.pem >> dan.pem",

@@ -6,7 +6,7 @@ use mast_tests::{Api, Broker};
 use serde_json::json;
 
 #[test]
-fn an_export_of_no_rules_differs_from_an_empty_list_and_both_can_be_set_again() {
+fn exports_of_no_rules_and_of_an_empty_rule_list_differ_and_both_can_be_reapplied() {
     for broker in node_and_cluster("") {
         let mut clients = [broker.client("a"), broker.client("b")];
         let mut denied = || clients.each_mut().map(|client| client.publish("t", "x", 1) == 0x87);
@@ -39,7 +39,7 @@ fn setting_one_attribute_keeps_the_others() {
 }
 
 #[test]
-fn a_new_value_does_not_enforce_an_observed_limit() {
+fn changing_the_value_of_an_observe_only_limit_does_not_enforce_it() {
     let broker = Broker::start();
     for (arguments, value, observe) in [
         ("5 --observe", 5, true),
@@ -56,7 +56,7 @@ fn a_new_value_does_not_enforce_an_observed_limit() {
 }
 
 #[test]
-fn setting_an_authenticators_key_keeps_its_other_checks() {
+fn setting_one_authenticator_setting_keeps_the_others() {
     let broker = Broker::with("[auth]\nallow_anonymous = false");
     broker.write("secret", JWT_SECRET);
     let foreign = jwt(JWT_SECRET.as_bytes(), &json!({ "iss": "other" }));
@@ -76,7 +76,7 @@ fn setting_an_authenticators_key_keeps_its_other_checks() {
 }
 
 #[test]
-fn a_placeholder_is_never_stored_or_dropped_in_place_of_a_secret() {
+fn a_redaction_placeholder_is_refused_as_a_secret_and_removed_settings_are_reported() {
     let (server, broker) = (Server::start(|_| Answer::ok("")), Broker::start());
     let (api, url, connector) =
         (Api::first(&broker), server.url("/"), "/api/v1/tenants/default/connectors/c");
@@ -91,7 +91,7 @@ fn a_placeholder_is_never_stored_or_dropped_in_place_of_a_secret() {
 }
 
 #[test]
-fn a_read_only_field_that_asks_for_a_change_is_refused() {
+fn changing_a_read_only_field_is_refused() {
     let broker = Broker::with("[tenant.acme]");
     let api = Api::first(&broker);
     sh(&broker, "echo pw | mast user create 'a b'; echo password | mast operator create bob --role admin");

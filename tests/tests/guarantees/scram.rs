@@ -91,7 +91,7 @@ fn scram_admits_only_the_right_password_and_can_be_repeated() {
 }
 
 #[test]
-fn templates_shape_the_authentication_request_and_escape_their_values() {
+fn auth_request_templates_are_expanded_with_escaped_values() {
     let server = Server::start(|request| {
         Answer::with(if format!("{request:?}").contains("right") { 200 } else { 403 }, "")
     });

@@ -52,7 +52,8 @@ impl Provider {
         ))
     }
 
-    /// The head of the callback's response, with more `claims` in the ID token and more `fields` in the token response.
+    /// Logs in, with extra `claims` in the ID token and extra `fields` in the token response. Returns the head of the
+    /// callback's response.
     fn log_in(&self, broker: &Broker, claims: &Value, fields: &Value) -> String {
         let get = |path: &str, cookie: &str| {
             sh(broker, &format!("curl -si --noproxy '*' -H 'Cookie: {cookie}' \"$MAST_ADMIN/api/v1/{path}\""))
@@ -98,7 +99,7 @@ fn unused_fields_of_a_token_response_may_have_any_type() {
 }
 
 #[test]
-fn a_group_overage_is_named() {
+fn an_entra_id_group_overage_gets_its_own_login_error() {
     let provider = Provider::start();
     let broker = provider.broker();
     let sources = json!({ "src1": { "endpoint": provider.server.url("/graph") } });

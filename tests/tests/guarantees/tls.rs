@@ -36,7 +36,7 @@ fn a_pause_inside_the_handshake_is_tolerated_by_default_and_progress_extends_the
 }
 
 #[test]
-fn records_fit_the_size_that_the_client_or_the_listener_sets() {
+fn tls_records_fit_the_size_that_the_client_or_the_listener_sets() {
     for (config, flags, limit) in [("", "-maxfraglen 1024", 1024), ("max_record_size = 512", "", 512)] {
         let broker = start_after(ISSUE, &format!("{SECURE}{config}"));
         // TLS 1.3 encrypts the certificate, which adds 17 bytes to each record.
@@ -86,7 +86,7 @@ fn a_client_with_only_cbc_suites_is_refused_with_the_cause_in_the_log() {
 }
 
 #[test]
-fn der_and_pem_with_a_byte_order_mark_load_and_an_encrypted_key_is_named() {
+fn der_files_and_pem_with_a_byte_order_mark_load_and_an_encrypted_key_is_reported() {
     let der = "openssl x509 -in server.pem -outform der -out a; openssl pkey -in server.key -outform der -out b; mv a server.pem; mv b server.key";
     for convert in [der, r"sed -i '1s/^/\xef\xbb\xbf/' server.pem server.key ca.pem"] {
         let broker = start_after(&format!("{ISSUE}{convert}"), SECURE);

@@ -1,4 +1,4 @@
-//! A cluster trims its log and keeps what subscribers are still owed.
+//! A cluster trims its log but keeps the messages that subscribers have not yet received.
 
 use crate::support::*;
 use mast_tests::{Api, Broker, Client, Connect, Property};
@@ -55,7 +55,7 @@ fn offline_unacknowledged_and_slow_subscribers_get_everything_after_a_trim() {
 }
 
 #[test]
-fn neither_client_type_evicts_the_other_and_every_loss_is_counted() {
+fn device_and_application_backlogs_do_not_evict_each_other_and_every_drop_is_counted() {
     for (flooded, spared) in [("app", "device"), ("device", "app")] {
         let broker = cluster("[tenant_limits]\nlog_bytes = '1MiB'");
         let mut writer = broker.client("writer");
@@ -94,7 +94,7 @@ fn a_group_keeps_its_trimmed_backlog_when_its_last_persistent_member_leaves() {
 }
 
 #[test]
-fn a_bridge_is_not_owed_its_own_messages() {
+fn a_bridges_own_messages_are_not_queued_for_it() {
     let broker = cluster("");
     let mut bridge = Connect::v311("bridge").bridge().resume().open(&broker);
     bridge.subscribe("#", 1);

@@ -6,7 +6,7 @@ use mast_tests::{Api, Broker};
 use serde_json::json;
 
 #[test]
-fn a_file_reads_the_same_in_every_form() {
+fn a_user_csv_reads_the_same_in_every_encoding_and_dialect() {
     let broker = Broker::start();
     let api = Api::first(&broker);
     let forms: [&[u8]; 6] = [
@@ -40,7 +40,7 @@ fn a_file_reads_the_same_in_every_form() {
 }
 
 #[test]
-fn an_ambiguous_file_is_rejected_with_its_line() {
+fn an_ambiguous_user_csv_is_rejected_with_its_line_number() {
     let broker = Broker::start();
     let files: [(&[u8], &str); 4] = [
         (b"name,password\n\xC8\xE2\xE0\xED,pw\n", "line 2: invalid UTF-8"),
@@ -55,7 +55,7 @@ fn an_ambiguous_file_is_rejected_with_its_line() {
 }
 
 #[test]
-fn a_fleet_is_imported_in_one_command_and_can_be_resumed() {
+fn a_large_user_csv_is_imported_in_one_command_and_can_be_resumed() {
     let count = rounds("MAST_IMPORT_ROWS", 9000);
     let rows = |count| (0..count).map(|n| format!("device-{n},{HASH}\n")).collect::<String>();
     for broker in node_and_cluster("") {
