@@ -67,10 +67,10 @@ else
   cargo_test --lib --bins --tests -- "${skipped[@]/#/--skip=}"
 fi
 
-# Again, each test as two tenants of one broker at the same time (tests/src/twin.rs).
+# Again, each test as two tenants of one broker at the same time (tests/src/two_tenants.rs).
 MAST_TWO_TENANTS=1 mqtt_suite
 
-# Again on two edges of a cluster (tests/src/edges.rs), with clients that pipeline a packet after CONNECT and close
+# Again on two edges of a cluster (tests/src/two_edges.rs), with clients that pipeline a packet after CONNECT and close
 # right after DISCONNECT. tests/one-box.tsv lists the exceptions.
 mapfile -t single_node < <(tail -n +2 tests/one-box.tsv | cut -f 1)
 all="$(names mqtt)"

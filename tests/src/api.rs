@@ -1,4 +1,4 @@
-//! The broker's HTTP API as an operator's script would use it: one connection a request, JSON in and out.
+//! A minimal client for the admin API: JSON over HTTP, with one connection per request.
 
 use crate::broker::{Broker, DEADLINE, binary};
 use serde_json::Value;
@@ -6,18 +6,18 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 
-/// A token and where to use it.
+/// An admin endpoint and the token to send to it.
 #[derive(Clone, Debug)]
 pub struct Api {
     address: SocketAddr,
     token: String,
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub status: u16,
-    /// Header lines, in small letters.
+    /// The status line and headers, in lower case.
     pub headers: String,
     /// The first `Set-Cookie` value.
     pub cookie: Option<String>,
@@ -25,24 +25,24 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The body; null if it is not JSON.
+    /// Parses the body. Returns null if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_default()
     }
 
-    /// The code of a problem.
+    /// Returns the `code` field of an error response.
     pub fn code(&self) -> String {
         self.json()["code"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// The body of a success.
+    /// Asserts a 2xx status and returns the body.
     #[track_caller]
     pub fn ok(&self) -> Value {
         assert!((200..300).contains(&self.status), "{self:?}");
         self.json()
     }
 
-    /// Fails unless the answer is this problem.
+    /// Asserts that this is an error with `status` and `code`, and that it has a message and a hint.
     #[track_caller]
     pub fn is(&self, status: u16, code: &str) {
         assert_eq!((self.status, self.code().as_str()), (status, code), "{self:?}");
@@ -51,7 +51,7 @@ impl Answer {
         assert!(!body["way_out"].as_str().unwrap_or_default().is_empty(), "{self:?}");
     }
 
-    /// Values of a field of all items.
+    /// Asserts a 2xx status and returns `field` of each item in a list response.
     #[track_caller]
     pub fn items(&self, field: &str) -> Vec<String> {
         let body = self.ok();
@@ -61,35 +61,36 @@ impl Answer {
 }
 
 impl Api {
-    /// With the token of the broker's first start.
+    /// Creates a client with the broker's bootstrap token.
     pub fn first(broker: &Broker) -> Api {
         let file = broker.data_dir().join("bootstrap-token");
-        let token = std::fs::read_to_string(file).expect("the file with the first token");
+        let token = std::fs::read_to_string(file).expect("the bootstrap token file");
         Api::at(broker, token.trim())
     }
 
-    /// With a token that was made elsewhere.
+    /// Creates a client for `broker` with the given token.
     pub fn at(broker: &Broker, token: &str) -> Api {
         Api { address: broker.admin(), token: token.to_owned() }
     }
 
-    /// With another token; an empty one is none.
+    /// Returns a client for the same endpoint with another token. An empty token sends no `Authorization` header.
     pub fn with(&self, token: &str) -> Api {
         Api { address: self.address, token: token.to_owned() }
     }
 
-    /// The token.
+    /// Returns the token.
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// With a new token for one tenant.
+    /// Creates a token for `tenant` and returns a client that uses it.
     pub fn of_tenant(&self, tenant: &str) -> Api {
-        let made = self.post("/api/v1/tokens", &serde_json::json!({ "tenant": tenant })).ok();
-        self.with(made["token"].as_str().expect("a token"))
+        let created = self.post("/api/v1/tokens", &serde_json::json!({ "tenant": tenant })).ok();
+        self.with(created["token"].as_str().expect("a token"))
     }
 
-    /// Runs a command of `mast` with this token; whether it succeeded, what it printed, and its error.
+    /// Runs a `mast` command with this token and `input` on stdin. Returns whether it succeeded, its stdout and its
+    /// stderr.
     pub fn command(&self, args: &[&str], input: &str) -> (bool, String, String) {
         let mut child = Command::new(binary())
             .args(args)
@@ -101,23 +102,23 @@ impl Api {
             .spawn()
             .expect("mast runs");
         child.stdin.take().expect("stdin").write_all(input.as_bytes()).expect("input");
-        let output = child.wait_with_output().expect("an end");
+        let output = child.wait_with_output().expect("mast exits");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.success(), text(&output.stdout), text(&output.stderr))
     }
 
-    /// The same; what it printed.
+    /// Runs a `mast` command that must succeed, and returns its stdout.
     #[track_caller]
     pub fn run(&self, args: &[&str]) -> String {
-        let (good, out, err) = self.command(args, "");
-        assert!(good, "{args:?}: {err}");
+        let (success, out, err) = self.command(args, "");
+        assert!(success, "{args:?}: {err}");
         out
     }
 
-    /// A request with header lines of one's own, each ended by CR LF.
+    /// Sends a request with extra `headers`, each of which must end with CRLF.
     pub fn send(&self, method: &str, path: &str, headers: &str, body: &[u8]) -> Answer {
         let mut stream = TcpStream::connect_timeout(&self.address, DEADLINE).expect("connect");
-        stream.set_read_timeout(Some(DEADLINE)).expect("a deadline");
+        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
         let token = match self.token.as_str() {
             "" => String::new(),
             token => format!("Authorization: Bearer {token}\r\n"),
@@ -128,10 +129,11 @@ impl Api {
         );
         stream.write_all(head.as_bytes()).expect("send");
         stream.write_all(body).expect("send");
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).expect("an answer");
-        let answer = String::from_utf8_lossy(&answer).into_owned();
-        let (head, text) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {answer:?}"));
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).expect("a response");
+        let response = String::from_utf8_lossy(&response).into_owned();
+        let (head, text) =
+            response.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {response:?}"));
         let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).expect("a status");
         Answer {
             status,

@@ -1,7 +1,7 @@
-//! One broker process with its own data directory and its own loopback address.
+//! Runs a broker process with its own data directory and loopback address.
 //!
-//! Every broker of a test run listens on an address of its own in 127/8, so ports are fixed and no two tests
-//! can collide, also over a restart.
+//! Each broker listens on a different address in 127/8, so tests can use fixed ports without colliding, even across
+//! restarts.
 
 use std::{
     fs::{File, OpenOptions},
@@ -19,53 +19,54 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::edges::Edges;
-use crate::net::{self, Place};
-use crate::twin::{self, Half, Shared};
+use crate::net::{self, NodeNetwork};
+use crate::two_edges::Edges;
+use crate::two_tenants::{self, BrokerInfo, Role};
 
-/// How long anything may take before a test fails. Generous: it decides about a hang, never about speed.
+/// The longest that any wait may take before a test fails. It is generous because it detects hangs, not slowness.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Port of the listener that every broker has unless its configuration names others.
+/// The port of the default listener, which is added if the configuration defines none.
 pub const PORT: u16 = 1883;
 const ADMIN_PORT: u16 = 18083;
 
-/// A running broker; killed when dropped.
+/// A broker process, killed on drop.
 pub struct Broker {
     dir: PathBuf,
-    /// Removes the directory at the end; the half of a test that does not own the broker leaves it.
-    _owned: Option<TempDir>,
-    half: Half,
-    /// Address of the test's listeners.
+    /// Deletes the directory on drop. `None` in the second process of a two-tenant run.
+    _temp_dir: Option<TempDir>,
+    role: Role,
+    /// The address of this process's listeners.
     ip: Ipv4Addr,
-    /// Address of the administration endpoint: `ip`, unless a test runs as two tenants.
+    /// The address of the admin endpoint. It differs from `ip` only in the second process of a two-tenant run.
     admin_ip: Ipv4Addr,
     child: Option<Child>,
     env: Vec<(String, String)>,
-    files: Option<u32>,
-    /// Where each test has a cluster: the other edge, which does what this one does.
+    file_limit: Option<u32>,
+    /// In a two-edge run, the second edge. Operations on this broker are applied to it too.
     edges: Option<Edges>,
-    /// Where it runs, if not where the test does.
+    /// The network namespace that the broker runs in, if it is not the test's.
     namespace: Option<String>,
 }
 
-/// An address in 127/8 that no other test uses.
+/// Returns an address in 127/8 that no other running test uses.
 pub fn fresh_ip() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    // 22 bits of process id and 2 of a counter are enough for brokers that live at the same time: the counter
-    // continues into the process id's bits, whose neighbours are other, mostly short-lived, processes.
+    // Multiplying the process ID by 61 gives each process room for 61 addresses. A process that needs more uses those
+    // of the next process ID, which is usually unrelated and short-lived.
     let n = std::process::id().wrapping_mul(61).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
     let n = n % (253 * 254 * 254);
     Ipv4Addr::new(127, (n / (254 * 254)) as u8 + 2, (n / 254 % 254) as u8, (n % 254) as u8 + 1)
 }
 
-/// The binary under test: `MAST_BIN`, else the one of the test's own profile, which is built if it is not there.
+/// Returns the binary under test: `MAST_BIN` if set, otherwise the one in the test's own profile, which is built if
+/// missing.
 pub fn binary() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| {
         if let Some(path) = std::env::var_os("MAST_BIN") {
             let path = PathBuf::from(path);
-            assert!(path.is_file(), "MAST_BIN names no file: {}", path.display());
+            assert!(path.is_file(), "MAST_BIN is not a file: {}", path.display());
             return path;
         }
         let path = profile_dir().join("mast");
@@ -76,16 +77,16 @@ pub fn binary() -> &'static Path {
     })
 }
 
-/// The directory that cargo builds into.
+/// Returns cargo's target directory.
 pub fn target_dir() -> PathBuf {
     profile_dir().parent().expect("target directory").to_owned()
 }
 
-/// Where in it this program's profile has its binaries.
+/// Returns the directory with the binaries of the current cargo profile.
 fn profile_dir() -> PathBuf {
     let exe = std::env::current_exe().expect("the test has a path");
     // target/<profile>/deps/<test> or target/<profile>/<binary>
-    let profile = exe.ancestors().nth(1).expect("the test sits in a directory");
+    let profile = exe.ancestors().nth(1).expect("the test is in a directory");
     let profile =
         if profile.ends_with("deps") { profile.parent().expect("target directory") } else { profile };
     profile.to_owned()
@@ -94,7 +95,7 @@ fn profile_dir() -> PathBuf {
 fn build() {
     let dir = profile_dir();
     let profile = dir.file_name().and_then(|name| name.to_str()).expect("a profile has a name");
-    // Cargo's one profile whose directory has another name.
+    // The `dev` profile builds into `debug`.
     let profile = if profile == "debug" { "dev" } else { profile };
     let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--profile", profile, "-p", "mast", "--target-dir"])
@@ -105,19 +106,19 @@ fn build() {
     assert!(status.success(), "the broker does not build");
 }
 
-/// The top of the source tree.
+/// Returns the root of the workspace.
 pub fn workspace() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate sits in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace").to_owned()
 }
 
 impl Broker {
-    /// A broker with the default configuration and one anonymous listener.
+    /// Starts a broker with the default configuration and one anonymous listener.
     pub fn start() -> Broker {
         Broker::with("")
     }
 
-    /// A broker with a configuration. `{ip}` stands for its address and `{dir}` for its directory; without a
-    /// listener of its own it gets one.
+    /// Starts a broker with `config`, in which `{ip}` and `{dir}` are replaced by its address and directory. A default
+    /// listener is added if `config` has none.
     pub fn with(config: &str) -> Broker {
         let mut broker = Broker::prepared();
         broker.configure(config);
@@ -125,89 +126,90 @@ impl Broker {
         broker
     }
 
-    /// A broker that is not running yet, so that files can be put beside it.
+    /// Creates a broker without starting it, so that the test can write files first.
     pub fn prepared() -> Broker {
-        let mut broker = Broker::one();
-        broker.edges = Edges::take_part(&mut broker);
+        let mut broker = Broker::single_process();
+        broker.edges = Edges::if_enabled(&mut broker);
         broker.configure("");
         broker
     }
 
-    /// A running broker that is two edges of a cluster, whatever is asked for: connections take turns between them.
+    /// Starts a cluster of two edges, regardless of `MAST_TWO_EDGES`. Connections alternate between the edges.
     pub fn of_cluster(config: &str) -> Broker {
-        let mut broker = Broker::one();
+        let mut broker = Broker::single_process();
         broker.edges = Some(Edges::join(&mut broker));
         broker.configure(config);
         broker.launch();
         broker
     }
 
-    /// The same as one process, whatever is asked for.
-    pub(crate) fn one() -> Broker {
+    /// Creates an unstarted broker that is a single process, regardless of `MAST_TWO_EDGES`.
+    pub(crate) fn single_process() -> Broker {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let half = twin::take_part(NUMBER.fetch_add(1, Ordering::Relaxed), fresh_ip);
-        let (env, files, child) = (Vec::new(), None, None);
-        if let Half::Second(meeting) = &half {
-            let Shared { dir, ip: admin_ip, second_ip: ip } = meeting.introduced();
+        let role = two_tenants::choose_role(NUMBER.fetch_add(1, Ordering::Relaxed), fresh_ip);
+        let (env, file_limit, child) = (Vec::new(), None, None);
+        if let Role::Second(rendezvous) = &role {
+            let BrokerInfo { dir, ip: admin_ip, second_ip: ip } = rendezvous.wait_for_broker();
             return Broker {
                 dir,
-                _owned: None,
-                half,
+                _temp_dir: None,
+                role,
                 ip,
                 admin_ip,
                 child,
                 env,
-                files,
+                file_limit,
                 edges: None,
                 namespace: None,
             };
         }
-        let owned = tempfile::Builder::new().prefix("mast-test-").tempdir().expect("a temporary directory");
-        let (dir, ip) = (owned.path().to_owned(), fresh_ip());
-        if let Half::First(meeting, second_ip) = &half {
-            meeting.introduce(&Shared { dir: dir.clone(), ip, second_ip: *second_ip });
+        let temp_dir =
+            tempfile::Builder::new().prefix("mast-test-").tempdir().expect("a temporary directory");
+        let (dir, ip) = (temp_dir.path().to_owned(), fresh_ip());
+        if let Role::First(rendezvous, second_ip) = &role {
+            rendezvous.publish_broker(&BrokerInfo { dir: dir.clone(), ip, second_ip: *second_ip });
         }
         Broker {
             dir,
-            _owned: Some(owned),
-            half,
+            _temp_dir: Some(temp_dir),
+            role,
             ip,
             admin_ip: ip,
             child,
             env,
-            files,
+            file_limit,
             edges: None,
             namespace: None,
         }
     }
 
-    /// The same in a network of the test's own.
-    pub(crate) fn placed(place: &Place) -> Broker {
-        let mut broker = Broker::one();
-        (broker.ip, broker.admin_ip) = (place.outer, place.outer);
-        broker.namespace = Some(place.namespace.clone());
+    /// Creates an unstarted broker that will run in a network namespace.
+    pub(crate) fn in_namespace(node: &NodeNetwork) -> Broker {
+        let mut broker = Broker::single_process();
+        (broker.ip, broker.admin_ip) = (node.outer, node.outer);
+        broker.namespace = Some(node.namespace.clone());
         broker
     }
 
     fn is_second(&self) -> bool {
-        matches!(self.half, Half::Second(_))
+        matches!(self.role, Role::Second(_))
     }
 
-    /// Does something to the broker: where the test runs as two tenants, once both are here, and once.
-    fn once<T: Default>(&mut self, act: impl FnOnce(&mut Broker) -> T) -> T {
-        match std::mem::replace(&mut self.half, Half::Whole) {
-            Half::Whole => act(self),
-            Half::First(meeting, second_ip) => {
-                let done = meeting.lead(|| act(self));
+    /// Runs `act` on the broker. In a two-tenant run, both processes meet here and only the first runs it.
+    fn run_in_owner<T: Default>(&mut self, act: impl FnOnce(&mut Broker) -> T) -> T {
+        match std::mem::replace(&mut self.role, Role::Single) {
+            Role::Single => act(self),
+            Role::First(rendezvous, second_ip) => {
+                let done = rendezvous.lead(|| act(self));
                 if let Some(child) = &self.child {
-                    meeting.note("pid", &child.id().to_string());
+                    rendezvous.publish_value("pid", &child.id().to_string());
                 }
-                self.half = Half::First(meeting, second_ip);
+                self.role = Role::First(rendezvous, second_ip);
                 done
             }
-            Half::Second(meeting) => {
-                meeting.follow();
-                self.half = Half::Second(meeting);
+            Role::Second(rendezvous) => {
+                rendezvous.follow();
+                self.role = Role::Second(rendezvous);
                 T::default()
             }
         }
@@ -221,22 +223,22 @@ impl Broker {
         self.env.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Limits the number of files that it may open from the next start on.
-    pub fn limit_files(&mut self, files: u32) {
+    /// Sets the open file limit for the next start.
+    pub fn limit_files(&mut self, file_limit: u32) {
         if let Some(edges) = &mut self.edges {
-            edges.other.limit_files(files);
+            edges.other.limit_files(file_limit);
         }
-        self.files = Some(files);
+        self.file_limit = Some(file_limit);
     }
 
-    /// Replaces the configuration file; effective at the next start or [`Broker::reload`].
+    /// Replaces the configuration file. It takes effect at the next start or [`Broker::reload`].
     pub fn configure(&self, config: &str) {
         let mut text = config.to_owned();
         if !text.contains("[listener.") {
             text.push_str(&format!("\n[listener.main]\nbind = [\"{{ip}}\"]\nport = {PORT}\n"));
         }
-        if let Half::First(_, second_ip) = &self.half {
-            text = twin::doubled(&text, *second_ip);
+        if let Role::First(_, second_ip) = &self.role {
+            text = two_tenants::duplicate_listeners(&text, *second_ip);
         }
         if let Some(edges) = &self.edges {
             edges.configure(&text, &self.dir);
@@ -246,15 +248,15 @@ impl Broker {
         self.write("mast.toml", &text);
     }
 
-    /// Writes a file into the broker's directory and gives its path.
+    /// Writes a file into the broker's directory and returns its path.
     pub fn write(&self, name: &str, text: &str) -> PathBuf {
-        // What the second half writes is for itself: the broker reads what the first one writes.
+        // In a two-tenant run, the second process must not overwrite the files that the broker reads.
         let path = self.dir.join(if self.is_second() { format!("second-{name}") } else { name.to_owned() });
         std::fs::write(&path, text).expect("the broker's directory is writable");
         path
     }
 
-    /// Adds a user to the password file `users` in the broker's directory, as an operator would.
+    /// Adds a user to the password file `users` in the broker's directory, using `mast passwd`.
     pub fn add_user(&self, user: &str, password: &str) {
         if self.is_second() {
             return;
@@ -267,31 +269,31 @@ impl Broker {
         assert!(status.expect("mast passwd runs").success());
     }
 
-    /// The broker's directory: configuration, log, data.
+    /// Returns the directory that holds the broker's configuration, log and data.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    /// Starts it and waits until it is ready.
+    /// Starts the broker and waits until it is ready.
     pub fn launch(&mut self) {
         self.spawn();
         self.wait_ready();
     }
 
-    /// Starts it without waiting.
+    /// Starts the broker without waiting.
     pub fn spawn(&mut self) {
-        self.once(Broker::start_process);
+        self.run_in_owner(Broker::start_process);
     }
 
     fn start_process(&mut self) {
-        assert!(self.child.is_none(), "the broker runs already");
+        assert!(self.child.is_none(), "the broker is already running");
         let log = self.open_log();
-        let mut command = match self.files {
+        let mut command = match self.file_limit {
             None => Command::new(binary()),
             Some(n) => {
                 let mut command = Command::new("prlimit");
@@ -302,7 +304,7 @@ impl Broker {
         let config = std::fs::read_to_string(self.dir.join("mast.toml")).unwrap_or_default();
         if let Some(shards) = std::env::var_os("MAST_SHARDS").filter(|_| !config.contains("shards")) {
             command.env("MAST__NODE__SHARDS", shards);
-            // On a busy machine, shared threads would hide the races between shards. Half of the brokers have them.
+            // On a busy machine, shared threads would hide races between shards, so only half of the brokers use them.
             command.env("MAST__NODE__SHARE_THREADS", self.ip.to_bits().is_multiple_of(2).to_string());
         }
         command
@@ -328,22 +330,22 @@ impl Broker {
         OpenOptions::new().create(true).append(true).open(path).expect("a log file")
     }
 
-    /// Waits until `/readyz` says yes.
+    /// Waits until `/readyz` returns 200.
     pub fn wait_ready(&mut self) {
         let end = Instant::now() + DEADLINE;
         loop {
             if let Some(status) = self.try_exit() {
-                panic!("the broker ended at start ({status}):\n{}", self.log());
+                panic!("the broker exited during startup ({status}):\n{}", self.log());
             }
             if self.http("/readyz").is_some_and(|(status, _)| status == 200) {
                 break;
             }
-            assert!(Instant::now() < end, "the broker does not become ready:\n{}", self.log());
+            assert!(Instant::now() < end, "the broker did not become ready:\n{}", self.log());
             // A cluster takes seconds, and polling it fast takes CPU time from the other tests.
             let waited = DEADLINE.saturating_sub(end.saturating_duration_since(Instant::now()));
             std::thread::sleep((waited / 8).clamp(Duration::from_millis(5), Duration::from_millis(100)));
         }
-        // It joins the first one, so that is there before it.
+        // The second edge joins the first, so it starts only once the first is ready.
         if let Some(edges) = &mut self.edges
             && edges.other.child.is_none()
         {
@@ -352,34 +354,34 @@ impl Broker {
     }
 
     fn try_exit(&mut self) -> Option<ExitStatus> {
-        self.child.as_mut()?.try_wait().expect("the child can be asked")
+        self.child.as_mut()?.try_wait().expect("the child's status is readable")
     }
 
-    /// Waits for it to end by itself.
+    /// Waits for the broker to exit.
     pub fn wait_exit(&mut self) -> ExitStatus {
-        assert!(!self.is_second(), "only the half that owns the broker sees how it ends");
+        assert!(!self.is_second(), "only the process that owns the broker can wait for its exit");
         let end = Instant::now() + DEADLINE;
         loop {
             if let Some(status) = self.try_exit() {
                 self.child = None;
                 return status;
             }
-            assert!(Instant::now() < end, "the broker does not end:\n{}", self.log());
+            assert!(Instant::now() < end, "the broker did not exit:\n{}", self.log());
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// kill -9, now.
+    /// Kills the broker with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(edges) = &mut self.edges {
             edges.other.kill();
         }
-        self.once(Broker::kill_process);
+        self.run_in_owner(Broker::kill_process);
     }
 
     fn kill_process(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // An error means that it has ended already, and then `wait` says so too.
+            // An error means that the process has already exited; `wait` still reaps it.
             child.kill().unwrap_or_default();
             child.wait().expect("a killed child can be reaped");
         }
@@ -390,52 +392,54 @@ impl Broker {
         if let Some(edges) = &self.edges {
             edges.other.signal(signal);
         }
-        kill_process(self.pid(), signal).expect("the broker takes a signal");
+        kill_process(self.pid(), signal).expect("the broker can be signalled");
     }
 
-    /// Its own process and those that it started stop, or go on.
+    /// Sends `signal` (STOP or CONT) to the broker and its child processes.
     pub fn freeze(&self, signal: Signal) {
         self.freeze_children(signal);
         self.signal(signal);
     }
 
-    /// Those that it started stop, or go on: an edge is cut off then.
+    /// Sends `signal` (STOP or CONT) only to the child processes. Stopping an edge's nats-server cuts it off from the
+    /// cluster.
     pub fn freeze_children(&self, signal: Signal) {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.id())).expect("it runs").flatten();
+        let tasks =
+            std::fs::read_dir(format!("/proc/{}/task", self.id())).expect("the broker runs").flatten();
         let children = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("children")).ok());
         for text in children.collect::<Vec<_>>() {
             for child in text.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
-                kill_process(child, signal).expect("its child runs");
+                kill_process(child, signal).expect("the child process runs");
             }
         }
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the broker to exit.
     pub fn terminate(&mut self) -> ExitStatus {
         if let Some(edges) = &mut self.edges {
             let status = edges.other.terminate();
             assert!(status.success(), "SIGTERM of the other edge: {status}\n{}", edges.other.log());
         }
-        self.once(|broker| {
-            kill_process(broker.pid(), Signal::TERM).expect("the broker takes a signal");
+        self.run_in_owner(|broker| {
+            kill_process(broker.pid(), Signal::TERM).expect("the broker can be signalled");
             broker.wait_exit()
         })
     }
 
-    /// kill -9 and a new start on the same data.
+    /// Kills the broker with SIGKILL and starts it again on the same data.
     pub fn crash(&mut self) {
         self.kill();
         self.launch();
     }
 
-    /// SIGTERM and a new start on the same data.
+    /// Stops the broker with SIGTERM and starts it again on the same data.
     pub fn restart(&mut self) {
         let status = self.terminate();
         assert!(status.success(), "SIGTERM: {status}\n{}", self.log());
         self.launch();
     }
 
-    /// SIGHUP, and waits until the log tells of the `reloaded` or `failed` outcome.
+    /// Sends SIGHUP, waits for the outcome in the log, and returns whether the reload succeeded.
     pub fn reload(&self) -> bool {
         let other = self.edges.as_ref().map(|edges| edges.other.reload());
         let outcome = self.reload_one();
@@ -445,10 +449,10 @@ impl Broker {
 
     fn reload_one(&self) -> bool {
         let before = self.own_log().len();
-        match &self.half {
-            Half::Whole => kill_process(self.pid(), Signal::HUP).expect("the broker takes a signal"),
-            Half::First(meeting, _) => meeting.lead(|| self.signal(Signal::HUP)),
-            Half::Second(meeting) => meeting.follow(),
+        match &self.role {
+            Role::Single => kill_process(self.pid(), Signal::HUP).expect("the broker can be signalled"),
+            Role::First(rendezvous, _) => rendezvous.lead(|| self.signal(Signal::HUP)),
+            Role::Second(rendezvous) => rendezvous.follow(),
         }
         let mut outcome = None;
         self.until("the reload's outcome in the log", || {
@@ -464,11 +468,11 @@ impl Broker {
         outcome.expect("just seen")
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     pub fn id(&self) -> u32 {
-        match &self.half {
-            Half::Second(meeting) => meeting.noted("pid").parse().expect("a process id"),
-            Half::Whole | Half::First(..) => self.child.as_ref().expect("the broker runs").id(),
+        match &self.role {
+            Role::Second(rendezvous) => rendezvous.read_value("pid").parse().expect("a process id"),
+            Role::Single | Role::First(..) => self.child.as_ref().expect("the broker runs").id(),
         }
     }
 
@@ -476,7 +480,7 @@ impl Broker {
         Pid::from_raw(self.id() as i32).expect("a process id")
     }
 
-    /// The whole log so far.
+    /// Returns the log so far, followed by the second edge's log if there is one.
     pub fn log(&self) -> String {
         let other = self.edges.as_ref().map(|edges| edges.other.own_log());
         self.own_log() + &other.unwrap_or_default()
@@ -486,35 +490,35 @@ impl Broker {
         std::fs::read_to_string(self.dir.join("broker.log")).unwrap_or_default()
     }
 
-    /// A file of the process's directory in /proc.
+    /// Reads a file from the process's directory in `/proc`.
     pub fn proc(&self, file: &str) -> String {
         let path = format!("/proc/{}/{file}", self.pid().as_raw_nonzero());
         std::fs::read_to_string(path).expect("the broker runs")
     }
 
-    /// Resident memory in bytes.
+    /// Returns the resident memory in bytes.
     pub fn rss(&self) -> u64 {
         crate::usage::rss_of(self.id())
     }
 
-    /// Address of the default listener.
+    /// Returns the address of the default listener.
     pub fn address(&self) -> SocketAddr {
         self.at(PORT)
     }
 
-    /// Its address with another port. Where each test has a cluster, both edges take turns.
+    /// Returns the broker's address with `port`. In a two-edge run, calls alternate between the edges.
     pub fn at(&self, port: u16) -> SocketAddr {
         let other = self.edges.as_ref().and_then(Edges::turn);
         (other.map_or(self.ip, |other| other.ip), port).into()
     }
 
-    /// All addresses that it listens on.
+    /// Returns the broker's IP address, and the second edge's if there is one.
     pub fn addresses(&self) -> Vec<IpAddr> {
         let other = self.edges.as_ref().map(|edges| edges.other.ip);
         [Some(self.ip), other].into_iter().flatten().map(IpAddr::from).collect()
     }
 
-    /// A plain TCP connection to the default listener.
+    /// Opens a TCP connection to the default listener.
     pub fn tcp(&self) -> TcpStream {
         let stream = TcpStream::connect_timeout(&self.address(), DEADLINE);
         let stream = stream.unwrap_or_else(|e| panic!("connect: {e}\n{}", self.log()));
@@ -522,44 +526,44 @@ impl Broker {
         stream
     }
 
-    /// GET of the administration endpoint: status and body. `None` while nobody answers.
+    /// Sends a GET request to the admin endpoint. Returns the status and body, or `None` if there is no response.
     pub fn http(&self, path: &str) -> Option<(u16, String)> {
         self.http_with(path, "")
     }
 
-    /// The same with more header lines, each ended by CR LF.
+    /// Like [`Broker::http`], with extra `headers`, each of which must end with CRLF.
     pub fn http_with(&self, path: &str, headers: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect_timeout(&(self.admin_ip, ADMIN_PORT).into(), DEADLINE).ok()?;
         stream.set_read_timeout(Some(DEADLINE)).ok()?;
-        let ask = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n{headers}\r\n");
-        stream.write_all(ask.as_bytes()).ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        let status = answer.split(' ').nth(1)?.parse().ok()?;
-        let body = answer.split_once("\r\n\r\n")?.1.to_owned();
+        let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n{headers}\r\n");
+        stream.write_all(request.as_bytes()).ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        let status = response.split(' ').nth(1)?.parse().ok()?;
+        let body = response.split_once("\r\n\r\n")?.1.to_owned();
         Some((status, body))
     }
 
-    /// Where administration is.
+    /// Returns the address of the admin endpoint.
     pub fn admin(&self) -> SocketAddr {
         (self.ip, ADMIN_PORT).into()
     }
 
-    /// What the metrics endpoint says, where each test has a cluster that of both edges.
+    /// Returns the body of `/metrics`, from both edges in a two-edge run.
     fn metrics(&self) -> String {
         let (status, body) = self.http("/metrics").expect("the metrics endpoint answers");
         assert_eq!(status, 200, "{body}");
         body + &self.edges.as_ref().map(|edges| edges.other.metrics()).unwrap_or_default()
     }
 
-    /// Value of a metric, by its name with labels as the endpoint prints them; 0 if absent.
+    /// Returns the value of one series, or 0 if it is absent. `name` includes the labels as `/metrics` prints them.
     pub fn metric(&self, name: &str) -> f64 {
         let (body, value) =
             (self.metrics(), |l: &str| l.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<f64>().ok());
         body.lines().filter_map(value).sum()
     }
 
-    /// Sum of a metric over all its labels.
+    /// Returns the sum of a metric over all its labels.
     pub fn metric_sum(&self, name: &str) -> f64 {
         let body = self.metrics();
         let lines = body.lines().filter_map(|l| l.strip_prefix(name));
@@ -569,7 +573,7 @@ impl Broker {
             .sum()
     }
 
-    /// Messages that were dropped for a reason.
+    /// Returns the number of messages dropped for `reason`.
     pub fn dropped(&self, reason: &str) -> f64 {
         let body = self.metrics();
         let label = format!("reason=\"{reason}\"");
@@ -577,11 +581,11 @@ impl Broker {
         lines.filter_map(|l| l.rsplit(' ').next()?.parse::<f64>().ok()).sum()
     }
 
-    /// Waits until `done` holds.
+    /// Polls until `done` returns true. Panics after [`DEADLINE`], naming `what` it waited for.
     pub fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
         let end = Instant::now() + DEADLINE;
         while !done() {
-            assert!(Instant::now() < end, "waited in vain for {what}:\n{}", self.log());
+            assert!(Instant::now() < end, "timed out waiting for {what}:\n{}", self.log());
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -589,12 +593,12 @@ impl Broker {
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        match &self.half {
-            Half::First(..) if std::thread::panicking() => twin::give_up(),
-            Half::First(meeting, _) => meeting.wait_until_left(),
-            // One that panics does not say that it left well: the first half sees it end.
-            Half::Second(meeting) if !std::thread::panicking() => meeting.leave(),
-            Half::Second(_) | Half::Whole => {}
+        match &self.role {
+            Role::First(..) if std::thread::panicking() => two_tenants::kill_second_process(),
+            Role::First(rendezvous, _) => rendezvous.wait_until_left(),
+            // A panicking second process does not sign off, so the first one waits for its exit status and fails.
+            Role::Second(rendezvous) if !std::thread::panicking() => rendezvous.leave(),
+            Role::Second(_) | Role::Single => {}
         }
         self.kill_process();
         if std::thread::panicking() {

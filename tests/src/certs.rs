@@ -1,4 +1,4 @@
-//! Certificates for one test: an authority, a server, clients.
+//! Generates CAs, certificates and CRLs for tests, and opens TLS client connections.
 
 use std::{net::TcpStream, path::Path, sync::Arc};
 
@@ -12,10 +12,10 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
 
-/// An authority.
+/// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its certificate.
+    /// The CA certificate in PEM format.
     pub pem: String,
 }
 
@@ -28,7 +28,7 @@ pub struct Pair {
     pub key: String,
 }
 
-fn named(cn: &str) -> CertificateParams {
+fn params_with_cn(cn: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, cn);
@@ -36,9 +36,9 @@ fn named(cn: &str) -> CertificateParams {
 }
 
 impl Authority {
-    /// A fresh one.
+    /// Creates a self-signed CA with the common name `name`.
     pub fn new(name: &str) -> Authority {
-        let mut params = named(name);
+        let mut params = params_with_cn(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().expect("a key");
@@ -53,22 +53,22 @@ impl Authority {
         Pair { cert: cert.pem(), key: key.serialize_pem() }
     }
 
-    /// A certificate for the broker, valid for `localhost` and the given address.
+    /// Issues a server certificate for `localhost` and `ip`.
     pub fn server(&self, ip: std::net::IpAddr) -> Pair {
         self.server_of(&[ip])
     }
 
-    /// The same for more addresses.
+    /// Issues a server certificate for `localhost` and all of `ips`.
     pub fn server_of(&self, ips: &[std::net::IpAddr]) -> Pair {
-        let mut params = named("mast test broker");
+        let mut params = params_with_cn("mast test broker");
         let name = SanType::DnsName("localhost".try_into().expect("a name"));
         params.subject_alt_names = ips.iter().copied().map(SanType::IpAddress).chain([name]).collect();
         self.sign(params, ExtendedKeyUsagePurpose::ServerAuth)
     }
 
-    /// A certificate for the broker that ends in so many days.
+    /// Issues a server certificate that expires in `days` days, or has already expired if `days` is negative.
     pub fn server_for_days(&self, ip: std::net::IpAddr, days: i64) -> Pair {
-        let mut params = named("mast test broker");
+        let mut params = params_with_cn("mast test broker");
         params.subject_alt_names = vec![SanType::IpAddress(ip)];
         let now = std::time::SystemTime::now();
         let day = |n: i64| {
@@ -79,19 +79,19 @@ impl Authority {
         self.sign(params, ExtendedKeyUsagePurpose::ServerAuth)
     }
 
-    /// A certificate for a client.
+    /// Issues a client certificate.
     pub fn client(&self, cn: &str) -> Pair {
-        self.sign(named(cn), ExtendedKeyUsagePurpose::ClientAuth)
+        self.sign(params_with_cn(cn), ExtendedKeyUsagePurpose::ClientAuth)
     }
 
-    /// A certificate for a client with a serial number.
+    /// Issues a client certificate with the given serial number.
     pub fn client_numbered(&self, cn: &str, serial: u64) -> Pair {
-        let mut params = named(cn);
+        let mut params = params_with_cn(cn);
         params.serial_number = Some(SerialNumber::from(serial));
         self.sign(params, ExtendedKeyUsagePurpose::ClientAuth)
     }
 
-    /// A list of revoked certificates, by their serial numbers.
+    /// Returns a PEM CRL that revokes the given serial numbers.
     pub fn revocations(&self, serials: &[u64]) -> String {
         let revoked = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -110,16 +110,16 @@ impl Authority {
         list.signed_by(&self.issuer).and_then(|list| list.pem()).expect("a list")
     }
 
-    /// A certificate for a client that is valid in these years.
+    /// Issues a client certificate that is valid from the start of the year `from` to the start of `to`.
     pub fn client_between(&self, cn: &str, from: i32, to: i32) -> Pair {
-        let mut params = named(cn);
+        let mut params = params_with_cn(cn);
         (params.not_before, params.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(to, 1, 1));
         self.sign(params, ExtendedKeyUsagePurpose::ClientAuth)
     }
 }
 
-/// A TLS client configuration that trusts an authority and may show a certificate.
-pub fn client_config(authority: &str, own: Option<&Pair>) -> Arc<ClientConfig> {
+/// Builds a TLS client configuration that trusts `authority` and presents `identity`, if any.
+pub fn client_config(authority: &str, identity: Option<&Pair>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.as_bytes()).expect("PEM")).expect("an authority");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -127,7 +127,7 @@ pub fn client_config(authority: &str, own: Option<&Pair>) -> Arc<ClientConfig> {
         .with_safe_default_protocol_versions()
         .expect("protocol versions")
         .with_root_certificates(roots);
-    Arc::new(match own {
+    Arc::new(match identity {
         None => builder.with_no_client_auth(),
         Some(pair) => {
             let chain =
@@ -141,7 +141,7 @@ pub fn client_config(authority: &str, own: Option<&Pair>) -> Arc<ClientConfig> {
 /// TLS on a TCP stream.
 pub type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
-/// Wraps a stream; the handshake runs with the first bytes.
+/// Wraps a stream in TLS. The handshake runs on the first read or write.
 pub fn connect(config: &Arc<ClientConfig>, stream: TcpStream) -> TlsStream {
     let name = ServerName::try_from("localhost").expect("a name");
     StreamOwned::new(ClientConnection::new(Arc::clone(config), name).expect("a TLS client"), stream)

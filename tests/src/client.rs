@@ -1,5 +1,5 @@
-//! A blocking MQTT client on a raw socket. It does what the test says and nothing by itself, so that every
-//! packet, also a wrong one, stands in the test.
+//! A blocking MQTT client on a raw socket. It sends nothing on its own, so tests control every packet, including
+//! invalid ones.
 
 use std::{
     collections::VecDeque,
@@ -25,11 +25,11 @@ use crate::{
 
 /// A byte stream to the broker.
 pub trait Wire: Read + Write + Send {
-    /// How long a read may wait.
+    /// Sets the read timeout.
     fn set_timeout(&self, timeout: Duration) -> io::Result<()>;
-    /// Makes the close that follows a reset, where the stream can do so.
+    /// Makes the close send a TCP reset, if the stream supports that.
     fn reset_on_close(&self) {}
-    /// Closes the sending direction, where the stream can do so.
+    /// Shuts down the sending direction, if the stream supports that.
     fn half_close(&self) {}
 }
 
@@ -63,18 +63,18 @@ impl Wire for rustls::StreamOwned<rustls::ClientConnection, TcpStream> {
 }
 
 /// Whether clients pipeline a packet after CONNECT, and close without waiting after DISCONNECT.
-pub(crate) fn is_hasty() -> bool {
+pub(crate) fn pipelines_and_closes_early() -> bool {
     std::env::var_os("MAST_HASTY_CLIENTS").is_some()
 }
 
-/// What reading gave.
+/// The result of a read.
 #[derive(Debug)]
 pub enum Event {
     /// A packet.
     Packet(Got),
     /// The broker closed the connection.
     Closed,
-    /// Nothing within the time.
+    /// The read timed out.
     Nothing,
 }
 
@@ -87,7 +87,7 @@ pub struct Out<'a> {
     pub qos: u8,
     pub retain: bool,
     pub dup: bool,
-    /// 0: a fresh one where the QoS needs one.
+    /// The packet ID. With 0, a new one is allocated for QoS 1 and 2.
     pub id: u16,
     pub props: &'a [Property<'a>],
 }
@@ -101,7 +101,7 @@ pub fn props_buf(props: &[Property<'_>]) -> PropsBuf {
     buf
 }
 
-/// QoS of its number.
+/// Converts 0, 1 or 2 to a QoS.
 pub fn qos(n: u8) -> QoS {
     QoS::from_bits(n).expect("QoS 0, 1 or 2")
 }
@@ -111,7 +111,7 @@ pub struct Client {
     wire: Box<dyn Wire>,
     /// Protocol version.
     pub version: Version,
-    /// The CONNACK, once it came.
+    /// The CONNACK, once it has been received.
     pub connack: Option<Got>,
     buf: Vec<u8>,
     pending: VecDeque<Got>,
@@ -120,7 +120,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client on a stream that says nothing yet.
+    /// Wraps a stream without sending anything.
     pub fn on(wire: impl Wire + 'static, version: Version) -> Client {
         let wire: Box<dyn Wire> = Box::new(wire);
         Client {
@@ -134,20 +134,21 @@ impl Client {
         }
     }
 
-    /// Records what is said from now on under a name.
+    /// Records all further packets in `transcript` under `name`.
     pub fn record(&mut self, transcript: &Transcript, name: &str) {
         self.transcript = Some((transcript.clone(), name.to_owned()));
     }
 
-    /// Sends bytes. A broken connection is not an error here: reading shows it.
+    /// Sends raw bytes. A closed connection is ignored here; the next read reports it.
     pub fn send_bytes(&mut self, bytes: &[u8]) {
         if let Some((transcript, name)) = &self.transcript {
-            transcript.sends(name, bytes, self.version);
+            transcript.record_sent(name, bytes, self.version);
         }
         let sent = self.wire.write_all(bytes).and_then(|()| self.wire.flush());
         if let Err(e) = sent {
-            let gone = [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset, ErrorKind::ConnectionAborted];
-            assert!(gone.contains(&e.kind()), "write: {e}");
+            let closed_kinds =
+                [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset, ErrorKind::ConnectionAborted];
+            assert!(closed_kinds.contains(&e.kind()), "write: {e}");
         }
     }
 
@@ -158,7 +159,7 @@ impl Client {
         self.send_bytes(&bytes);
     }
 
-    /// A packet id that this client has not used.
+    /// Allocates the next packet ID.
     pub fn fresh_id(&mut self) -> u16 {
         self.next_id = self.next_id.checked_add(1).unwrap_or(1);
         self.next_id
@@ -174,7 +175,7 @@ impl Client {
                 let rest = self.buf.split_off(total);
                 let got = Got { bytes: std::mem::replace(&mut self.buf, rest), version: self.version };
                 if let Some((transcript, name)) = &self.transcript {
-                    transcript.answers(name, &got);
+                    transcript.record_received(name, &got);
                 }
                 return Event::Packet(got);
             }
@@ -197,7 +198,7 @@ impl Client {
     fn note_closed(&mut self) -> Event {
         assert!(self.buf.is_empty(), "closed inside a packet: {:02x?}", self.buf);
         if let Some((transcript, name)) = self.transcript.take() {
-            transcript.closes(&name);
+            transcript.record_closed(&name);
         }
         Event::Closed
     }
@@ -205,12 +206,12 @@ impl Client {
     fn read_or_fail(&mut self, what: &str) -> Got {
         match self.read(DEADLINE) {
             Event::Packet(got) => got,
-            Event::Closed => panic!("closed while waiting for {what}; before it: {:?}", self.pending),
-            Event::Nothing => panic!("waited in vain for {what}; before it: {:?}", self.pending),
+            Event::Closed => panic!("closed while waiting for {what}; buffered packets: {:?}", self.pending),
+            Event::Nothing => panic!("timed out waiting for {what}; buffered packets: {:?}", self.pending),
         }
     }
 
-    /// The next packet in order.
+    /// Returns the next packet, starting with any that [`Client::expect`] has buffered.
     pub fn recv(&mut self) -> Got {
         match self.pending.pop_front() {
             Some(got) => got,
@@ -218,7 +219,7 @@ impl Client {
         }
     }
 
-    /// The next packet of a type; others before it wait for their own call.
+    /// Returns the next packet of type `ty`. Packets of other types are buffered for later calls.
     pub fn expect(&mut self, ty: PacketType) -> Got {
         if let Some(at) = self.pending.iter().position(|g| g.ty() == ty) {
             return self.pending.remove(at).expect("just found");
@@ -233,19 +234,19 @@ impl Client {
         }
     }
 
-    /// The next PUBLISH, unacknowledged.
+    /// Returns the next PUBLISH without acknowledging it.
     pub fn expect_publish(&mut self) -> Pub {
         self.expect(PacketType::Publish).publish()
     }
 
-    /// The next PUBLISH, acknowledged as its QoS demands.
+    /// Returns the next PUBLISH after acknowledging it as its QoS requires.
     pub fn message(&mut self) -> Pub {
         let message = self.expect_publish();
         self.acknowledge(&message);
         message
     }
 
-    /// The next `n` PUBLISHes, acknowledged.
+    /// Returns the next `n` PUBLISH packets after acknowledging each.
     pub fn messages(&mut self, n: usize) -> Vec<Pub> {
         (0..n).map(|_| self.message()).collect()
     }
@@ -271,12 +272,12 @@ impl Client {
         }
     }
 
-    /// Sends an acknowledgement with success.
+    /// Sends an acknowledgement with the success reason code.
     pub fn ack(&mut self, kind: AckKind, id: u16) {
         self.ack_with(kind, id, 0);
     }
 
-    /// Sends an acknowledgement.
+    /// Sends an acknowledgement with the given reason code.
     pub fn ack_with(&mut self, kind: AckKind, packet_id: u16, reason: u8) {
         let ack = Ack { packet_id, reason: Reason(reason), props: Props::EMPTY };
         self.send(&match kind {
@@ -287,14 +288,14 @@ impl Client {
         });
     }
 
-    /// The next acknowledgement of a type has this id and reason.
+    /// Asserts that the next acknowledgement of type `ty` has this packet ID and reason code.
     pub fn expect_ack(&mut self, ty: PacketType, id: u16, reason: u8) -> Got {
         let got = self.expect(ty);
         assert_eq!((got.id(), got.reason()), (id, reason), "{got:?}");
         got
     }
 
-    /// Sends a PUBLISH and gives its packet id.
+    /// Sends a PUBLISH and returns its packet ID.
     pub fn send_publish(&mut self, out: &Out<'_>) -> u16 {
         let id = match (out.qos, out.id) {
             (0, _) => 0,
@@ -314,23 +315,23 @@ impl Client {
         id
     }
 
-    /// Publishes, waits for the end of the exchange, gives the reason of PUBACK or PUBREC.
+    /// Publishes and completes the exchange. Returns the reason code of the PUBACK or PUBREC, or 0 for QoS 0.
     pub fn publish(&mut self, topic: &str, payload: impl AsRef<[u8]>, qos: u8) -> u8 {
         self.publish_out(&Out { topic, payload: payload.as_ref(), qos, ..Out::default() })
     }
 
-    /// The same with RETAIN.
+    /// Like [`Client::publish`], with the RETAIN flag set.
     pub fn retain(&mut self, topic: &str, payload: impl AsRef<[u8]>, qos: u8) -> u8 {
         self.publish_out(&Out { topic, payload: payload.as_ref(), qos, retain: true, ..Out::default() })
     }
 
-    /// The same with everything.
+    /// Like [`Client::publish`], with control over every field.
     pub fn publish_out(&mut self, out: &Out<'_>) -> u8 {
         let id = self.send_publish(out);
         self.finish_publish(id, out.qos)
     }
 
-    /// Waits for the end of the exchange of a PUBLISH that was sent.
+    /// Completes the exchange of a PUBLISH that was already sent, and returns its reason code.
     pub fn finish_publish(&mut self, id: u16, qos: u8) -> u8 {
         match qos {
             0 => 0,
@@ -351,7 +352,7 @@ impl Client {
         }
     }
 
-    /// Subscribes to one filter and gives the SUBACK's code.
+    /// Subscribes to one filter and returns the SUBACK's reason code.
     pub fn subscribe(&mut self, filter: &str, max_qos: u8) -> u8 {
         self.subscribe_all(&[(filter, SubOptions::new(qos(max_qos)))], &[]).codes()[0]
     }
@@ -372,7 +373,7 @@ impl Client {
         self.subscribe_all(&[(filter, options)], &[]).codes()[0]
     }
 
-    /// Sends a SUBSCRIBE and gives its SUBACK.
+    /// Sends a SUBSCRIBE and returns its SUBACK.
     pub fn subscribe_all(&mut self, filters: &[(&str, SubOptions)], props: &[Property<'_>]) -> Got {
         let id = self.send_subscribe(filters, props);
         let ack = self.expect(PacketType::SubAck);
@@ -381,7 +382,7 @@ impl Client {
         ack
     }
 
-    /// Sends a SUBSCRIBE and gives its id.
+    /// Sends a SUBSCRIBE and returns its packet ID.
     pub fn send_subscribe(&mut self, filters: &[(&str, SubOptions)], props: &[Property<'_>]) -> u16 {
         let id = self.fresh_id();
         let props = props_buf(props);
@@ -397,7 +398,7 @@ impl Client {
         id
     }
 
-    /// Unsubscribes and gives the UNSUBACK.
+    /// Unsubscribes and returns the UNSUBACK.
     pub fn unsubscribe(&mut self, filters: &[&str]) -> Got {
         let id = self.fresh_id();
         let mut list = NamesBuf::new();
@@ -411,23 +412,23 @@ impl Client {
         ack
     }
 
-    /// PINGREQ and its answer.
+    /// Sends PINGREQ and waits for PINGRESP.
     pub fn ping(&mut self) {
         self.send(&Packet::PingReq);
         self.expect(PacketType::PingResp);
     }
 
-    /// DISCONNECT 0x00, then waits for the broker's close, so that what follows finds it done.
+    /// Sends a normal DISCONNECT and waits for the broker to close, so that later steps see its effect.
     pub fn disconnect(self) {
         self.disconnect_with(0, &[]);
     }
 
-    /// DISCONNECT with reason and properties.
+    /// Like [`Client::disconnect`], with a reason code and properties.
     pub fn disconnect_with(mut self, reason: u8, props: &[Property<'_>]) {
         let props = props_buf(props);
         let reason = Reason(reason);
         self.send(&Packet::Disconnect(Disconnect { reason, props: props.as_props() }));
-        if is_hasty() {
+        if pipelines_and_closes_early() {
             self.wire.half_close();
         }
         self.expect_closed();
@@ -438,19 +439,20 @@ impl Client {
         self.wire.reset_on_close();
     }
 
-    /// The broker closes the connection; gives what it sent before.
+    /// Waits for the broker to close the connection, and returns the packets received until then.
     pub fn expect_closed(&mut self) -> Vec<Got> {
         let mut seen: Vec<Got> = self.pending.drain(..).collect();
         loop {
             match self.read(DEADLINE) {
                 Event::Packet(got) => seen.push(got),
                 Event::Closed => return seen,
-                Event::Nothing => panic!("the broker keeps the connection open; it sent {seen:?}"),
+                Event::Nothing => panic!("the broker kept the connection open; it sent {seen:?}"),
             }
         }
     }
 
-    /// The broker ends the connection: a MQTT 5 client is told `reason`, an older one is told nothing.
+    /// Asserts that the broker closes the connection, after DISCONNECT with `reason` in MQTT 5 and without DISCONNECT
+    /// in older versions. Returns the packets before it.
     pub fn expect_end(&mut self, reason: u8) -> Vec<Got> {
         let mut seen = self.expect_closed();
         if self.version.is_v5() {
@@ -462,7 +464,8 @@ impl Client {
         seen
     }
 
-    /// The broker ends the connection with one of these reasons (MQTT 5) and acknowledged nothing before.
+    /// Asserts that the broker closes the connection and sends nothing except, in MQTT 5, a DISCONNECT with one of
+    /// `reasons`.
     pub fn expect_end_any(&mut self, reasons: &[u8]) {
         let mut seen = self.expect_closed();
         if self.version.is_v5() {
@@ -472,8 +475,8 @@ impl Client {
         assert!(seen.is_empty(), "{seen:?}");
     }
 
-    /// Nothing but answers to pings comes. A wrong packet may come too late to be seen, a right broker never
-    /// fails this.
+    /// Asserts that only ping responses arrive for a short time. This can miss a late packet, but never fails for a
+    /// correct broker.
     pub fn assert_quiet(&mut self) {
         for _ in 0..2 {
             self.ping();
@@ -483,7 +486,7 @@ impl Client {
         assert!(self.pending.is_empty(), "{:?}", self.pending);
     }
 
-    /// Gives what is on its way time to come; PUBLISHes wait for [`Client::waiting`].
+    /// Like [`Client::assert_quiet`], but allows PUBLISH packets and buffers them for [`Client::take_publishes`].
     pub fn assert_quiet_but_publishes(&mut self) {
         for _ in 0..2 {
             self.ping();
@@ -493,7 +496,7 @@ impl Client {
         assert!(self.pending.iter().all(|g| g.ty() == PacketType::Publish), "{:?}", self.pending);
     }
 
-    /// The broker refuses a SUBSCRIBE: by the code in its SUBACK or by ending the connection with it.
+    /// Asserts that the broker refuses a SUBSCRIBE with `code`, in either SUBACK or DISCONNECT.
     pub fn expect_end_or_codes(&mut self, code: u8) {
         let got = self.recv();
         match got.ty() {
@@ -503,7 +506,7 @@ impl Client {
         }
     }
 
-    /// PUBLISHes that came so far and nobody asked for.
+    /// Removes and returns the buffered PUBLISH packets, without reading from the socket.
     pub fn waiting(&mut self) -> Vec<Pub> {
         let mut found = Vec::new();
         self.pending.retain(|got| {
@@ -516,7 +519,7 @@ impl Client {
         found
     }
 
-    /// A property of the CONNACK.
+    /// Returns the CONNACK.
     pub fn connack(&self) -> &Got {
         self.connack.as_ref().expect("connected")
     }

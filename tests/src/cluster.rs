@@ -1,4 +1,5 @@
-//! Whole clusters of the example configurations: each on an address of its own, so that the examples' ports are free.
+//! Starts clusters from the example configurations. Each cluster has its own IP address, so the examples' fixed ports
+//! never collide.
 
 use crate::Api;
 use crate::broker::{Broker, PORT, fresh_ip, workspace};
@@ -6,13 +7,13 @@ use crate::nats;
 use crate::net::Network;
 use std::net::Ipv4Addr;
 
-/// An example configuration of docs/examples/cluster.
+/// Reads an example configuration from docs/examples/cluster.
 pub fn example(name: &str) -> String {
     let path = workspace().join("docs/examples/cluster").join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// The configuration of core `number` of `count`, with the ports of the examples.
+/// Returns the configuration of core `number` out of `count`, with the ports of the examples.
 pub fn core_config(number: u16, count: u16, ip: Ipv4Addr) -> String {
     let cores: Vec<_> = (1..=count).filter(|_| count > 1).map(|n| format!("{ip}:622{n}")).collect();
     format!(
@@ -21,7 +22,7 @@ pub fn core_config(number: u16, count: u16, ip: Ipv4Addr) -> String {
     )
 }
 
-/// A member whose cluster lives on `ip`; it is not started. An edge's clients find it at [`Broker::address`].
+/// Creates an unstarted node of the cluster on `ip`. Clients reach an edge at [`Broker::address`].
 pub fn member(config: &str, ip: Ipv4Addr) -> Broker {
     let mut member = Broker::prepared();
     member.configure(&config.replace("127.0.0.1", &ip.to_string()));
@@ -32,62 +33,62 @@ pub fn member(config: &str, ip: Ipv4Addr) -> Broker {
     if config.contains("role = \"edge\"") {
         member.env("MAST__CLUSTER__PUBLIC_ADDRESS", &member.address().to_string());
     }
-    give_server(&mut member);
+    set_server_binary(&mut member);
     member
 }
 
-fn give_server(member: &mut Broker) {
+fn set_server_binary(member: &mut Broker) {
     let server = nats::binary();
     if server.is_file() {
         member.env("MAST__CLUSTER__SERVER", &server.display().to_string());
     }
 }
 
-/// Process ids of the nats-servers that this member runs.
+/// Returns the process IDs of this node's running nats-server children.
 pub fn servers(member: &Broker) -> Vec<u32> {
-    let tasks = std::fs::read_dir(format!("/proc/{}/task", member.id())).expect("it runs").flatten();
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", member.id())).expect("the node runs").flatten();
     let children = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("children")).ok());
     let all: Vec<u32> = children
         .flat_map(|c| c.split_whitespace().filter_map(|p| p.parse().ok()).collect::<Vec<_>>())
         .collect();
-    all.into_iter().filter(|pid| lives(*pid)).collect()
+    all.into_iter().filter(|pid| is_running_server(*pid)).collect()
 }
 
-/// Whether a nats-server runs under this number. One that nobody has reaped yet is dead all the same.
-pub fn lives(pid: u32) -> bool {
+/// Returns whether `pid` is a running nats-server. A zombie counts as dead.
+pub fn is_running_server(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.contains("(nats-server) ") && !stat.contains("(nats-server) Z")
 }
 
-/// The API at two edges, with the one token of the first start.
+/// Returns an API client for each edge. Both use the bootstrap token, which only one of the edges creates.
 pub fn apis(edges: [&Broker; 2]) -> [Api; 2] {
-    let made_it = |edge: &&Broker| edge.data_dir().join("bootstrap-token").exists();
-    let first = edges.into_iter().find(made_it).expect("an edge made the first token");
+    let has_token = |edge: &&Broker| edge.data_dir().join("bootstrap-token").exists();
+    let first = edges.into_iter().find(has_token).expect("an edge created the bootstrap token");
     edges.map(|edge| Api::at(edge, Api::first(first).token()))
 }
 
-/// Three cores and two edges.
+/// A test cluster, by default with three cores and two edges.
 pub struct Cluster {
     pub cores: Vec<Broker>,
     pub edges: Vec<Broker>,
-    /// Where they listen for each other; with a network of their own, the first core's.
+    /// The address for inter-node traffic. With network namespaces, it is the first core's.
     pub ip: Ipv4Addr,
-    /// Where each is a machine of its own: the cores, then the edges.
+    /// The network namespaces, if each node has its own. The cores come first, then the edges.
     pub network: Option<Network>,
 }
 
 impl Cluster {
-    /// Starts one, and waits until it is ready.
+    /// Starts a cluster and waits until it is ready.
     pub fn start() -> Cluster {
         Cluster::with("")
     }
 
-    /// The same with more lines in the section `[cluster]` of the edges.
+    /// Like [`Cluster::start`], with `more` added to the edges' `[cluster]` section.
     pub fn with(more: &str) -> Cluster {
         Cluster::prepared(more).launched()
     }
 
-    /// The same, not started yet.
+    /// Like [`Cluster::with`], but does not start the nodes.
     pub fn prepared(more: &str) -> Cluster {
         let ip = fresh_ip();
         let cores: Vec<Broker> = (1..=3).map(|n| member(&example(&format!("core{n}.toml")), ip)).collect();
@@ -97,8 +98,8 @@ impl Cluster {
         Cluster { cores, edges, ip, network: None }
     }
 
-    /// Starts one in a network of its own, where members can be cut off, configured as docs/cluster.md says for
-    /// machines. The calling thread moves there.
+    /// Starts a cluster with a network namespace per node, so that nodes can be partitioned. They are configured like
+    /// the separate machines in docs/cluster.md. The calling thread moves into this network.
     pub fn in_network() -> Cluster {
         Cluster::in_network_with(&format!(
             "[offline]\nmax_messages = 10000000\nmax_bytes = \"1GiB\"\n\
@@ -106,17 +107,17 @@ impl Cluster {
         ))
     }
 
-    /// The same with these settings at all members.
+    /// Like [`Cluster::in_network`], with `settings` added to every node.
     pub fn in_network_with(settings: &str) -> Cluster {
         let network = Network::new(5);
         let places = network.members();
         let cores = places[..3].iter().map(|p| format!("\"{}\"", p.inner)).collect::<Vec<_>>().join(", ");
         let member = |n: usize, cluster: &str| {
-            let mut member = Broker::placed(&places[n]);
+            let mut member = Broker::in_namespace(&places[n]);
             member.configure(&format!(
                 "[node]\nname = \"member{n}\"\n[cluster]\nsecret = \"the secret of a test\"\n{cluster}\n{settings}"
             ));
-            give_server(&mut member);
+            set_server_binary(&mut member);
             member
         };
         let core = format!("role = \"core\"\ncores = [{cores}]");
@@ -126,7 +127,7 @@ impl Cluster {
         Cluster { cores, edges, ip: places[0].inner, network: Some(network) }.launched()
     }
 
-    /// Starts all members, and waits until they are ready.
+    /// Starts all nodes and waits until they are ready.
     #[must_use]
     pub fn launched(mut self) -> Cluster {
         self.cores.iter_mut().chain(&mut self.edges).for_each(Broker::spawn);
@@ -134,12 +135,12 @@ impl Cluster {
         self
     }
 
-    /// The API at both edges.
+    /// Returns an API client for each of the two edges.
     pub fn apis(&self) -> [Api; 2] {
         apis([&self.edges[0], &self.edges[1]])
     }
 
-    /// Waits until a core leads a stream, and returns the one that leads most.
+    /// Waits until a stream has a leader, and returns the index of the core that leads the most streams.
     pub fn wait_leader(&self) -> usize {
         let mut found = None;
         let led = |core: &Broker| {

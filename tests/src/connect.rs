@@ -1,4 +1,4 @@
-//! Building a CONNECT and opening a connection with it.
+//! A builder for CONNECT packets that also opens connections.
 
 use mast_core::codec::{Packet, PacketType, Property, PropsBuf, Version, Will};
 
@@ -8,7 +8,7 @@ use crate::{
     packet::Got,
 };
 
-/// A CONNECT to send. Starts as a clean session with a keep alive of 300 s and nothing else.
+/// A CONNECT to send. The default is a clean session with a keep alive of 300 s.
 #[derive(Clone)]
 pub struct Connect {
     version: Version,
@@ -22,7 +22,6 @@ pub struct Connect {
     will: Option<WillMessage>,
 }
 
-/// A Will.
 #[derive(Clone)]
 struct WillMessage {
     topic: String,
@@ -33,7 +32,7 @@ struct WillMessage {
 }
 
 impl Connect {
-    /// A CONNECT of any version.
+    /// Starts a CONNECT for `version`.
     pub fn new(version: Version, client_id: &str) -> Connect {
         Connect {
             version,
@@ -48,29 +47,29 @@ impl Connect {
         }
     }
 
-    /// MQTT 5.
+    /// Starts an MQTT 5 CONNECT.
     pub fn v5(client_id: &str) -> Connect {
         Connect::new(Version::V5, client_id)
     }
 
-    /// MQTT 3.1.1.
+    /// Starts an MQTT 3.1.1 CONNECT.
     pub fn v311(client_id: &str) -> Connect {
         Connect::new(Version::V311, client_id)
     }
 
-    /// MQTT 3.1.
+    /// Starts an MQTT 3.1 CONNECT.
     pub fn v31(client_id: &str) -> Connect {
         Connect::new(Version::V31, client_id)
     }
 
-    /// Clean Start or Clean Session off: resume what is there.
+    /// Clears Clean Start (or Clean Session), to resume an existing session.
     #[must_use]
     pub fn resume(mut self) -> Connect {
         self.clean = false;
         self
     }
 
-    /// A session that outlives the connection: session expiry (MQTT 5) or Clean Session 0.
+    /// Requests a persistent session: clears Clean Start and, in MQTT 5, sets a session expiry of one hour.
     #[must_use]
     pub fn lasting(self) -> Connect {
         let v5 = self.version.is_v5();
@@ -78,28 +77,28 @@ impl Connect {
         if v5 { resume.prop(Property::SessionExpiry(3600)) } else { resume }
     }
 
-    /// The bit by which a bridge shows itself in 3.x.
+    /// Sets the protocol level bit that identifies a bridge in MQTT 3.x.
     #[must_use]
     pub fn bridge(mut self) -> Connect {
         self.bridge = true;
         self
     }
 
-    /// Keep alive in seconds.
+    /// Sets the keep alive in seconds.
     #[must_use]
     pub fn keep_alive(mut self, seconds: u16) -> Connect {
         self.keep_alive = seconds;
         self
     }
 
-    /// A property.
+    /// Adds a property.
     #[must_use]
     pub fn prop(mut self, property: Property<'_>) -> Connect {
         self.props.push(&property).expect("a property that fits");
         self
     }
 
-    /// User name and password.
+    /// Sets the user name and password.
     #[must_use]
     pub fn login(mut self, user: &str, password: &str) -> Connect {
         self.username = Some(user.to_owned());
@@ -107,27 +106,27 @@ impl Connect {
         self
     }
 
-    /// A user name alone.
+    /// Sets only the user name.
     #[must_use]
     pub fn user(mut self, user: &str) -> Connect {
         self.username = Some(user.to_owned());
         self
     }
 
-    /// A password alone.
+    /// Sets only the password.
     #[must_use]
     pub fn password(mut self, password: &[u8]) -> Connect {
         self.password = Some(password.to_vec());
         self
     }
 
-    /// A Will.
+    /// Sets a will.
     #[must_use]
     pub fn will(self, topic: &str, payload: &str, qos: u8, retain: bool) -> Connect {
         self.will_with(topic, payload, qos, retain, &[])
     }
 
-    /// A Will with properties.
+    /// Sets a will with properties.
     #[must_use]
     pub fn will_with(
         mut self,
@@ -142,7 +141,7 @@ impl Connect {
         self
     }
 
-    /// Its bytes.
+    /// Encodes the packet.
     pub fn bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let packet = Packet::Connect(mast_core::codec::Connect {
@@ -166,9 +165,9 @@ impl Connect {
         out
     }
 
-    /// Connects over TCP; the broker must accept.
+    /// Connects over TCP and asserts that the broker accepts.
     pub fn open(&self, broker: &Broker) -> Client {
-        if !crate::client::is_hasty() {
+        if !crate::client::pipelines_and_closes_early() {
             return self.open_on(broker.tcp());
         }
         let mut client = Client::on(broker.tcp(), self.version);
@@ -180,19 +179,19 @@ impl Connect {
         client
     }
 
-    /// Connects over TCP and gives whatever CONNACK comes.
+    /// Connects over TCP and returns the CONNACK, whatever its reason code.
     pub fn attempt(&self, broker: &Broker) -> (Client, Got) {
         self.attempt_on(broker.tcp())
     }
 
-    /// Connects over a stream; the broker must accept.
+    /// Connects over `wire` and asserts that the broker accepts.
     pub fn open_on(&self, wire: impl Wire + 'static) -> Client {
         let (client, connack) = self.attempt_on(wire);
         assert_eq!(connack.reason(), 0, "{connack:?}");
         client
     }
 
-    /// Connects over a stream and gives whatever CONNACK comes.
+    /// Connects over `wire` and returns the CONNACK, whatever its reason code.
     pub fn attempt_on(&self, wire: impl Wire + 'static) -> (Client, Got) {
         let mut client = self.start_on(wire);
         let connack = client.recv();
@@ -201,14 +200,14 @@ impl Connect {
         (client, connack)
     }
 
-    /// Sends CONNECT and reads nothing.
+    /// Sends the CONNECT without waiting for a response.
     pub fn start_on(&self, wire: impl Wire + 'static) -> Client {
         let mut client = Client::on(wire, self.version);
         client.send_bytes(&self.bytes());
         client
     }
 
-    /// The broker refuses with this code (the return code before MQTT 5) and closes.
+    /// Asserts that the broker refuses with `code` (a return code before MQTT 5) and closes the connection.
     pub fn expect_refusal(&self, broker: &Broker, code: u8) {
         let (mut client, connack) = self.attempt(broker);
         assert_eq!(connack.reason(), code, "{connack:?}");
@@ -219,12 +218,12 @@ impl Connect {
 }
 
 impl Broker {
-    /// A MQTT 5 client with a clean session.
+    /// Connects an MQTT 5 client with a clean session.
     pub fn client(&self, client_id: &str) -> Client {
         Connect::v5(client_id).open(self)
     }
 
-    /// A client of any version with a clean session.
+    /// Connects a client of `version` with a clean session.
     pub fn client_of(&self, version: Version, client_id: &str) -> Client {
         Connect::new(version, client_id).open(self)
     }

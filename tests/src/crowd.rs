@@ -1,4 +1,4 @@
-//! Many clients that are connected to both edges of a cluster, and stay so while a core dies.
+//! Checks that many clients stay connected to a cluster's two edges while its leading core is killed.
 
 use crate::cluster::Cluster;
 use crate::{Client, Connect};
@@ -6,60 +6,60 @@ use mast_core::codec::{Packet, PacketType};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-/// Seconds. A client that is silent for one and a half times as long is cut: longer than it takes to connect all, where
-/// little processor time is left for them.
-const KEEP_ALIVE: u16 = 300;
-/// One in so many publishes with QoS 1 all the time.
-const TALKS: usize = 50;
+/// In seconds. It is long enough that the first clients do not time out while the rest connect on a busy machine.
+const KEEP_ALIVE_SECS: u16 = 300;
+/// One in this many clients publishes continuously at QoS 1.
+const CLIENTS_PER_PUBLISHER: usize = 50;
 
 type Numbered = (usize, Client);
 
-/// What was seen.
+/// The result of a run.
 #[derive(Debug)]
-pub struct Stayed {
-    /// Clients that were connected, and are.
+pub struct Report {
+    /// The number of clients, all of which stayed connected.
     pub clients: usize,
-    /// Deaths of a leader.
-    pub deaths: u32,
-    /// Longest time from a death to an acknowledgement for each of the clients that publish.
+    /// The number of times that the leader was killed.
+    pub kills: u32,
+    /// The longest time from a kill until every publisher had an acknowledgement.
     pub longest_gap: Duration,
-    /// Acknowledged messages.
+    /// The number of acknowledged messages.
     pub acknowledged: u32,
 }
 
-/// Connects `clients` and kills the leader `deaths` times.
+/// Connects `clients` clients and kills the leader `kills` times.
 ///
 /// # Panics
-/// A client is disconnected, or hears nothing.
-pub fn run(clients: usize, deaths: u32) -> Stayed {
+///
+/// If a client is disconnected or gets no response.
+pub fn run(clients: usize, kills: u32) -> Report {
     let mut cluster = Cluster::start();
     let open = |n: usize| {
-        let connect = Connect::v5(&format!("crowd{n}")).keep_alive(KEEP_ALIVE);
-        // Half of the sessions are of those that the cluster keeps.
+        let connect = Connect::v5(&format!("crowd{n}")).keep_alive(KEEP_ALIVE_SECS);
+        // Half of the sessions are persistent.
         if n.is_multiple_of(2) { connect.lasting() } else { connect }.open(&cluster.edges[n / 2 % 2])
     };
-    let (mut talkers, mut quiet): (Vec<Numbered>, Vec<Numbered>) =
-        (0..clients).map(|n| (n, open(n))).partition(|(n, _)| n.is_multiple_of(TALKS));
-    let rounds: Vec<AtomicU32> = talkers.iter().map(|_| AtomicU32::new(0)).collect();
+    let (mut publishers, mut idle): (Vec<Numbered>, Vec<Numbered>) =
+        (0..clients).map(|n| (n, open(n))).partition(|(n, _)| n.is_multiple_of(CLIENTS_PER_PUBLISHER));
+    let rounds: Vec<AtomicU32> = publishers.iter().map(|_| AtomicU32::new(0)).collect();
     let (rounds, stop) = (&rounds[..], &AtomicBool::new(false));
     let mut longest_gap = Duration::ZERO;
     std::thread::scope(|scope| {
-        let _end = Stop(stop);
-        // The keep alive of thousands is no more than a packet each few seconds, and each wants its answer.
+        let _guard = StopOnDrop(stop);
+        // Keep pinging the idle clients; each must get a response.
         scope.spawn(|| {
             while !stop.load(SeqCst) {
-                ping(quiet.iter_mut());
+                ping(idle.iter_mut());
                 std::thread::sleep(Duration::from_secs(1));
             }
         });
-        for ((n, client), count) in talkers.iter_mut().zip(rounds) {
+        for ((n, client), count) in publishers.iter_mut().zip(rounds) {
             scope.spawn(move || {
                 let topic = format!("crowd/{n}");
                 client.subscribe(&topic, 1);
                 while !stop.load(SeqCst) {
                     let text = count.load(SeqCst).to_string();
                     let code = client.publish(&topic, &text, 1);
-                    // What the store could not take in time is refused, and the client stays.
+                    // If the store times out, the publish is refused but the client stays connected.
                     if code < 0x80 {
                         count.fetch_add(1, SeqCst);
                         while client.message().text() != text {}
@@ -68,39 +68,39 @@ pub fn run(clients: usize, deaths: u32) -> Stayed {
                 }
             });
         }
-        let all_talk = || {
+        let wait_for_progress = || {
             let began = Instant::now();
             let before: Vec<u32> = rounds.iter().map(|count| count.load(SeqCst)).collect();
-            cluster.edges[0].until("an acknowledgement for each", || {
+            cluster.edges[0].until("an acknowledgement for every publisher", || {
                 rounds.iter().zip(&before).all(|(now, before)| now.load(SeqCst) > before + 1)
             });
             began.elapsed()
         };
-        all_talk();
-        for _ in 0..deaths {
+        wait_for_progress();
+        for _ in 0..kills {
             let leader = cluster.wait_leader();
             cluster.cores[leader].kill();
-            longest_gap = longest_gap.max(all_talk());
+            longest_gap = longest_gap.max(wait_for_progress());
             cluster.cores[leader].launch();
-            all_talk();
+            wait_for_progress();
         }
     });
-    // All of them answer at the end, too.
-    ping(talkers.iter_mut().chain(&mut quiet));
+    // All clients must still be connected at the end.
+    ping(publishers.iter_mut().chain(&mut idle));
     let acknowledged = rounds.iter().map(|count| count.load(SeqCst)).sum();
-    Stayed { clients, deaths, longest_gap, acknowledged }
+    Report { clients, kills, longest_gap, acknowledged }
 }
 
-/// Asks all, and then hears all.
+/// Sends PINGREQ on all clients first, then waits for every response.
 fn ping<'a>(clients: impl Iterator<Item = &'a mut Numbered>) {
-    let mut asked: Vec<&mut Numbered> = clients.collect();
-    asked.iter_mut().for_each(|(_, client)| client.send(&Packet::PingReq));
-    asked.iter_mut().for_each(|(_, client)| drop(client.expect(PacketType::PingResp)));
+    let mut pinged: Vec<&mut Numbered> = clients.collect();
+    pinged.iter_mut().for_each(|(_, client)| client.send(&Packet::PingReq));
+    pinged.iter_mut().for_each(|(_, client)| drop(client.expect(PacketType::PingResp)));
 }
 
-struct Stop<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, SeqCst);
     }

@@ -1,4 +1,4 @@
-//! A small HTTP server for tests: what it is asked goes to a function, and is remembered.
+//! A small HTTP server for tests. It passes each request to a handler function and records it.
 
 use std::{
     io::{Read, Write},
@@ -18,59 +18,59 @@ use rustls::{
 
 use crate::{broker::DEADLINE, certs::Pair};
 
-/// A request.
+/// A received request.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The first line.
+    /// The request line.
     pub line: String,
-    /// The headers, as they came, in lower case.
+    /// The request line and headers, in lower case.
     pub head: String,
     /// The body.
     pub body: String,
 }
 
-/// An answer; without a status the connection is closed without a word.
+/// The response that a handler returns.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Status.
+    /// The status code. With `None`, the server closes the connection without responding.
     pub status: Option<u16>,
     /// Body.
     pub body: String,
-    /// How long it takes.
+    /// The delay before responding.
     pub after: Duration,
 }
 
 impl Answer {
-    /// 200 with a body.
+    /// Creates a 200 response.
     pub fn ok(body: impl ToString) -> Answer {
         Answer::with(200, body)
     }
 
-    /// A status with a body.
+    /// Creates a response with the given status.
     pub fn with(status: u16, body: impl ToString) -> Answer {
         Answer { status: Some(status), body: body.to_string(), after: Duration::ZERO }
     }
 }
 
-type Answers = Arc<dyn Fn(&Request) -> Answer + Send + Sync>;
+type Handler = Arc<dyn Fn(&Request) -> Answer + Send + Sync>;
 
-/// See the module. It ends when it is dropped.
+/// A running server, stopped on drop.
 pub struct Server {
     address: SocketAddr,
     seen: Arc<Mutex<Vec<Request>>>,
-    over: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
     scheme: &'static str,
 }
 
 impl Server {
-    /// A server without TLS on a free port of loopback.
-    pub fn start(answers: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
-        Server::run(None, Arc::new(answers))
+    /// Starts a plain HTTP server on a free loopback port.
+    pub fn start(handler: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
+        Server::run(None, Arc::new(handler))
     }
 
-    /// One with TLS.
-    pub fn start_tls(pair: &Pair, answers: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
+    /// Starts an HTTPS server on a free loopback port.
+    pub fn start_tls(pair: &Pair, handler: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let cert = CertificateDer::from_pem_slice(pair.cert.as_bytes()).expect("PEM");
         let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).expect("PEM");
@@ -80,39 +80,39 @@ impl Server {
             .with_no_client_auth()
             .with_single_cert(vec![cert], key)
             .expect("a certificate");
-        Server::run(Some(Arc::new(config)), Arc::new(answers))
+        Server::run(Some(Arc::new(config)), Arc::new(handler))
     }
 
-    fn run(tls: Option<Arc<ServerConfig>>, answers: Answers) -> Server {
+    fn run(tls: Option<Arc<ServerConfig>>, handler: Handler) -> Server {
         let socket = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let address = socket.local_addr().expect("an address");
-        let (seen, over) = (Arc::<Mutex<Vec<Request>>>::default(), Arc::new(AtomicBool::new(false)));
+        let (seen, stopped) = (Arc::<Mutex<Vec<Request>>>::default(), Arc::new(AtomicBool::new(false)));
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let (requests, ends) = (Arc::clone(&seen), Arc::clone(&over));
+        let (requests, stop_flag) = (Arc::clone(&seen), Arc::clone(&stopped));
         let thread = std::thread::spawn(move || {
             for stream in socket.incoming().map_while(Result::ok) {
-                if ends.load(Ordering::SeqCst) {
+                if stop_flag.load(Ordering::SeqCst) {
                     return;
                 }
-                let (requests, answers, tls) = (Arc::clone(&requests), Arc::clone(&answers), tls.clone());
+                let (requests, handler, tls) = (Arc::clone(&requests), Arc::clone(&handler), tls.clone());
                 std::thread::spawn(move || {
                     stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
                     match tls.map(|config| ServerConnection::new(config).expect("TLS")) {
-                        None => serve(stream, &requests, &*answers),
-                        Some(tls) => serve(StreamOwned::new(tls, stream), &requests, &*answers),
+                        None => serve(stream, &requests, &*handler),
+                        Some(tls) => serve(StreamOwned::new(tls, stream), &requests, &*handler),
                     }
                 });
             }
         });
-        Server { address, seen, over, thread: Some(thread), scheme }
+        Server { address, seen, stopped, thread: Some(thread), scheme }
     }
 
-    /// Its address with a path.
+    /// Returns the URL of `path` on this server.
     pub fn url(&self, path: &str) -> String {
         format!("{}://localhost:{}{path}", self.scheme, self.address.port())
     }
 
-    /// What it was asked so far.
+    /// Returns the requests received so far.
     pub fn seen(&self) -> Vec<Request> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -120,8 +120,8 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::SeqCst);
-        // Wakes the thread; if that fails it has ended already.
+        self.stopped.store(true, Ordering::SeqCst);
+        // Wake the accepting thread. If the connect fails, the thread has already exited.
         drop(TcpStream::connect(self.address));
         if let Some(thread) = self.thread.take() {
             thread.join().unwrap_or_default();
@@ -129,19 +129,19 @@ impl Drop for Server {
     }
 }
 
-/// One request on one connection.
-fn serve(mut stream: impl Read + Write, seen: &Mutex<Vec<Request>>, answers: &dyn Fn(&Request) -> Answer) {
+/// Serves one request and closes the connection.
+fn serve(mut stream: impl Read + Write, seen: &Mutex<Vec<Request>>, handler: &dyn Fn(&Request) -> Answer) {
     let Some(request) = read(&mut stream) else { return };
     seen.lock().unwrap_or_else(PoisonError::into_inner).push(request.clone());
-    let answer = answers(&request);
-    std::thread::sleep(answer.after);
-    if let Some(status) = answer.status {
-        let body = &answer.body;
+    let response = handler(&request);
+    std::thread::sleep(response.after);
+    if let Some(status) = response.status {
+        let body = &response.body;
         let text = format!(
             "HTTP/1.1 {status} X\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
             body.len()
         );
-        // The other end may have given up.
+        // The client may have timed out.
         stream.write_all(text.as_bytes()).and_then(|()| stream.flush()).unwrap_or_default();
     }
 }

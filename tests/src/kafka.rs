@@ -4,10 +4,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-/// The topic that the cluster has.
+/// The mock cluster's only topic.
 pub const TOPIC: &str = "mqtt";
 
-/// Killed when dropped.
+/// A running mock cluster, killed on drop.
 pub struct Kafka {
     child: Child,
     addresses: String,
@@ -30,7 +30,7 @@ impl Kafka {
         Kafka { child, addresses: addresses.trim().into() }
     }
 
-    /// The URLs for a connector.
+    /// Returns the broker URLs for a connector's settings.
     pub fn urls(&self) -> Vec<String> {
         self.addresses.split(',').map(|address| format!("kafka://{address}")).collect()
     }
@@ -41,7 +41,7 @@ impl Kafka {
             .expect("a signal");
     }
 
-    /// Every record, in kcat's `format`.
+    /// Returns every record, in kcat's `format`.
     pub fn records(&self, format: &str) -> Vec<String> {
         let arguments = ["-C", "-e", "-q", "-b", &self.addresses, "-t", TOPIC, "-f", &format!("{format}\\n")];
         let output = Command::new("kcat").args(arguments).output().expect("tests/setup.sh installs kcat");

@@ -1,5 +1,7 @@
-//! kill -9 under load: publishers and subscribers of QoS 1 and 2 go on over any number of crashes of the broker,
-//! keeping the protocol's promises on their side; then it is counted what the broker did not keep.
+//! Kills a broker with SIGKILL under load, and counts violations of its delivery guarantees.
+//!
+//! QoS 1 and 2 publishers and subscribers follow the protocol strictly across any number of crashes. The cluster
+//! failure tests use the same clients.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,57 +22,57 @@ use crate::{
 };
 
 const WINDOW: usize = 16;
-/// What a broker says that is in trouble or has to stop.
-const NOT_NOW: [Reason; 2] = [Reason::SERVER_UNAVAILABLE, Reason::USE_ANOTHER_SERVER];
+/// CONNACK codes of a broker that is temporarily unavailable or shutting down.
+const RETRYABLE_REASONS: [Reason; 2] = [Reason::SERVER_UNAVAILABLE, Reason::USE_ANOTHER_SERVER];
 
-/// What was seen.
+/// The result of a run.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// Crashes.
+    /// The number of injected failures.
     pub rounds: u32,
     /// Messages whose exchange the publishers completed.
     pub acknowledged: u32,
-    /// Acknowledged and not delivered.
+    /// Messages that were acknowledged but never delivered.
     pub lost: u32,
-    /// QoS 2 messages that came more than once.
+    /// QoS 2 messages that arrived more than once.
     pub duplicates: u32,
-    /// First appearances behind a later message of the same publisher.
+    /// Messages that first arrived after a later message from the same publisher.
     pub reordered: u32,
-    /// Sessions that were not found again.
+    /// Reconnects that did not find their session.
     pub sessions_lost: u32,
-    /// Retained values older than the last acknowledged one.
+    /// Retained values that were older than the last acknowledged one.
     pub stale_retained: u32,
-    /// QoS 1 messages that came again, which is allowed.
+    /// QoS 1 messages that arrived again, which is allowed.
     pub repeated: u32,
-    /// Messages that were refused with an error code, and so not acknowledged.
+    /// Messages that were refused with an error code.
     pub refused: u32,
-    /// Longest time from a failure to the next acknowledgement, milliseconds. In rounds on one broker it is not taken.
+    /// The longest time from a failure to the next acknowledgement. It is measured only in clusters.
     pub longest_gap_ms: u64,
-    /// Longest time for which a client was let in nowhere, milliseconds.
+    /// The longest time for which a client could not connect.
     pub longest_refusal_ms: u64,
-    /// Clients that died with a will, in a cluster.
+    /// The number of wills that should have been published. Only cluster runs use wills.
     pub wills: u32,
-    /// Wills that did not come, came again, or of clients that were alive.
+    /// Wills that were missing, repeated, or published for a client that was still connected.
     pub wrong_wills: u32,
 }
 
 impl Report {
-    /// Whether every promise was kept.
+    /// Returns whether no guarantee was violated.
     pub fn is_clean(&self) -> bool {
         let broken = self.lost + self.duplicates + self.reordered + self.sessions_lost;
         broken + self.stale_retained + self.wrong_wills == 0
     }
 }
 
-/// How long a client tries to get in.
+/// Tracks the longest time that a client needed to connect, across failed attempts.
 #[derive(Default)]
-struct Tries {
+struct ConnectTimer {
     since: Option<Instant>,
     longest: Duration,
 }
 
-impl Tries {
-    /// Connects once.
+impl ConnectTimer {
+    /// Makes one connection attempt.
     fn connect(&mut self, broker: SocketAddr, name: &str) -> Option<Client> {
         let since = *self.since.get_or_insert_with(Instant::now);
         let client = connect(broker, name)?;
@@ -82,9 +84,9 @@ impl Tries {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// PUBLISH sent.
+    /// PUBLISH was sent.
     Sent,
-    /// PUBREC seen, PUBREL sent.
+    /// PUBREC was received and PUBREL sent.
     Released,
 }
 
@@ -96,12 +98,12 @@ pub(crate) struct Publisher {
     window: VecDeque<(u16, u32, Stage)>,
     acknowledged: BTreeSet<u32>,
     refused: u32,
-    /// How many were acknowledged, for other threads.
+    /// The number of acknowledged messages, readable by other threads.
     pub progress: Arc<AtomicU32>,
     connected_before: bool,
     sessions_lost: u32,
-    tries: Tries,
-    /// Pause before each new message.
+    connect_timer: ConnectTimer,
+    /// The pause before each new message.
     pub pace: Duration,
 }
 
@@ -118,7 +120,7 @@ impl Publisher {
             progress: Arc::default(),
             connected_before: false,
             sessions_lost: 0,
-            tries: Tries::default(),
+            connect_timer: ConnectTimer::default(),
             pace: Duration::ZERO,
         }
     }
@@ -126,7 +128,7 @@ impl Publisher {
     fn send(&self, client: &mut Client, id: u16, number: u32, dup: bool) {
         let payload = number.to_string();
         let (topic, qos) = (self.topic, self.qos);
-        // QoS 1 is retained as well, so that the newest value of the store is checked too.
+        // QoS 1 messages are also retained, so that the stored retained value can be checked.
         client.send_publish(&Out {
             topic,
             payload: payload.as_bytes(),
@@ -138,9 +140,10 @@ impl Publisher {
         });
     }
 
-    /// Publishes until the connection ends or `stop` is set; when `finish` is set, until everything is acknowledged.
+    /// Publishes until the connection ends or `stop` is set. If `finish` is set, it only completes the exchanges in
+    /// flight.
     pub fn run(&mut self, broker: SocketAddr, finish: &AtomicBool, stop: &AtomicBool) {
-        let Some(mut client) = self.tries.connect(broker, self.name) else { return };
+        let Some(mut client) = self.connect_timer.connect(broker, self.name) else { return };
         self.sessions_lost += u32::from(self.connected_before && !client.connack().session_present());
         self.connected_before = true;
         for &(id, number, stage) in &self.window {
@@ -169,16 +172,18 @@ impl Publisher {
                 self.next += 1;
             }
             match client.read(Duration::from_millis(100)) {
-                // What cannot be known to be stored is not acknowledged: it is to be sent again.
+                // The broker disconnects if it cannot tell whether a message was stored. The next connection resends
+                // it.
                 Event::Packet(got) if got.ty() == PacketType::Disconnect => return,
                 Event::Packet(got) => {
                     quiet_since = Instant::now();
                     let id = got.id();
-                    // 0x92: our PUBREL was taken before the crash and its PUBCOMP lost; the exchange is over.
-                    let over = got.ty() == PacketType::PubComp && got.reason() == 0x92;
+                    // 0x92 means that the broker processed the PUBREL before the crash and the PUBCOMP was lost. The
+                    // exchange is complete.
+                    let already_complete = got.ty() == PacketType::PubComp && got.reason() == 0x92;
                     let at = self.window.iter().position(|(i, _, _)| *i == id);
                     let at = at.unwrap_or_else(|| panic!("{}: unexpected {got:?}", self.name));
-                    if got.reason() >= 0x80 && !over {
+                    if got.reason() >= 0x80 && !already_complete {
                         self.window.remove(at);
                         self.refused += 1;
                         continue;
@@ -198,7 +203,7 @@ impl Publisher {
                 }
                 Event::Closed => return,
                 Event::Nothing => {
-                    assert!(quiet_since.elapsed() < DEADLINE, "{}: no answer", self.name);
+                    assert!(quiet_since.elapsed() < DEADLINE, "{}: no response", self.name);
                 }
             }
         }
@@ -209,17 +214,17 @@ pub(crate) struct Subscriber {
     name: &'static str,
     filter: &'static str,
     qos: u8,
-    /// QoS 2 ids between PUBLISH and PUBREL: our half of exactly once.
-    begun: BTreeSet<u16>,
-    /// How often each number came.
+    /// The QoS 2 packet IDs between PUBLISH and PUBREL, used to discard duplicates.
+    unreleased: BTreeSet<u16>,
+    /// How often each message number arrived.
     pub seen: BTreeMap<u32, u32>,
     highest: Option<u32>,
     reordered: u32,
     connected_before: bool,
     sessions_lost: u32,
-    tries: Tries,
-    /// Each connection: where, when, and the highest number until then.
-    story: Vec<(SocketAddr, Instant, Option<u32>)>,
+    connect_timer: ConnectTimer,
+    /// For each connection: the address, the time, and the highest number received before it.
+    connections: Vec<(SocketAddr, Instant, Option<u32>)>,
 }
 
 impl Subscriber {
@@ -228,18 +233,18 @@ impl Subscriber {
             name,
             filter,
             qos,
-            begun: BTreeSet::new(),
+            unreleased: BTreeSet::new(),
             seen: BTreeMap::new(),
             highest: None,
             reordered: 0,
             connected_before: false,
             sessions_lost: 0,
-            tries: Tries::default(),
-            story: Vec::new(),
+            connect_timer: ConnectTimer::default(),
+            connections: Vec::new(),
         }
     }
 
-    fn note(&mut self, payload: &[u8]) {
+    fn record(&mut self, payload: &[u8]) {
         let number = std::str::from_utf8(payload).ok().and_then(|t| t.parse().ok()).expect("a number");
         let count = self.seen.entry(number).or_default();
         *count += 1;
@@ -249,7 +254,7 @@ impl Subscriber {
         }
     }
 
-    /// Subscribes, and leaves.
+    /// Creates the subscription and disconnects.
     pub fn begin(&mut self, broker: SocketAddr) {
         let mut client = connect(broker, self.name).expect("the broker runs");
         client.subscribe(self.filter, self.qos);
@@ -257,10 +262,11 @@ impl Subscriber {
         client.disconnect();
     }
 
-    /// Receives until the connection ends, `stop` is set, or `until` numbers were seen (0: no end).
+    /// Receives until the connection ends, `stop` is set, or `until` distinct numbers have arrived. An `until` of 0
+    /// means no limit.
     pub fn run(&mut self, broker: SocketAddr, until: u32, stop: &AtomicBool) {
-        let Some(mut client) = self.tries.connect(broker, self.name) else { return };
-        self.story.push((broker, Instant::now(), self.highest));
+        let Some(mut client) = self.connect_timer.connect(broker, self.name) else { return };
+        self.connections.push((broker, Instant::now(), self.highest));
         if self.connected_before {
             self.sessions_lost += u32::from(!client.connack().session_present());
         } else {
@@ -273,38 +279,38 @@ impl Subscriber {
                 return;
             }
             let end = until;
-            if end > 0 && self.seen.len() >= end as usize && self.begun.is_empty() {
+            if end > 0 && self.seen.len() >= end as usize && self.unreleased.is_empty() {
                 return;
             }
             match client.read(Duration::from_millis(100)) {
-                // What cannot be known to be stored is not acknowledged: it is to be sent again.
+                // After a DISCONNECT from the broker, the next connection resumes the session.
                 Event::Packet(got) if got.ty() == PacketType::Disconnect => return,
                 Event::Packet(got) => {
                     quiet_since = Instant::now();
-                    self.take(&mut client, &got);
+                    self.handle_packet(&mut client, &got);
                 }
                 Event::Closed => return,
-                // What is lost never comes: the count tells.
+                // Stop waiting for messages that may be lost; the final count reports them.
                 Event::Nothing if end > 0 && quiet_since.elapsed() > Duration::from_secs(10) => return,
                 Event::Nothing => {}
             }
         }
     }
 
-    fn take(&mut self, client: &mut Client, got: &crate::packet::Got) {
+    fn handle_packet(&mut self, client: &mut Client, got: &crate::packet::Got) {
         match got.ty() {
             PacketType::Publish => {
                 let m = got.publish();
                 match m.qos {
                     1 => {
                         if !m.retain {
-                            self.note(&m.payload);
+                            self.record(&m.payload);
                         }
                         client.ack(AckKind::PubAck, m.id);
                     }
                     2 => {
-                        if self.begun.insert(m.id) {
-                            self.note(&m.payload);
+                        if self.unreleased.insert(m.id) {
+                            self.record(&m.payload);
                         }
                         client.ack(AckKind::PubRec, m.id);
                     }
@@ -312,7 +318,7 @@ impl Subscriber {
                 }
             }
             PacketType::PubRel => {
-                self.begun.remove(&got.id());
+                self.unreleased.remove(&got.id());
                 client.ack(AckKind::PubComp, got.id());
             }
             PacketType::PingResp => {}
@@ -321,13 +327,14 @@ impl Subscriber {
     }
 }
 
-/// Connects; `None` if the broker is dead, dies meanwhile, or can take no session now.
+/// Connects with a persistent session. Returns `None` if the broker is down, dies meanwhile or is temporarily
+/// unavailable.
 fn connect(broker: SocketAddr, name: &str) -> Option<Client> {
     let tcp = std::net::TcpStream::connect_timeout(&broker, DEADLINE).ok()?;
     tcp.set_nodelay(true).ok()?;
     let mut client = Connect::v5(name).lasting().keep_alive(600).start_on(tcp);
     match client.read(DEADLINE) {
-        Event::Packet(got) if NOT_NOW.iter().any(|reason| reason.0 == got.reason()) => None,
+        Event::Packet(got) if RETRYABLE_REASONS.iter().any(|reason| reason.0 == got.reason()) => None,
         Event::Packet(got) => {
             assert_eq!((got.ty(), got.reason()), (PacketType::ConnAck, 0), "{name}: {got:?}");
             client.connack = Some(got);
@@ -338,13 +345,13 @@ fn connect(broker: SocketAddr, name: &str) -> Option<Client> {
     }
 }
 
-/// Runs `rounds` crashes at class synced; `progress` hears of each.
+/// Crashes a broker with `durability = "synced"` `rounds` times, and calls `progress` after each round.
 pub fn run(rounds: u32, mut progress: impl FnMut(u32)) -> Report {
     let mut broker = Broker::with("[store]\ndurability = \"synced\"\n");
     let mut publishers = [Publisher::new("p1", "k/1", 1), Publisher::new("p2", "k/2", 2)];
     let mut subscribers = [Subscriber::new("s1", "k/1", 1), Subscriber::new("s2", "k/2", 2)];
     let mut report = Report { rounds, ..Report::default() };
-    // The subscriptions stand before the first message.
+    // Subscribe before the first message is published.
     subscribers.iter_mut().for_each(|s| s.begin(broker.address()));
     let mut random = 0x9E37_79B9u32;
     for round in 0..rounds {
@@ -363,7 +370,7 @@ pub fn run(rounds: u32, mut progress: impl FnMut(u32)) -> Report {
             broker.signal(rustix::process::Signal::KILL);
         });
         broker.crash();
-        report.stale_retained += u32::from(stale(&broker, &publishers[0]));
+        report.stale_retained += u32::from(is_retained_stale(&broker, &publishers[0]));
         progress(round + 1);
     }
     finish(broker.address(), &mut publishers, &mut subscribers);
@@ -371,8 +378,8 @@ pub fn run(rounds: u32, mut progress: impl FnMut(u32)) -> Report {
     report
 }
 
-/// Whether the retained value is older than the last that was acknowledged.
-fn stale(broker: &Broker, publisher: &Publisher) -> bool {
+/// Returns whether the retained value is older than the last acknowledged one.
+fn is_retained_stale(broker: &Broker, publisher: &Publisher) -> bool {
     let Some(&last) = publisher.acknowledged.last() else { return false };
     let mut client = broker.client("reads the retained value");
     client.subscribe(publisher.topic, 0);
@@ -380,7 +387,7 @@ fn stale(broker: &Broker, publisher: &Publisher) -> bool {
     value < last
 }
 
-/// Lets everything arrive that is on its way.
+/// Completes all exchanges in flight, and lets the subscribers receive the remaining messages.
 pub(crate) fn finish(broker: SocketAddr, publishers: &mut [Publisher; 2], subscribers: &mut [Subscriber; 2]) {
     let (yes, no) = (&AtomicBool::new(true), &AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -389,11 +396,12 @@ pub(crate) fn finish(broker: SocketAddr, publishers: &mut [Publisher; 2], subscr
         }
     });
     for (p, s) in publishers.iter().zip(subscribers) {
-        // Some that were refused may come as well: where the store did not answer, nobody knew whether it had them.
+        // Repeat, because refused messages may arrive too: after a store timeout, the message may still have been
+        // stored.
         loop {
             let (seen, missing) =
                 (s.seen.len(), p.acknowledged.iter().filter(|n| !s.seen.contains_key(n)).count());
-            if missing == 0 && s.begun.is_empty() {
+            if missing == 0 && s.unreleased.is_empty() {
                 break;
             }
             s.run(broker, (seen + missing) as u32, no);
@@ -404,8 +412,7 @@ pub(crate) fn finish(broker: SocketAddr, publishers: &mut [Publisher; 2], subscr
     }
 }
 
-///
-/// Gives what was lost: the topic, and the numbers.
+/// Adds the clients' counts to `report`. Returns the lost message numbers for each topic.
 pub(crate) fn count(
     publishers: &[Publisher; 2],
     subscribers: &[Subscriber; 2],
@@ -417,16 +424,16 @@ pub(crate) fn count(
         report.refused += p.refused;
         let lost: Vec<u32> = p.acknowledged.iter().copied().filter(|n| !s.seen.contains_key(n)).collect();
         if !lost.is_empty() {
-            eprintln!("{} did not hear of {}", s.name, ranges(&lost));
-            for (at, when, highest) in &s.story {
-                eprintln!("  {:?} ago at {at}, when it knew {highest:?}", when.elapsed());
+            eprintln!("{} did not receive {}", s.name, ranges(&lost));
+            for (at, when, highest) in &s.connections {
+                eprintln!("  {:?} ago at {at}, having received up to {highest:?}", when.elapsed());
             }
         }
         report.lost += lost.len() as u32;
         all_lost.push((p.topic, lost));
         report.reordered += s.reordered;
         report.sessions_lost += p.sessions_lost + s.sessions_lost;
-        let refused = p.tries.longest.max(s.tries.longest).as_millis() as u64;
+        let refused = p.connect_timer.longest.max(s.connect_timer.longest).as_millis() as u64;
         report.longest_refusal_ms = report.longest_refusal_ms.max(refused);
         let again: u32 = s.seen.values().map(|n| n - 1).sum();
         if s.qos == 2 {
@@ -438,7 +445,7 @@ pub(crate) fn count(
     all_lost
 }
 
-/// `3-5 9`
+/// Formats sorted numbers as ranges, such as `3-5 9-9`.
 fn ranges(numbers: &[u32]) -> String {
     let runs = numbers.chunk_by(|a, b| a + 1 == *b);
     runs.map(|run| format!("{}-{}", run[0], run[run.len() - 1])).collect::<Vec<_>>().join(" ")

@@ -1,6 +1,8 @@
-//! Harness of the black-box tests: a broker process, an MQTT client on a raw socket, and the registry of the
-//! specification's statements; none of these know how the broker works inside. Besides, tests that need more than
-//! one crate: the contract suite of the store port, the means to run stores under it, and fuzz targets for the shell.
+//! The harness for black-box tests: broker processes, an MQTT client on a raw socket, and the registry of specification
+//! statements. None of these depends on the broker's internals.
+//!
+//! The crate also holds test code that needs several crates: the store contract suite, the means to run each store
+//! under it, and the shell's fuzz targets.
 
 pub mod api;
 pub mod broker;
@@ -12,28 +14,28 @@ pub mod cluster_kill;
 pub mod connect;
 pub mod contract;
 pub mod crowd;
-pub mod edges;
+pub mod fault_proxy;
 pub mod fuzz;
 pub mod http;
 pub mod jetstream;
 pub mod kafka;
 pub mod kill;
-pub mod line;
-pub mod many;
+pub mod many_tenants;
 pub mod mosquitto;
 pub mod nats;
 pub mod nats_client;
 pub mod net;
-pub mod noise;
+pub mod noisy_tenant;
 pub mod packet;
 pub mod raw;
 pub mod raw_nats;
 pub mod recorded;
 pub mod registry;
-pub mod slow;
+pub mod slow_consumer;
 pub mod store;
 pub mod transcript;
-pub mod twin;
+pub mod two_edges;
+pub mod two_tenants;
 pub mod usage;
 pub mod ws;
 
@@ -44,8 +46,8 @@ pub use connect::Connect;
 pub use mast_core::codec::{Property, Reason, SubOptions, Version};
 pub use packet::{Got, Pub};
 
-/// Names the statements of the specification that a test shows: `covers!["MQTT-3.1.0-1", "v311:MQTT-3.1.0-1"]`.
-/// It does nothing; [`registry`] reads it from the source text.
+/// Declares the specification statements that a test covers: `covers!["MQTT-3.1.0-1", "v311:MQTT-3.1.0-1"]`. It expands
+/// to nothing; [`registry`] reads it from the source text.
 #[macro_export]
 macro_rules! covers {
     ($($id:literal),+ $(,)?) => {};

@@ -9,7 +9,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Killed when dropped.
+/// A Mosquitto process, killed on drop.
 pub struct Mosquitto {
     dir: TempDir,
     ip: Ipv4Addr,
@@ -17,7 +17,8 @@ pub struct Mosquitto {
 }
 
 impl Mosquitto {
-    /// Writes mosquitto.conf with a listener followed by `options`, in which `{ip}` is its address. It does not start.
+    /// Writes mosquitto.conf with a listener followed by `options`, in which `{ip}` is replaced by its address. Does
+    /// not start the process.
     pub fn prepared(options: &str) -> Mosquitto {
         let (dir, ip) = (tempfile::tempdir().expect("a directory"), fresh_ip());
         // Started as root, it would change to a user that cannot read the directory.
@@ -27,14 +28,14 @@ impl Mosquitto {
         Mosquitto { dir, ip, child: None }
     }
 
-    /// Like [`Mosquitto::prepared`], and started.
+    /// Like [`Mosquitto::prepared`], but also starts the process.
     pub fn with(options: &str) -> Mosquitto {
         let mut mosquitto = Mosquitto::prepared(options);
         mosquitto.launch();
         mosquitto
     }
 
-    /// The path of Debian's dynamic security plugin.
+    /// Returns the path of Debian's dynamic security plugin.
     pub fn dynamic_security() -> PathBuf {
         let dirs = std::fs::read_dir("/usr/lib").expect("/usr/lib").flatten().map(|entry| entry.path());
         let mut paths = dirs
@@ -43,22 +44,22 @@ impl Mosquitto {
         paths.find(|path| path.exists()).expect("tests/setup.sh installs Mosquitto")
     }
 
-    /// Its working directory.
+    /// Returns the working directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Its address.
+    /// Returns the listener's IP address.
     pub fn ip(&self) -> Ipv4Addr {
         self.ip
     }
 
-    /// Its process ID.
+    /// Returns the process ID.
     pub fn id(&self) -> u32 {
-        self.child.as_ref().expect("it runs").id()
+        self.child.as_ref().expect("Mosquitto runs").id()
     }
 
-    /// Starts it and waits for its listener.
+    /// Starts Mosquitto and waits for its listener.
     pub fn launch(&mut self) {
         let child = Command::new("mosquitto").args(["-c", "mosquitto.conf"]).current_dir(self.dir()).spawn();
         let child = self.child.insert(child.expect("tests/setup.sh installs Mosquitto"));
@@ -74,14 +75,14 @@ impl Mosquitto {
         }
     }
 
-    /// Stops it, so that it saves its database.
+    /// Stops Mosquitto gracefully, so that it saves its database.
     pub fn stop(&mut self) {
-        let mut child = self.child.take().expect("it runs");
+        let mut child = self.child.take().expect("Mosquitto runs");
         kill_process(Pid::from_child(&child), Signal::TERM).expect("a signal");
         assert!(child.wait().expect("a status").success());
     }
 
-    /// A socket to its listener.
+    /// Opens a TCP connection to the listener.
     pub fn tcp(&self) -> TcpStream {
         crate::ws::tcp((self.ip, PORT).into())
     }

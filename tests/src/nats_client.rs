@@ -1,51 +1,51 @@
-//! A client of a member's own nats-server, in as little as NATS's text protocol needs: for questions that only a server
-//! answers, and for what raw NATS does where mast is measured beside it.
+//! A minimal NATS text protocol client for a node's own nats-server. Tests use it for JetStream API requests, and
+//! benchmarks for raw NATS traffic.
 
 use crate::Broker;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// A connection with the login that mast has.
+/// A connection that uses mast's own NATS credentials.
 pub struct NatsClient {
     reader: BufReader<TcpStream>,
     writer: TcpStream,
-    patience: Duration,
+    timeout: Duration,
 }
 
-/// A message.
+/// A received message.
 pub struct Message {
-    /// Where it was published.
+    /// The subject that it was published to.
     pub subject: String,
-    /// Where an answer goes; a consumer says there which message of the stream it is.
+    /// The reply subject. For a JetStream delivery, it encodes the stream sequence.
     pub reply: String,
-    /// What it says.
+    /// The payload.
     pub body: Vec<u8>,
 }
 
 impl NatsClient {
-    /// Connects to the server of a core or an edge; `None` while it is not there.
+    /// Connects to a core's or edge's server. Returns `None` if the server is not running.
     pub fn to(member: &Broker) -> Option<NatsClient> {
         let conf = std::fs::read_to_string(member.data_dir().join("nats/nats-server.conf")).ok()?;
         let between = |before: &str| Some(conf.split_once(before)?.1.split_once('"')?.0.to_owned());
         let (address, password) = (between("\nlisten: \"")?, between("user: mast, password: \"")?);
         let writer = TcpStream::connect(address).ok()?;
         writer.set_nodelay(true).ok()?;
-        let (reader, patience) = (BufReader::new(writer.try_clone().ok()?), Duration::from_secs(10));
-        let mut client = NatsClient { reader, writer, patience };
-        client.patience(patience);
+        let (reader, timeout) = (BufReader::new(writer.try_clone().ok()?), Duration::from_secs(10));
+        let mut client = NatsClient { reader, writer, timeout };
+        client.set_timeout(timeout);
         let login = format!("{{\"verbose\":false,\"user\":\"mast\",\"pass\":\"{password}\"}}");
         client.send(format!("CONNECT {login}\r\n").as_bytes());
         Some(client)
     }
 
-    /// How long [`NatsClient::receive`] waits.
-    pub fn patience(&mut self, patience: Duration) {
-        self.patience = patience;
-        self.writer.set_read_timeout(Some(patience)).expect("a time that a socket takes");
+    /// Sets how long [`NatsClient::receive`] waits.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+        self.writer.set_read_timeout(Some(timeout)).expect("a valid timeout");
     }
 
-    /// Another handle for writing.
+    /// Returns a second handle to the socket, for writing from another thread.
     pub fn writer(&self) -> TcpStream {
         self.writer.try_clone().expect("a socket")
     }
@@ -54,16 +54,16 @@ impl NatsClient {
         self.writer.write_all(bytes).expect("the server reads");
     }
 
-    /// Subscribes.
+    /// Subscribes to `subject`, always with subscription ID 1.
     pub fn subscribe(&mut self, subject: &str) {
         self.send(format!("SUB {subject} 1\r\n").as_bytes());
     }
 
-    /// The next message; `None` if none comes in time, or the server is gone.
+    /// Returns the next message, or `None` after a timeout or a closed connection.
     pub fn receive(&mut self) -> Option<Message> {
         let began = Instant::now();
-        // The server's pings are no messages.
-        while began.elapsed() < self.patience {
+        // Check the total time, because the server's pings restart the socket timeout.
+        while began.elapsed() < self.timeout {
             let mut line = String::new();
             if self.reader.read_line(&mut line).ok()? == 0 {
                 return None;
@@ -79,25 +79,25 @@ impl NatsClient {
                     let reply = if words.len() == 5 { words[3] } else { "" }.to_owned();
                     return Some(Message { subject: words[1].to_owned(), reply, body });
                 }
-                Some("-ERR") => panic!("nats-server says {line}"),
+                Some("-ERR") => panic!("nats-server error: {line}"),
                 _ => {}
             }
         }
         None
     }
 
-    /// Asks, and reads no answer.
-    pub fn send_question(&mut self, subject: &str, question: &str) {
-        self.send(format!("PUB {subject} nobody {}\r\n{question}\r\n", question.len()).as_bytes());
+    /// Sends a request and ignores its response.
+    pub fn send_request(&mut self, subject: &str, body: &str) {
+        self.send(format!("PUB {subject} nobody {}\r\n{body}\r\n", body.len()).as_bytes());
     }
 
-    /// Asks and waits for one answer.
-    pub fn ask(&mut self, subject: &str, question: &str) -> Option<String> {
+    /// Sends a request and waits for one response.
+    pub fn request(&mut self, subject: &str, body: &str) -> Option<String> {
         let inbox = "answer.to.test";
         self.subscribe(inbox);
-        self.send(format!("PUB {subject} {inbox} {}\r\n{question}\r\n", question.len()).as_bytes());
-        let answer = self.receive();
+        self.send(format!("PUB {subject} {inbox} {}\r\n{body}\r\n", body.len()).as_bytes());
+        let response = self.receive();
         self.send(b"UNSUB 1\r\n");
-        answer.and_then(|message| String::from_utf8(message.body).ok())
+        response.and_then(|message| String::from_utf8(message.body).ok())
     }
 }

@@ -1,8 +1,10 @@
-//! A network of a test's own, whose members can be cut off: each has a namespace with two links. By the inner one it
-//! reaches the other members, and that is the one that is cut; by the outer one the test reaches it, always.
+//! Builds a private network in which cluster nodes can be partitioned.
 //!
-//! It takes root and the command `ip`. The test's thread moves into the namespace in the middle, and the threads that it
-//! starts from then on are there too.
+//! Each node has a network namespace with two links. The inner link connects it to the other nodes and can be cut. The
+//! outer link connects it to the test and stays up.
+//!
+//! This needs root and the `ip` command. The calling thread moves into a hub namespace, and threads that it starts
+//! later inherit it.
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
@@ -11,29 +13,29 @@ use std::os::fd::AsFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Where a member lives.
+/// A node's namespace and addresses.
 #[derive(Clone, Debug)]
-pub struct Place {
-    /// Name of its namespace.
+pub struct NodeNetwork {
+    /// The name of the network namespace.
     pub namespace: String,
-    /// Its address for other members.
+    /// The address that other nodes connect to.
     pub inner: Ipv4Addr,
-    /// Its address for the test.
+    /// The address that the test connects to.
     pub outer: Ipv4Addr,
 }
 
-/// Namespaces; removed when dropped.
+/// A set of network namespaces, removed on drop.
 pub struct Network {
-    middle: String,
-    members: Vec<Place>,
+    hub: String,
+    members: Vec<NodeNetwork>,
 }
 
-/// One direction of a member's traffic with the others.
+/// One direction of a node's traffic with the other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
-    /// What they send to it.
+pub enum Direction {
+    /// Traffic to the node.
     In,
-    /// What it sends to them.
+    /// Traffic from the node.
     Out,
 }
 
@@ -49,19 +51,18 @@ fn ip(args: &str) -> Result<String, String> {
     }
 }
 
-/// Changes the packet filter of a namespace.
+/// Applies nftables rules in a namespace.
 fn filter(namespace: &str, rules: &str) {
     let status = inside(namespace, || Command::new("nft").arg(rules).status());
-    assert!(status.is_ok_and(|status| status.success()), "the command `nft` does not take: {rules}");
+    assert!(status.is_ok_and(|status| status.success()), "`nft` failed to apply: {rules}");
 }
 
-fn must(args: &str) {
-    ip(args)
-        .unwrap_or_else(|e| panic!("no network of its own for this test, which takes root and `ip`: {e}"));
+fn ip_or_panic(args: &str) {
+    ip(args).unwrap_or_else(|e| panic!("cannot set up the test network, which needs root and `ip`: {e}"));
 }
 
-/// Removes what tests left that were killed.
-fn sweep() {
+/// Removes the namespaces of test processes that were killed.
+fn remove_stale_namespaces() {
     let list = ip("netns list").unwrap_or_default();
     for name in list.lines().filter_map(|line| line.split(' ').next()) {
         let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
@@ -79,87 +80,90 @@ fn remove(namespace: &str) {
 
 /// Moves the calling thread into a namespace.
 fn enter(namespace: &str) {
-    let file = File::open(format!("/run/netns/{namespace}")).expect("the namespace is there");
-    move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may enter it");
+    let file = File::open(format!("/run/netns/{namespace}")).expect("the namespace exists");
+    move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
+        .expect("root can enter the namespace");
 }
 
-/// Does something in a namespace: sockets that are opened there stay there, and so do processes.
+/// Runs `act` in a namespace. Sockets and processes that it creates stay in that namespace.
 pub fn inside<T: Send>(namespace: &str, act: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
             enter(namespace);
             act()
         });
-        thread.join().expect("its own failure is above")
+        thread.join().expect("the thread panicked; see its message above")
     })
 }
 
 impl Network {
-    /// Makes one, and moves the calling thread into its middle.
+    /// Creates a network with `members` nodes, and moves the calling thread into its hub namespace.
     pub fn new(members: u8) -> Network {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        sweep();
+        remove_stale_namespaces();
         let name = format!("{PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let mut network = Network { middle: format!("{name}-0"), members: Vec::new() };
-        let middle = network.middle.clone();
-        must(&format!("netns add {middle}"));
-        must(&format!("-n {middle} link set lo up"));
+        let mut network = Network { hub: format!("{name}-0"), members: Vec::new() };
+        let hub = network.hub.clone();
+        ip_or_panic(&format!("netns add {hub}"));
+        ip_or_panic(&format!("-n {hub} link set lo up"));
         for side in ["inner", "outer"] {
-            must(&format!("-n {middle} link add {side} type bridge"));
-            must(&format!("-n {middle} link set {side} up"));
+            ip_or_panic(&format!("-n {hub} link add {side} type bridge"));
+            ip_or_panic(&format!("-n {hub} link set {side} up"));
         }
-        must(&format!("-n {middle} addr add 10.77.2.254/24 dev outer"));
+        ip_or_panic(&format!("-n {hub} addr add 10.77.2.254/24 dev outer"));
         for n in 1..=members {
             let namespace = format!("{name}-{n}");
-            must(&format!("netns add {namespace}"));
+            ip_or_panic(&format!("netns add {namespace}"));
             let (inner, outer) = (Ipv4Addr::new(10, 77, 1, n), Ipv4Addr::new(10, 77, 2, n));
-            network.members.push(Place { namespace: namespace.clone(), inner, outer });
-            must(&format!("-n {namespace} link set lo up"));
+            network.members.push(NodeNetwork { namespace: namespace.clone(), inner, outer });
+            ip_or_panic(&format!("-n {namespace} link set lo up"));
             for (side, address) in [("inner", inner), ("outer", outer)] {
-                must(&format!("-n {middle} link add {side}{n} type veth peer name {side} netns {namespace}"));
-                must(&format!("-n {middle} link set {side}{n} master {side} up"));
-                must(&format!("-n {namespace} addr add {address}/24 dev {side}"));
-                must(&format!("-n {namespace} link set {side} up"));
+                ip_or_panic(&format!(
+                    "-n {hub} link add {side}{n} type veth peer name {side} netns {namespace}"
+                ));
+                ip_or_panic(&format!("-n {hub} link set {side}{n} master {side} up"));
+                ip_or_panic(&format!("-n {namespace} addr add {address}/24 dev {side}"));
+                ip_or_panic(&format!("-n {namespace} link set {side} up"));
             }
         }
-        enter(&middle);
+        enter(&hub);
         network
     }
 
-    /// Where the members live.
-    pub fn members(&self) -> &[Place] {
+    /// Returns each node's namespace and addresses.
+    pub fn members(&self) -> &[NodeNetwork] {
         &self.members
     }
 
-    /// From now on nothing that a member sends to the others arrives, nor the other way round.
+    /// Blocks all traffic between a node and the other nodes.
     pub fn cut(&self, member: usize) {
-        must(&format!("-n {} link set inner{} down", self.middle, member + 1));
+        ip_or_panic(&format!("-n {} link set inner{} down", self.hub, member + 1));
     }
 
-    /// Ends that.
+    /// Undoes [`Network::cut`].
     pub fn heal(&self, member: usize) {
-        must(&format!("-n {} link set inner{} up", self.middle, member + 1));
+        ip_or_panic(&format!("-n {} link set inner{} up", self.hub, member + 1));
     }
 
-    /// From now on nothing arrives that goes one way, while what goes the other way does. It takes the command `nft`.
-    pub fn cut_way(&self, member: usize, way: Way) {
-        let (hook, link) = match way {
-            Way::In => ("input", "iifname"),
-            Way::Out => ("output", "oifname"),
+    /// Blocks one direction of a node's traffic with the other nodes. This needs the `nft` command.
+    pub fn cut_direction(&self, member: usize, direction: Direction) {
+        let (hook, link) = match direction {
+            Direction::In => ("input", "iifname"),
+            Direction::Out => ("output", "oifname"),
         };
         let chain = format!("add chain inet cut {hook} {{ type filter hook {hook} priority 0; }}");
         let rule = format!("add rule inet cut {hook} {link} inner drop");
         filter(&self.members[member].namespace, &format!("add table inet cut; {chain}; {rule}"));
     }
 
-    /// Ends that.
-    pub fn heal_way(&self, member: usize) {
+    /// Undoes [`Network::cut_direction`].
+    pub fn heal_direction(&self, member: usize) {
         filter(&self.members[member].namespace, "delete table inet cut");
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.members.iter().map(|place| &place.namespace).chain([&self.middle]).for_each(|name| remove(name));
+        self.members.iter().map(|node| &node.namespace).chain([&self.hub]).for_each(|name| remove(name));
     }
 }

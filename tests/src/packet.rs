@@ -1,18 +1,18 @@
-//! What the broker sent, decoded and owned.
+//! Owned copies of the packets that the broker sent, with accessors for assertions.
 
 use mast_core::codec::{self, Packet, PacketType, Props, Reason, Version, prop_id};
 
 /// One packet from the broker.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Got {
-    /// Its bytes, fixed header included.
+    /// The encoded packet, including the fixed header.
     pub bytes: Vec<u8>,
-    /// Version of the connection.
+    /// The connection's protocol version.
     pub version: Version,
 }
 
 impl Got {
-    /// Decodes it. A packet that a server may not send fails the test.
+    /// Decodes the packet. Panics if a server is not allowed to send it.
     pub fn packet(&self) -> Packet<'_> {
         let frame = codec::cut(&self.bytes, u32::MAX).expect("a valid header").expect("a whole packet");
         let packet = codec::decode(&frame, self.version);
@@ -23,12 +23,12 @@ impl Got {
         packet
     }
 
-    /// Its type.
+    /// Returns the packet type.
     pub fn ty(&self) -> PacketType {
         PacketType::of_first_byte(self.bytes[0]).expect("a packet type")
     }
 
-    /// It as a PUBLISH.
+    /// Decodes the packet as a PUBLISH. Panics if it has another type.
     pub fn publish(&self) -> Pub {
         match self.packet() {
             Packet::Publish(p) => Pub {
@@ -44,7 +44,7 @@ impl Got {
         }
     }
 
-    /// Reason code of CONNACK, of an acknowledgement, of DISCONNECT, of AUTH.
+    /// Returns the reason code of a CONNACK, publish acknowledgement, DISCONNECT or AUTH.
     pub fn reason(&self) -> u8 {
         match self.packet() {
             Packet::ConnAck(p) => p.code.0,
@@ -55,7 +55,7 @@ impl Got {
         }
     }
 
-    /// Packet id of an acknowledgement of any kind, or of a PUBLISH.
+    /// Returns the packet ID of an acknowledgement or a PUBLISH.
     pub fn id(&self) -> u16 {
         match self.packet() {
             Packet::PubAck(p) | Packet::PubRec(p) | Packet::PubRel(p) | Packet::PubComp(p) => p.packet_id,
@@ -65,7 +65,7 @@ impl Got {
         }
     }
 
-    /// Codes of a SUBACK or UNSUBACK.
+    /// Returns the reason codes of a SUBACK or UNSUBACK.
     pub fn codes(&self) -> Vec<u8> {
         match self.packet() {
             Packet::SubAck(p) | Packet::UnsubAck(p) => p.codes.to_vec(),
@@ -73,7 +73,7 @@ impl Got {
         }
     }
 
-    /// Session present of a CONNACK.
+    /// Returns the Session Present flag of a CONNACK.
     pub fn session_present(&self) -> bool {
         match self.packet() {
             Packet::ConnAck(p) => p.session_present,
@@ -81,7 +81,7 @@ impl Got {
         }
     }
 
-    /// Its properties.
+    /// Returns the properties.
     pub fn props(&self) -> Props<'_> {
         match self.packet() {
             Packet::ConnAck(p) => p.props,
@@ -97,7 +97,7 @@ impl Got {
         }
     }
 
-    /// Whether it carries a Reason String or User Properties.
+    /// Returns whether the packet has a Reason String or User Properties.
     pub fn has_problem_information(&self) -> bool {
         self.props().has(prop_id::REASON_STRING) || self.props().has(prop_id::USER_PROPERTY)
     }
@@ -114,14 +114,14 @@ impl std::fmt::Debug for Got {
     }
 }
 
-/// A PUBLISH.
+/// A received PUBLISH.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[allow(missing_docs)] // the fields are the packet's
 pub struct Pub {
     pub dup: bool,
     pub qos: u8,
     pub retain: bool,
-    /// 0 for QoS 0.
+    /// The packet ID, or 0 for QoS 0.
     pub id: u16,
     pub topic: String,
     pub payload: Vec<u8>,
@@ -129,7 +129,7 @@ pub struct Pub {
 }
 
 impl Pub {
-    /// The payload as text.
+    /// Returns the payload as text.
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.payload).expect("tests send text here")
     }
@@ -145,7 +145,7 @@ pub struct OwnedProps {
     pub response_topic: Option<String>,
     pub correlation: Option<Vec<u8>>,
     pub alias: Option<u16>,
-    /// Sorted.
+    /// The subscription identifiers, sorted.
     pub sub_ids: Vec<u32>,
     pub user: Vec<(String, String)>,
 }
@@ -167,7 +167,7 @@ impl OwnedProps {
     }
 }
 
-/// Whether a reason code may stand in a packet of this type.
+/// Returns whether `code` is a valid reason code for this packet type.
 pub fn reason_is_defined(ty: PacketType, code: u8) -> bool {
     let code = Reason(code);
     match ty {

@@ -1,5 +1,7 @@
-//! Raw NATS doing what mast does between two edges: pairs of a publisher and a subscriber, each a client of its own, on the
-//! servers that the cluster has anyway. What is stored is stored as mast's is: on three disks, synced.
+//! A raw NATS baseline for mast's traffic between two edges.
+//!
+//! It runs publisher and subscriber pairs, each with its own connection, on the cluster's own servers. Stored messages
+//! have the same durability as mast's: three synced replicas.
 
 use crate::cluster::Cluster;
 use crate::nats_client::NatsClient;
@@ -7,78 +9,79 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-/// How long the last messages may take.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long to wait for the last messages.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What is to be sent.
+/// The traffic to send.
 pub struct Plan {
-    /// Publishers, each with a subscriber.
+    /// The number of publisher and subscriber pairs.
     pub pairs: u32,
-    /// Messages per second of all together.
+    /// The total messages per second.
     pub rate: u32,
-    /// Bytes of a message; 20 at least.
+    /// The payload size in bytes, at least 20.
     pub size: usize,
-    /// How long it is sent.
+    /// How long to send.
     pub time: Duration,
-    /// Through JetStream, with an acknowledgement for each message and a consumer for each subscriber.
+    /// Whether to use JetStream, with an acknowledgement per message and a consumer per subscriber.
     pub stored: bool,
 }
 
-/// What came.
-pub struct Seen {
-    /// Of each message, from when it was due, in microseconds; ascending.
+/// The measured latencies.
+pub struct Measurement {
+    /// Each message's latency in microseconds from the time it was due, in ascending order.
     pub latencies: Vec<u64>,
 }
 
-impl Seen {
-    /// Microseconds.
+impl Measurement {
+    /// Returns the `n`th percentile in microseconds.
     #[must_use]
     pub fn percentile(&self, n: usize) -> u64 {
         self.latencies.get(self.latencies.len() * n / 100).copied().unwrap_or(0)
     }
 }
 
-/// Sends from the first edge to the second.
+/// Sends the traffic from the first edge's server to the second's.
 ///
 /// # Panics
-/// A server does not answer.
+///
+/// If a server does not respond.
 #[must_use]
-pub fn run(cluster: &Cluster, plan: &Plan) -> Seen {
+pub fn run(cluster: &Cluster, plan: &Plan) -> Measurement {
     if plan.stored {
-        make_stream(cluster, plan);
+        create_stream(cluster, plan);
     }
-    let (start, over) = (Instant::now(), &AtomicBool::new(false));
+    let (start, finished) = (Instant::now(), &AtomicBool::new(false));
     let mut latencies: Vec<u64> = std::thread::scope(|scope| {
         let subscribers: Vec<_> = (0..plan.pairs)
             .map(|n| {
                 let mut client = NatsClient::to(&cluster.edges[1]).expect("the second edge");
                 client.subscribe(&if plan.stored { format!("to.{n}") } else { format!("raw.{n}") });
-                client.patience(PATIENCE);
+                client.set_timeout(RECEIVE_TIMEOUT);
                 scope.spawn(move || {
-                    let mut seen = Vec::new();
+                    let mut received = Vec::new();
                     loop {
                         let Some(message) = client.receive() else {
-                            if over.load(SeqCst) {
-                                return seen;
+                            if finished.load(SeqCst) {
+                                return received;
                             }
                             continue;
                         };
                         let due: u64 = String::from_utf8_lossy(&message.body[..20]).parse().expect("a time");
-                        seen.push((start.elapsed().as_micros() as u64).saturating_sub(due));
+                        received.push((start.elapsed().as_micros() as u64).saturating_sub(due));
                     }
                 })
             })
             .collect();
-        // Interest has to reach the other edge.
+        // Give the subscriptions time to reach the other edge.
         std::thread::sleep(Duration::from_millis(500));
         let publishers: Vec<_> =
             (0..plan.pairs).map(|n| scope.spawn(move || publish(cluster, plan, n, start))).collect();
         publishers.into_iter().for_each(|publisher| publisher.join().expect("a publisher"));
-        over.store(true, SeqCst);
+        finished.store(true, SeqCst);
         subscribers.into_iter().flat_map(|subscriber| subscriber.join().expect("a subscriber")).collect()
     });
     latencies.sort_unstable();
-    Seen { latencies }
+    Measurement { latencies }
 }
 
 fn publish(cluster: &Cluster, plan: &Plan, n: u32, start: Instant) {
@@ -93,7 +96,7 @@ fn publish(cluster: &Cluster, plan: &Plan, n: u32, start: Instant) {
     std::thread::scope(|scope| {
         // Reads the acknowledgements, and answers the server's pings.
         let acknowledged = scope.spawn(move || {
-            client.patience(PATIENCE);
+            client.set_timeout(RECEIVE_TIMEOUT);
             let mut acknowledged = 0;
             while acknowledged < count {
                 match client.receive() {
@@ -112,24 +115,24 @@ fn publish(cluster: &Cluster, plan: &Plan, n: u32, start: Instant) {
             writer.write_all(message.as_bytes()).expect("the server reads");
         }
         sent.store(true, SeqCst);
-        let acknowledged = acknowledged.join().expect("its reader");
+        let acknowledged = acknowledged.join().expect("the acknowledgement reader");
         assert!(!plan.stored || acknowledged == count, "{acknowledged} of {count} acknowledged");
     });
 }
 
-fn make_stream(cluster: &Cluster, plan: &Plan) {
+fn create_stream(cluster: &Cluster, plan: &Plan) {
     let mut core = NatsClient::to(&cluster.cores[0]).expect("a core");
-    core.ask("$JS.API.STREAM.DELETE.RAW", "");
-    let mut ask = |verb: String, what: &str| {
-        let answer = core.ask(&format!("$JS.API.{verb}"), what).unwrap_or_default();
-        assert!(!answer.contains("\"error\"") && !answer.is_empty(), "{verb}: {answer}");
+    core.request("$JS.API.STREAM.DELETE.RAW", "");
+    let mut call_api = |verb: String, body: &str| {
+        let response = core.request(&format!("$JS.API.{verb}"), body).unwrap_or_default();
+        assert!(!response.contains("\"error\"") && !response.is_empty(), "{verb}: {response}");
     };
     let stream = r#"{"name":"RAW","subjects":["raw.*"],"num_replicas":3,"storage":"file"}"#;
-    ask("STREAM.CREATE.RAW".to_owned(), stream);
+    call_api("STREAM.CREATE.RAW".to_owned(), stream);
     for n in 0..plan.pairs {
         let consumer = format!(
             r#"{{"stream_name":"RAW","config":{{"deliver_subject":"to.{n}","filter_subject":"raw.{n}","ack_policy":"none","deliver_policy":"new","mem_storage":true,"num_replicas":1}}}}"#
         );
-        ask("CONSUMER.CREATE.RAW".to_owned(), &consumer);
+        call_api("CONSUMER.CREATE.RAW".to_owned(), &consumer);
     }
 }

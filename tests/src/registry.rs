@@ -1,9 +1,9 @@
-//! The statements of the MQTT specifications and the tests that show them.
+//! Maps the statements of the MQTT specifications to the tests that cover them.
 //!
-//! The lists stand in `tests/mqtt5-server-statements.tsv` and `tests/mqtt311-server-statements.tsv`, the tests say
-//! `covers!["MQTT-3.1.0-1", "v311:MQTT-3.1.0-1"]` (the second form is MQTT 3.1.1, whose numbers mean other things),
-//! and `tests/excused.tsv` names what has no test, with the reason. From these [`document`] writes
-//! `docs/conformance.md`.
+//! The statements are listed in `tests/mqtt5-server-statements.tsv` and `tests/mqtt311-server-statements.tsv`. Tests
+//! declare them with `covers!["MQTT-3.1.0-1", "v311:MQTT-3.1.0-1"]`; the prefix marks MQTT 3.1.1, which numbers its
+//! statements differently. `tests/excused.tsv` lists untested statements with a reason. [`document`] generates
+//! `docs/conformance.md` from all of these.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,18 +14,18 @@ use std::{
 /// Fewer than this many statements may be excused.
 pub const MAX_EXCUSED: usize = 10;
 
-/// One statement.
+/// A normative statement of a specification.
 #[derive(Clone, Debug)]
 pub struct Statement {
     /// `MQTT-3.1.0-1` or `v311:MQTT-3.1.0-1`.
     pub id: String,
     /// `client`, `server` or `both`.
     pub role: String,
-    /// What it says, in our words.
-    pub says: String,
+    /// A paraphrase of the statement.
+    pub summary: String,
 }
 
-/// A test that shows statements.
+/// A test that covers statements.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Test {
     /// Path of the file in the workspace.
@@ -34,21 +34,21 @@ pub struct Test {
     pub name: String,
 }
 
-/// Everything that is known.
+/// All statements, tests and excuses of a workspace.
 #[derive(Debug, Default)]
 pub struct Registry {
-    /// In the order of the lists, MQTT 5 first.
+    /// The statements in list order, MQTT 5 first.
     pub statements: Vec<Statement>,
-    /// Statement id -> tests.
+    /// The tests of each statement ID.
     pub tests: BTreeMap<String, BTreeSet<Test>>,
-    /// Statement id -> reason.
+    /// The reason for each excused statement ID.
     pub excused: BTreeMap<String, String>,
-    /// What does not fit together.
+    /// Inconsistencies, such as untested statements and unknown IDs.
     pub problems: Vec<String>,
 }
 
 impl Registry {
-    /// Reads lists and test sources of a workspace.
+    /// Reads the statement lists and test sources of a workspace.
     pub fn read(workspace: &Path) -> Registry {
         let mut registry = Registry::default();
         let dir = workspace.join("tests");
@@ -66,32 +66,33 @@ impl Registry {
             let file = path.strip_prefix(workspace).unwrap_or(&path).display().to_string();
             registry.scan(&file, &read(&path));
         }
-        registry.judge();
+        registry.find_problems();
         registry
     }
 
     fn add_statements(&mut self, list: &str, prefix: &str) {
         for line in list.lines().skip(1) {
             let mut fields = line.split('\t');
-            if let (Some(id), Some(role), Some(says)) = (fields.next(), fields.next(), fields.next()) {
-                let (role, says) = (role.to_owned(), says.to_owned());
-                self.statements.push(Statement { id: format!("{prefix}{id}"), role, says });
+            if let (Some(id), Some(role), Some(summary)) = (fields.next(), fields.next(), fields.next()) {
+                let (role, summary) = (role.to_owned(), summary.to_owned());
+                self.statements.push(Statement { id: format!("{prefix}{id}"), role, summary });
             }
         }
     }
 
-    /// Finds the tags in one source file. A tag belongs to the last function that began above it.
+    /// Collects the `covers!` tags of one source file. A tag belongs to the nearest function above it, which must be a
+    /// test.
     pub fn scan(&mut self, file: &str, source: &str) {
         let mut test = None;
-        let mut armed = false;
+        let mut after_test_attribute = false;
         let mut in_tags = false;
         for line in source.lines().map(str::trim) {
             if line == "#[test]" {
-                armed = true;
+                after_test_attribute = true;
             } else if let Some(rest) = line.strip_prefix("fn ") {
                 let name: String = rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-                test = armed.then(|| Test { file: file.to_owned(), name });
-                armed = false;
+                test = after_test_attribute.then(|| Test { file: file.to_owned(), name });
+                after_test_attribute = false;
             } else if in_tags || line.starts_with("covers![") {
                 in_tags = !line.ends_with("];");
                 match &test {
@@ -106,19 +107,21 @@ impl Registry {
         }
     }
 
-    fn judge(&mut self) {
+    fn find_problems(&mut self) {
         let known: BTreeSet<&str> = self.statements.iter().map(|s| s.id.as_str()).collect();
         let mut problems = Vec::new();
         for id in self.tests.keys().chain(self.excused.keys()) {
             if !known.contains(id.as_str()) {
-                problems.push(format!("{id} is no statement of the lists"));
+                problems.push(format!("{id} is not a listed statement"));
             }
         }
         for statement in &self.statements {
             let (tested, excused) =
                 (self.tests.contains_key(&statement.id), self.excused.contains_key(&statement.id));
             match (tested, excused) {
-                (false, false) => problems.push(format!("{} has no test: {}", statement.id, statement.says)),
+                (false, false) => {
+                    problems.push(format!("{} has no test: {}", statement.id, statement.summary))
+                }
                 (true, true) => problems.push(format!("{} is excused and tested", statement.id)),
                 (true, false) | (false, true) => {}
             }
@@ -130,7 +133,7 @@ impl Registry {
     }
 }
 
-/// The text of `docs/conformance.md`.
+/// Generates the text of `docs/conformance.md`.
 pub fn document(registry: &Registry) -> String {
     let mut out = String::from(
         "# Conformance\n\nGenerated from the statement lists and the tags of the tests in `tests/tests`; a test \
@@ -169,13 +172,13 @@ pub fn document(registry: &Registry) -> String {
 
 fn row(out: &mut String, registry: &Registry, statement: &Statement) {
     let id = statement.id.trim_start_matches("v311:");
-    let says = statement.says.replace('|', "\\|");
+    let summary = statement.summary.replace('|', "\\|");
     let shown = match (registry.tests.get(&statement.id), registry.excused.get(&statement.id)) {
         (Some(tests), _) => tests.iter().map(link).collect::<Vec<_>>().join("<br>"),
         (None, Some(reason)) => format!("excused: {reason}"),
         (None, None) => "none".to_owned(),
     };
-    put(out, format_args!("| {id} | {says} | {shown} |\n"));
+    put(out, format_args!("| {id} | {summary} | {shown} |\n"));
 }
 
 fn link(test: &Test) -> String {

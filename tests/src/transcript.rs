@@ -1,4 +1,4 @@
-//! A readable record of who said what, for snapshots.
+//! Records the packets of several clients as readable text, for snapshot tests.
 
 use std::{
     fmt::Write,
@@ -9,7 +9,7 @@ use mast_core::codec::{self, Packet, Property, Version};
 
 use crate::packet::Got;
 
-/// A record that several clients share.
+/// A transcript. Clones share the same text.
 #[derive(Clone, Default)]
 pub struct Transcript(Arc<Mutex<String>>);
 
@@ -20,12 +20,12 @@ impl Transcript {
         all.push('\n');
     }
 
-    /// A heading.
+    /// Adds a heading.
     pub fn note(&self, text: &str) {
         self.line(format_args!("-- {text}"));
     }
 
-    pub(crate) fn sends(&self, name: &str, bytes: &[u8], version: Version) {
+    pub(crate) fn record_sent(&self, name: &str, bytes: &[u8], version: Version) {
         let mut rest = bytes;
         while let Ok(Some(frame)) = codec::cut(rest, u32::MAX) {
             match codec::decode(&frame, version) {
@@ -41,21 +41,21 @@ impl Transcript {
         }
     }
 
-    pub(crate) fn answers(&self, name: &str, got: &Got) {
+    pub(crate) fn record_received(&self, name: &str, got: &Got) {
         self.line(format_args!("{name} <- {}", describe(&got.packet())));
     }
 
-    pub(crate) fn closes(&self, name: &str) {
+    pub(crate) fn record_closed(&self, name: &str) {
         self.line(format_args!("{name} <- end of connection"));
     }
 
-    /// Everything so far.
+    /// Returns the text so far.
     pub fn text(&self) -> String {
         self.0.lock().expect("no test thread panicked").clone()
     }
 }
 
-/// A packet in words.
+/// Describes a packet in one line.
 pub fn describe(packet: &Packet<'_>) -> String {
     let name = packet.packet_type().name().to_uppercase();
     let detail = match packet {
@@ -164,7 +164,7 @@ fn text(bytes: &[u8]) -> String {
 
 fn props<'a>(s: &mut String, all: impl Iterator<Item = Property<'a>>) {
     for property in all {
-        // An assigned client id is drawn anew in every run.
+        // Hide the assigned client ID, which differs in every run.
         match property {
             Property::AssignedClientId(_) => s.push_str(" [AssignedClientId(…)]"),
             other => put(s, format_args!(" [{other:?}]")),

@@ -1,4 +1,4 @@
-//! A WebSocket client of our own, so that tests decide about every frame.
+//! A minimal WebSocket client that lets tests control every frame.
 
 use std::{
     io::{self, Read, Write},
@@ -8,7 +8,7 @@ use std::{
 
 use crate::client::Wire;
 
-/// Opcodes.
+/// Frame opcodes.
 pub mod opcode {
     /// Continuation of a message.
     pub const CONTINUE: u8 = 0;
@@ -24,13 +24,13 @@ pub mod opcode {
     pub const PONG: u8 = 10;
 }
 
-/// The answer to an upgrade request: the head as text.
+/// Sends an upgrade request with extra `headers`, and returns the response's status line and headers.
 pub fn upgrade(wire: &mut impl Wire, path: &str, headers: &str) -> String {
-    let ask = format!(
+    let request = format!(
         "GET {path} HTTP/1.1\r\nHost: broker\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{headers}\r\n"
     );
-    wire.write_all(ask.as_bytes()).expect("the request leaves");
+    wire.write_all(request.as_bytes()).expect("the request is sent");
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
@@ -44,7 +44,7 @@ pub fn upgrade(wire: &mut impl Wire, path: &str, headers: &str) -> String {
     String::from_utf8(head).expect("an HTTP head is text")
 }
 
-/// A frame as a client sends it, masked.
+/// Builds a masked client frame. `first` is the byte with the flags and opcode.
 pub fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mask = [0x12, 0x34, 0x56, 0x78];
     let mut out = vec![first];
@@ -70,32 +70,32 @@ pub struct Ws<W> {
     input: Vec<u8>,
     ready: Vec<u8>,
     chunk: usize,
-    /// Payload of the close frame that ended it.
+    /// The payload of the broker's close frame, once received.
     pub close: Option<Vec<u8>>,
 }
 
 impl<W: Wire> Ws<W> {
-    /// Upgrades with subprotocol `mqtt`.
+    /// Upgrades the connection with the subprotocol `mqtt`.
     pub fn open(mut wire: W, path: &str) -> Ws<W> {
         let head = upgrade(&mut wire, path, "Sec-WebSocket-Protocol: mqtt\r\n");
         assert!(head.starts_with("HTTP/1.1 101"), "{head}");
         Ws::upgraded(wire, usize::MAX)
     }
 
-    /// A connection that was upgraded already.
+    /// Wraps a connection that has already been upgraded.
     pub fn upgraded(wire: W, chunk: usize) -> Ws<W> {
         Ws { wire, input: Vec::new(), ready: Vec::new(), chunk, close: None }
     }
 
-    /// Sends raw bytes: frames of the test's making.
+    /// Sends bytes without framing them.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.wire.write_all(bytes).and_then(|()| self.wire.flush()).unwrap_or_default();
     }
 
-    /// Reads one frame: first byte and payload; `None` at the end of the stream.
+    /// Reads one frame and returns its first byte and payload, or `None` at the end of the stream.
     pub fn read_frame(&mut self) -> io::Result<Option<(u8, Vec<u8>)>> {
         loop {
-            if let Some(frame) = self.cut() {
+            if let Some(frame) = self.take_frame() {
                 return Ok(Some(frame));
             }
             let mut chunk = [0; 4096];
@@ -106,7 +106,7 @@ impl<W: Wire> Ws<W> {
         }
     }
 
-    fn cut(&mut self) -> Option<(u8, Vec<u8>)> {
+    fn take_frame(&mut self) -> Option<(u8, Vec<u8>)> {
         let (first, second) = (*self.input.first()?, *self.input.get(1)?);
         assert!(second & 0x80 == 0, "a server must not mask");
         let (head, len) = match second {
@@ -164,7 +164,7 @@ impl<W: Wire> Wire for Ws<W> {
     }
 }
 
-/// A TCP stream to a broker's port.
+/// Opens a TCP connection with `TCP_NODELAY` and a read timeout.
 pub fn tcp(address: std::net::SocketAddr) -> TcpStream {
     let stream = TcpStream::connect_timeout(&address, crate::broker::DEADLINE).expect("connect");
     stream.set_nodelay(true).expect("TCP_NODELAY");

@@ -1,6 +1,9 @@
-//! `cargo run --release -p mast-tests --bin chaos -- --minutes 10 --seed 1`: runs of clients over breaking lines to a broker
-//! that is killed, stopped and gets no room on its disk, each judged by the oracles of the simulation. It ends with 1 at the
-//! first broken promise, and keeps the history of that run; `--judge FILE` judges a history again.
+//! Runs model clients over faulty connections against a broker that is killed, stalled and starved of disk space. The
+//! simulator's oracles check each run.
+//!
+//! Usage: `cargo run --release -p mast-tests --bin chaos -- --minutes 10 --seed 1`
+//!
+//! Exits with 1 at the first violation and keeps that run's history. `--judge FILE` checks a saved history again.
 
 use mast_tests::chaos::{Options, histories, judge, run};
 use std::path::Path;
@@ -49,8 +52,11 @@ fn main() -> ExitCode {
         let outcome = run(&options);
         match outcome.verdict {
             Ok(tally) => println!("seed {seed}: {tally:?}"),
-            Err(how) => {
-                println!("seed {seed}: {how}\njudge it again: chaos --judge {}", outcome.history.display());
+            Err(violation) => {
+                println!(
+                    "seed {seed}: {violation}\nto check it again: chaos --judge {}",
+                    outcome.history.display()
+                );
                 return ExitCode::FAILURE;
             }
         }
@@ -64,7 +70,7 @@ fn main() -> ExitCode {
 fn judge_again(file: &Path) -> ExitCode {
     match judge(file) {
         Ok((lines, Ok(tally))) => {
-            println!("every promise held in {} lines: {tally:?}", lines.len());
+            println!("no violations in {} lines: {tally:?}", lines.len());
             ExitCode::SUCCESS
         }
         Ok((lines, Err(breach))) => {

@@ -1,6 +1,10 @@
-//! `cargo run --profile dist -p mast-tests --bin cluster_bench [SCENARIO…]`: what a cluster of three cores and two edges costs,
-//! all on this machine, beside raw NATS between the same servers. `MAST_BIN` names a release build. The scenarios
-//! `connects` and `sessions` need the load generator of benches/compare: `MQLOAD` names its program.
+//! Benchmarks a cluster of three cores and two edges on this machine, and compares it with raw NATS on the same
+//! servers.
+//!
+//! Usage: `cargo run --profile dist -p mast-tests --bin cluster_bench [SCENARIO…]`
+//!
+//! Set `MAST_BIN` to a release build. The `connects` and `sessions` scenarios need the load generator from
+//! benches/compare; set `MQLOAD` to its path.
 
 use mast_core::codec::PacketType;
 use mast_tests::broker::binary;
@@ -17,20 +21,20 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 const MIB: f64 = (1 << 20) as f64;
-/// Persistent sessions.
+/// The number of persistent sessions in the `sessions` scenario.
 const SESSIONS: u32 = 100_000;
-/// Of them so many are connected at the same time, for the limit on open files.
-const CONNECTED: u32 = 12_500;
-/// Messages that are queued and then read again at once.
-const REPLAYED: u64 = 1_000_000;
-/// Messages for a shared subscription whose members are away.
-const GROUPED: u64 = 50_000;
-/// What a member has to do for a message.
-const WORK: Duration = Duration::from_micros(200);
-/// Without a message for so long the rest is lost.
-const LOST: Duration = Duration::from_secs(20);
-/// How long a client waits before it looks whether others have all.
-const BEAT: Duration = Duration::from_millis(100);
+/// How many of those sessions are connected at once, to stay within the open file limit.
+const CONNECTED_AT_ONCE: u32 = 12_500;
+/// The size of the backlog in the `replay` scenario.
+const REPLAY_BACKLOG: u64 = 1_000_000;
+/// The size of a shared group's backlog in the `groups` scenario.
+const GROUP_BACKLOG: u64 = 50_000;
+/// The simulated processing time per message.
+const WORK_PER_MESSAGE: Duration = Duration::from_micros(200);
+/// If no message arrives for this long, the remaining ones count as lost.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often an idle reader checks whether the others have received everything.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Scenario = (&'static str, fn(&mut Cluster));
 
@@ -46,7 +50,7 @@ fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     if let Some(word) = words.iter().find(|word| SCENARIOS.iter().all(|(name, _)| name != word)) {
         let names = SCENARIOS.map(|(name, _)| name).join(" | ");
-        eprintln!("cluster_bench: {word} is none of {names}");
+        eprintln!("cluster_bench: {word} is not one of {names}");
         return ExitCode::from(2);
     }
     for (name, run) in SCENARIOS {
@@ -66,22 +70,22 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Consumers of all kinds on the stream.
+/// Returns the number of JetStream consumers on the first log partition.
 fn consumers(cluster: &Cluster) -> u64 {
     let mut server = NatsClient::to(&cluster.cores[0]).expect("a core");
-    let answer = server.ask("$JS.API.STREAM.INFO.MAST_LOG_1", "").expect("an answer");
-    let info: Value = serde_json::from_str(&answer).expect("JSON");
-    info["state"]["consumer_count"].as_u64().unwrap_or_else(|| panic!("{answer}"))
+    let response = server.request("$JS.API.STREAM.INFO.MAST_LOG_1", "").expect("a response");
+    let info: Value = serde_json::from_str(&response).expect("JSON");
+    info["state"]["consumer_count"].as_u64().unwrap_or_else(|| panic!("{response}"))
 }
 
-/// CPU seconds so far of all processes of mast, and of all nats-servers.
+/// Returns the total CPU seconds of the mast processes, and of the nats-server processes.
 fn cpu(cluster: &Cluster) -> [f64; 2] {
     let members = || cluster.cores.iter().chain(&cluster.edges);
     let servers: f64 = members().flat_map(servers).map(cpu_of).sum();
     [members().map(|member| cpu_of(member.id())).sum(), servers]
 }
 
-/// `mast bench` between two edges.
+/// Runs `mast bench` between two edges and returns its JSON report.
 fn bench(publish: &Broker, subscribe: &Broker, args: &str) -> Value {
     let mut command = Command::new(binary());
     command.args(["bench", "-V", "mqttv5", "--json", "-h", &publish.address().ip().to_string()]);
@@ -94,14 +98,14 @@ fn bench(publish: &Broker, subscribe: &Broker, args: &str) -> Value {
 
 fn load_generator(args: &[&str]) -> Option<Value> {
     let Some(program) = std::env::var_os("MQLOAD") else {
-        println!("left out: MQLOAD is to name the load generator");
+        println!("skipped: set MQLOAD to the load generator's path");
         return None;
     };
     let output = Command::new(program).args(args).output().expect("the load generator runs");
     Some(serde_json::from_slice(&output.stdout).expect("JSON"))
 }
 
-/// 50 pairs across edges at a fixed rate below what the machine can do, and raw NATS at the same.
+/// Measures 50 cross-edge pairs at a fixed rate below saturation, then raw NATS at the same rate.
 fn traffic(cluster: &mut Cluster) {
     println!(
         "| 50 pairs, 64 bytes | CPU s per million: mast | nats-server | p50 us | p99 us |\n| --- | --- | --- | --- | --- |"
@@ -114,23 +118,23 @@ fn traffic(cluster: &mut Cluster) {
         for (qos, rate) in [(0, 20_000), (1, 4_000)] {
             let before = cpu(cluster);
             let args = format!("--publishers 50 --subscribers 50 -q {qos} --rate {rate}");
-            let seen = bench(&cluster.edges[0], &cluster.edges[1], &args);
-            let received = seen["received"].as_u64().unwrap_or(0);
-            let latency = &seen["delivery_micros"];
+            let report = bench(&cluster.edges[0], &cluster.edges[1], &args);
+            let received = report["received"].as_u64().unwrap_or(0);
+            let latency = &report["delivery_micros"];
             let name = format!("mast, QoS {qos}, {rate}/s, pass {pass}");
             row(&name, received, before, cpu(cluster), &latency["p50"], &latency["p99"]);
 
             let before = cpu(cluster);
             let plan = Plan { pairs: 50, rate, size: 64, time: Duration::from_secs(10), stored: qos == 1 };
-            let seen = raw_nats::run(cluster, &plan);
+            let report = raw_nats::run(cluster, &plan);
             let name = format!("raw NATS, {}, pass {pass}", if qos == 1 { "JetStream" } else { "core" });
-            let [p50, p99] = [50, 99].map(|n| Value::from(seen.percentile(n)));
-            row(&name, seen.latencies.len() as u64, before, cpu(cluster), &p50, &p99);
+            let [p50, p99] = [50, 99].map(|n| Value::from(report.percentile(n)));
+            row(&name, report.latencies.len() as u64, before, cpu(cluster), &p50, &p99);
         }
     }
 }
 
-/// Queues `count` messages for absent sessions; gives how many there are.
+/// Queues at least `count` messages for offline sessions, and returns the actual number.
 fn queue(edge: &Broker, topic: &str, count: u64) -> u64 {
     let mut queued = 0;
     while queued < count {
@@ -140,27 +144,30 @@ fn queue(edge: &Broker, topic: &str, count: u64) -> u64 {
     queued
 }
 
-/// Clients that are back read until they have `count` messages together, and work on each for `work`; gives how long that
-/// took.
+/// Reads until `clients` together have `count` messages, spending `work` on each. Returns the elapsed time.
 fn drain(clients: Vec<Client>, count: u64, read: &AtomicU64, work: Duration) -> Duration {
     let began = Instant::now();
-    let moved = &Mutex::new(began);
+    let last_progress = &Mutex::new(began);
     std::thread::scope(|scope| {
         for mut client in clients {
             scope.spawn(move || {
                 while read.load(SeqCst) < count {
-                    match client.read(BEAT) {
+                    match client.read(POLL_INTERVAL) {
                         Event::Packet(got) if got.ty() == PacketType::Publish => {
                             if !work.is_zero() {
                                 std::thread::sleep(work);
                             }
                             client.acknowledge(&got.publish());
                             read.fetch_add(1, SeqCst);
-                            *moved.lock().expect("no thread fails") = Instant::now();
+                            *last_progress.lock().expect("no thread panicked") = Instant::now();
                         }
                         Event::Nothing => {
-                            let since = moved.lock().expect("no thread fails").elapsed();
-                            assert!(since < LOST, "{} of {count} messages came", read.load(SeqCst));
+                            let since = last_progress.lock().expect("no thread panicked").elapsed();
+                            assert!(
+                                since < STALL_TIMEOUT,
+                                "{} of {count} messages arrived",
+                                read.load(SeqCst)
+                            );
                         }
                         event => panic!("{event:?}"),
                     }
@@ -171,17 +178,17 @@ fn drain(clients: Vec<Client>, count: u64, read: &AtomicU64, work: Duration) -> 
     began.elapsed()
 }
 
-/// A client comes back for a million messages while another publishes to a third.
+/// Measures how the replay of a large backlog affects a live publisher and subscriber.
 fn replay(cluster: &mut Cluster) {
     let [one, two] = &cluster.edges[..] else { panic!("two edges") };
     let reader = Connect::v5("reader").lasting();
     let mut client = reader.open(one);
     client.subscribe("replay/#", 1);
     client.disconnect();
-    let queued = queue(one, "replay", REPLAYED);
+    let queued = queue(one, "replay", REPLAY_BACKLOG);
     let live = || {
-        let seen = bench(one, two, "-q 1 -t live --publishers 1 --subscribers 1 --duration 5");
-        (seen["acknowledged"].as_f64().expect("a number") / 5.0, seen["delivery_micros"]["p99"].clone())
+        let report = bench(one, two, "-q 1 -t live --publishers 1 --subscribers 1 --duration 5");
+        (report["acknowledged"].as_f64().expect("a number") / 5.0, report["delivery_micros"]["p99"].clone())
     };
     let alone = live();
     let read = &AtomicU64::new(0);
@@ -200,10 +207,11 @@ fn replay(cluster: &mut Cluster) {
     });
 }
 
-/// What one, two and four members of a shared subscription drain when they come back: as fast as they can, and with work to
-/// do for each message.
+/// Measures how fast one, two and four members drain a shared group's backlog, with and without processing time.
 fn groups(cluster: &mut Cluster) {
-    for (work, members) in [Duration::ZERO, WORK].into_iter().flat_map(|work| [1, 2, 4].map(|n| (work, n))) {
+    for (work, members) in
+        [Duration::ZERO, WORK_PER_MESSAGE].into_iter().flat_map(|work| [1, 2, 4].map(|n| (work, n)))
+    {
         let name = format!("{members}.{}", work.as_micros());
         let connect = |n: usize| Connect::v5(&format!("member{name}.{n}")).lasting();
         for n in 0..members {
@@ -211,7 +219,7 @@ fn groups(cluster: &mut Cluster) {
             client.subscribe(&format!("$share/g/group{name}/#"), 1);
             client.disconnect();
         }
-        let queued = queue(&cluster.edges[0], &format!("group{name}"), GROUPED);
+        let queued = queue(&cluster.edges[0], &format!("group{name}"), GROUP_BACKLOG);
         let clients = (0..members).map(|n| connect(n).open(&cluster.edges[n % 2])).collect();
         let time = drain(clients, queued, &AtomicU64::new(0), work);
         let rate = queued as f64 / time.as_secs_f64();
@@ -219,16 +227,19 @@ fn groups(cluster: &mut Cluster) {
     }
 }
 
-/// Clients with clean sessions.
+/// Measures the connect rate of clean sessions.
 fn connects(cluster: &mut Cluster) {
     let host = cluster.edges[0].address().ip().to_string();
     let args = ["conn", "--host", &host, "--conns", "20000", "--sources", "4", "--hold", "1"];
-    if let Some(seen) = load_generator(&args) {
-        println!("{} connected, {}/s, p99 {} us", seen["connected"], seen["conns_per_s"], seen["p99_us"]);
+    if let Some(report) = load_generator(&args) {
+        println!(
+            "{} connected, {}/s, p99 {} us",
+            report["connected"], report["conns_per_s"], report["p99_us"]
+        );
     }
 }
 
-/// Persistent sessions with a subscription each, which then come back at the other edge.
+/// Creates persistent sessions with one subscription each, then resumes them on the other edge.
 fn sessions(cluster: &mut Cluster) {
     let members = |what: &str| {
         for member in cluster.cores.iter().chain(&cluster.edges) {
@@ -241,19 +252,19 @@ fn sessions(cluster: &mut Cluster) {
         }
     };
     members("before");
-    for (edge, what) in cluster.edges.iter().zip(["made", "resumed at the other edge"]) {
-        let (host, count) = (edge.address().ip().to_string(), CONNECTED.to_string());
+    for (edge, what) in cluster.edges.iter().zip(["created", "resumed at the other edge"]) {
+        let (host, count) = (edge.address().ip().to_string(), CONNECTED_AT_ONCE.to_string());
         let (mut connected, mut time) = (0, 0.0);
-        for batch in 0..SESSIONS / CONNECTED {
+        for batch in 0..SESSIONS / CONNECTED_AT_ONCE {
             let prefix = format!("s{batch}.");
             let args =
                 ["conn", "--host", &host, "--conns", &count, "--sources", "8", "--clean", "0", "--sub", "1"];
             let more = ["--qos", "1", "--prefix", &prefix, "--limit", "240", "--hold", "1"];
-            let Some(seen) = load_generator(&[&args[..], &more].concat()) else { return };
-            let count = seen["connected"].as_u64().expect("a number");
+            let Some(report) = load_generator(&[&args[..], &more].concat()) else { return };
+            let count = report["connected"].as_u64().expect("a number");
             connected += count;
-            time += count as f64 / seen["conns_per_s"].as_f64().expect("a number");
-            println!("{what}: {count} sessions, {}/s, p99 {} us", seen["conns_per_s"], seen["p99_us"]);
+            time += count as f64 / report["conns_per_s"].as_f64().expect("a number");
+            println!("{what}: {count} sessions, {}/s, p99 {} us", report["conns_per_s"], report["p99_us"]);
         }
         println!("{what}: {connected} sessions, {:.0}/s", connected as f64 / time);
         members(what);

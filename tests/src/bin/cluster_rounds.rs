@@ -1,13 +1,16 @@
-//! `cargo run --release -p mast-tests --bin cluster_rounds -- 50 [FAILURE…]`: rounds of each failure in a cluster of three
-//! cores and two edges under load; ends with 1 if a promise was broken. Those that cut a member off take root. `crowd`
-//! kills leaders under 5,000 connected clients, which takes `ulimit -n 16384`.
+//! Injects each kind of failure into a cluster of three cores and two edges under load. Exits with 1 if a delivery
+//! guarantee is violated.
+//!
+//! Usage: `cargo run --release -p mast-tests --bin cluster_rounds -- 50 [FAILURE…]`
+//!
+//! Network partitions need root. `crowd` kills leaders while 5,000 clients are connected, and needs `ulimit -n 16384`.
 
 use mast_tests::cluster_kill::{FAILURES, Failure, run};
 use mast_tests::crowd;
 use std::process::ExitCode;
 
-/// Connected clients while leaders die.
-const CROWD: usize = 5000;
+/// The number of connected clients in the `crowd` scenario.
+const CROWD_CLIENTS: usize = 5000;
 
 fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
@@ -26,12 +29,13 @@ fn main() -> ExitCode {
         chosen = FAILURES.map(|(_, failure)| failure).to_vec();
     }
     if all || with_crowd {
-        println!("{rounds} deaths of a leader with {CROWD} clients");
-        println!("{:#?}", crowd::run(CROWD, rounds));
+        println!("{rounds} leader kills with {CROWD_CLIENTS} clients");
+        println!("{:#?}", crowd::run(CROWD_CLIENTS, rounds));
     }
-    let (cuts, others): (Vec<Failure>, Vec<Failure>) = chosen.into_iter().partition(|f| f.is_cut());
+    let (partitions, others): (Vec<Failure>, Vec<Failure>) =
+        chosen.into_iter().partition(|f| f.is_partition());
     let mut clean = true;
-    for failures in [others, cuts].iter().filter(|failures| !failures.is_empty()) {
+    for failures in [others, partitions].iter().filter(|failures| !failures.is_empty()) {
         println!("{rounds} rounds of {failures:?} under QoS 1 and 2 load in both directions");
         let report = run(rounds, failures, |failure, round| println!("{failure:?} {round} of {rounds}"));
         println!("{report:#?}");

@@ -1,5 +1,8 @@
-//! `cargo run --profile dist -p mast-tests --bin cluster_scale size|cores|edges`: how a cluster's costs change with its data, its
-//! cores and its edges. `MAST_BIN` names a release build.
+//! Measures how a cluster's costs change with its data size and with the number of cores and edges.
+//!
+//! Usage: `cargo run --profile dist -p mast-tests --bin cluster_scale size|cores|edges`
+//!
+//! Set `MAST_BIN` to a release build.
 
 use mast_tests::broker::fresh_ip;
 use mast_tests::cluster::{Cluster, core_config, member, servers};
@@ -10,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const PAIRS: usize = 50;
 const LOAD_TIME: Duration = Duration::from_secs(10);
-/// Devices that resume after each of the edge's five starts.
+/// The number of devices that resume after each of the edge's five restarts.
 const PROBES: usize = 100;
 
 fn main() -> ExitCode {
@@ -43,7 +46,7 @@ fn start(cores: u16, edges: u16, partitions: u16) -> Cluster {
     cluster
 }
 
-/// A node's process and its NATS server.
+/// Returns the IDs of a node's process and its NATS server.
 fn processes(node: &Broker) -> impl Iterator<Item = u32> {
     servers(node).into_iter().chain([node.id()])
 }
@@ -112,7 +115,8 @@ fn filled(scale: usize) -> Cluster {
     cluster
 }
 
-/// Restarts the second edge and resumes devices on it.
+/// Restarts the second edge and resumes devices on it. Returns the start time, the memory, and the wall and CPU time
+/// per resume.
 fn probe(cluster: &mut Cluster, pass: usize) -> [f64; 4] {
     assert!(cluster.edges[1].terminate().success());
     let started = Instant::now();

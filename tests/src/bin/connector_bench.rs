@@ -1,5 +1,8 @@
-//! `cargo run --profile ci -p mast-tests --bin connector_bench [NAME]`: how fast each connector type, and Mosquitto's bridge, drains a
-//! backlog. `MAST_BIN` names a release build.
+//! Measures how fast each connector type, and Mosquitto's bridge, drains a backlog.
+//!
+//! Usage: `cargo run --profile ci -p mast-tests --bin connector_bench [NAME]`
+//!
+//! Set `MAST_BIN` to a release build.
 
 use mast_core::codec;
 use mast_tests::broker::fresh_ip;

@@ -1,5 +1,9 @@
-//! `cargo run --profile ci -p mast-tests --bin console_bench`: the console's requests with 100,000 offline sessions, each with one
-//! retained and queued message, and the CPU that an open console adds. `MAST_BIN` names a release build.
+//! Measures the console's requests with 100,000 offline sessions, each with one retained and queued message, and the
+//! CPU time that an open console adds.
+//!
+//! Usage: `cargo run --profile ci -p mast-tests --bin console_bench`
+//!
+//! Set `MAST_BIN` to a release build.
 
 use mast_tests::{Api, Broker, Connect, raw};
 use std::time::{Duration, Instant};
@@ -72,7 +76,7 @@ fn main() {
             .ok()
     };
 
-    // The polls are measured by themselves, because their cost is below the noise of the traffic's.
+    // Measure the polls separately, because they cost less than the noise in the traffic measurement.
     let messages = cost_ms(broker, || traffic(broker)) / f64::from(SECS);
     let per_minute = [("/overview", 20), ("/alarms", 3), ("/scope", 4), ("/tenants", 1)];
     let polls = cost_ms(broker, || {

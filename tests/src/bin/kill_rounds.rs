@@ -1,5 +1,6 @@
-//! `cargo run --release -p mast-tests --bin kill_rounds -- 200`: crashes of the broker under load; ends with 1 if
-//! a promise was broken.
+//! Repeatedly kills a broker under load. Exits with 1 if a delivery guarantee is violated.
+//!
+//! Usage: `cargo run --release -p mast-tests --bin kill_rounds -- 200`
 
 use std::process::ExitCode;
 
@@ -9,7 +10,7 @@ fn main() -> ExitCode {
         eprintln!("usage: kill_rounds [ROUNDS]");
         return ExitCode::from(2);
     };
-    println!("{rounds} rounds of kill -9 under QoS 1 and 2 load in both directions, class synced");
+    println!("{rounds} rounds of kill -9 under QoS 1 and 2 load in both directions, durability synced");
     let report = mast_tests::kill::run(rounds, |done| {
         if done % 10 == 0 || done == rounds {
             println!("{done} of {rounds}");

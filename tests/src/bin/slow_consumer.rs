@@ -1,9 +1,14 @@
-//! `cargo run --profile dist -p mast-tests --bin slow_consumer -- 5`: a consumer stopped for 60 s while 200,000 messages of
-//! QoS 1 are published for it, each time beside the same without the stop; ends with 1 if a promise was broken.
+//! Stalls a consumer for 60 s while 200,000 QoS 1 messages are published to it, and compares each round with one
+//! without the stall.
+//!
+//! Usage: `cargo run --profile dist -p mast-tests --bin slow_consumer -- ROUNDS`
+//!
+//! Exits with 1 if messages are lost or reordered, memory grows by 64 MiB, or another pair's p99 latency more than
+//! doubles.
 
 use std::{process::ExitCode, time::Duration};
 
-use mast_tests::slow::{Plan, run};
+use mast_tests::slow_consumer::{Plan, run};
 
 const MIB: u64 = 1 << 20;
 
@@ -23,7 +28,7 @@ fn main() -> ExitCode {
     };
     println!("{rounds} rounds: {} messages of {} bytes over {:?}", plan.count, plan.size, plan.stop);
     println!("round  grown MiB  lost  reordered  pair's p99 µs: stopped  reading  ratio");
-    let (mut ratios, mut kept) = (Vec::new(), true);
+    let (mut ratios, mut passed) = (Vec::new(), true);
     for round in 1..=rounds {
         let stopped = run(&plan);
         let reading = run(&Plan { stopped: false, ..plan.clone() });
@@ -37,11 +42,11 @@ fn main() -> ExitCode {
             reading.pair_p99,
         );
         let faults = [stopped.lost, stopped.reordered, reading.lost, reading.reordered].iter().sum::<u32>();
-        kept &= faults == 0 && stopped.pair_faults + reading.pair_faults == 0 && stopped.grown < 64 * MIB;
+        passed &= faults == 0 && stopped.pair_faults + reading.pair_faults == 0 && stopped.grown < 64 * MIB;
         ratios.push(ratio);
     }
     ratios.sort_by(f64::total_cmp);
     let median = ratios[ratios.len() / 2];
     println!("median ratio {median:.2}");
-    if kept && median <= 2.0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed && median <= 2.0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,6 +1,6 @@
-//! A process to be killed: commits as fast as it can, and prints the number of each commit that was acknowledged.
+//! A helper process for kill tests. It commits as fast as it can and prints the number of each acknowledged commit.
 //!
-//! `store_victim DIRECTORY FIRST`: commit `n` appends a message with payload `n` and sets the key `last` to `n`.
+//! Usage: `store_victim DIRECTORY FIRST`. Commit `n` appends a message with payload `n` and sets the key `last` to `n`.
 
 use mast::store::files::os::OsFiles;
 use mast::store::{Event, Sink, Store};
@@ -25,7 +25,7 @@ impl Sink for Printer {
             let Event::CommitDone { op, result } = event else { continue };
             let CommitResult::Done { .. } = result else { panic!("{result:?}") };
             let number = self.first + u64::from(op.idx);
-            // A closed pipe means that the killer has seen enough.
+            // A closed pipe means that the parent test has finished reading.
             if writeln!(out, "{number}").is_err() || self.acked.send(number).is_err() {
                 std::process::exit(0);
             }
@@ -36,9 +36,9 @@ impl Sink for Printer {
     }
 }
 
-struct Deaf;
+struct NullSink;
 
-impl Sink for Deaf {
+impl Sink for NullSink {
     fn deliver(&mut self, _events: Vec<Event>) {}
 }
 
@@ -50,7 +50,7 @@ fn main() {
     let files = OsFiles::new(Path::new(&args[1])).expect("a directory");
     let (acked, acks) = channel();
     let mut sinks: Vec<Box<dyn Sink>> = vec![Box::new(Printer { first, acked })];
-    sinks.extend((1..SHARDS).map(|_| Box::new(Deaf) as Box<dyn Sink>));
+    sinks.extend((1..SHARDS).map(|_| Box::new(NullSink) as Box<dyn Sink>));
     let (store, _) = Store::open(options, Arc::new(files), registry(), sinks).expect("the store opens");
     let client = store.client();
     for i in 0u32.. {

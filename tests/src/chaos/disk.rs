@@ -1,20 +1,20 @@
-//! A small disk that can be filled up. It takes root; without, nothing is full.
+//! A small tmpfs that a chaos run can fill. Mounting it needs root; without root, runs skip full-disk faults.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What is written at once while it is filled, bytes; then less, to the last byte.
-const CHUNKS: [usize; 3] = [1 << 20, 4096, 1];
+/// The write sizes in bytes. They decrease so that the last free byte is used.
+const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
 
-/// A file system in memory, unmounted when dropped.
+/// A mounted tmpfs, unmounted on drop.
 pub struct Disk {
     path: PathBuf,
 }
 
 impl Disk {
-    /// Mounts one of so many bytes. `None` without the right to.
+    /// Mounts a tmpfs of size `bytes` at `path`. Returns `None` if mounting fails, for example without root.
     pub fn mount(path: &Path, bytes: u64) -> Option<Disk> {
         std::fs::create_dir_all(path).expect("a directory for the disk");
         let options = format!("size={bytes},mode=700");
@@ -22,14 +22,14 @@ impl Disk {
         status.is_ok_and(|status| status.success()).then(|| Disk { path: path.to_owned() })
     }
 
-    fn ballast(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.path.join("ballast")
     }
 
-    /// Takes all the room that is left.
+    /// Fills all free space with a filler file.
     pub fn fill(&self) {
-        let mut file = File::create(self.ballast()).expect("a file on the disk");
-        for chunk in CHUNKS {
+        let mut file = File::create(self.filler_path()).expect("a file on the disk");
+        for chunk in CHUNK_SIZES {
             let bytes = vec![0; chunk];
             let full = loop {
                 if let Err(error) = file.write_all(&bytes) {
@@ -40,9 +40,9 @@ impl Disk {
         }
     }
 
-    /// Gives it back.
+    /// Deletes the filler file.
     pub fn free(&self) {
-        std::fs::remove_file(self.ballast()).expect("the ballast is there");
+        std::fs::remove_file(self.filler_path()).expect("the filler file exists");
     }
 }
 

@@ -1,5 +1,5 @@
-//! The book of a run, which is written to a file as it grows. All threads of a run share it, so what stands first in it was
-//! first.
+//! Records the events of a chaos run and writes them to a history file. All threads share one log behind a mutex, so
+//! the order of its entries is the order of the events.
 
 use mast_sim::book::Book;
 use mast_sim::client::{Client, Ctx};
@@ -12,32 +12,32 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Most histories fit in: nobody waits for the disk while all wait for the book.
-const BUFFER: usize = 32 << 20;
+/// Large enough for most histories, so that no thread waits for the disk while it holds the lock.
+const BUFFER_BYTES: usize = 32 << 20;
 
-/// See the module.
+/// The simulator's record of clients and events (`book`), and the file that mirrors it.
 pub struct Log {
     pub book: Book,
     file: BufWriter<File>,
-    /// Publications and facts that are in the file.
+    /// The numbers of publications and facts already written to the file.
     written: (usize, usize),
     began: Instant,
-    /// The last entry is.
-    over: bool,
+    /// Whether a violation was found. Nothing more is written after it.
+    failed: bool,
 }
 
-/// The log of all threads.
-pub struct Shared(Mutex<Log>);
+/// The log, shared between threads.
+pub struct SharedLog(Mutex<Log>);
 
-impl Shared {
-    pub fn new(path: &Path, setup: Setup) -> Shared {
+impl SharedLog {
+    pub fn new(path: &Path, setup: Setup) -> SharedLog {
         let mut book = Book::new(&setup.clients);
         book.ledger.clustered = setup.clustered;
         let file = File::create(path).expect("a history can be written here");
-        let file = BufWriter::with_capacity(BUFFER, file);
-        let mut log = Log { book, file, written: (0, 0), began: Instant::now(), over: false };
+        let file = BufWriter::with_capacity(BUFFER_BYTES, file);
+        let mut log = Log { book, file, written: (0, 0), began: Instant::now(), failed: false };
         log.write(0, Entry::Run(setup));
-        Shared(Mutex::new(log))
+        SharedLog(Mutex::new(log))
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Log> {
@@ -46,18 +46,18 @@ impl Shared {
 }
 
 impl Log {
-    /// Since the run began, µs.
+    /// Returns the microseconds since the run began.
     pub fn now(&self) -> u64 {
         self.began.elapsed().as_micros() as u64
     }
 
-    /// How long nothing has happened.
+    /// Returns the time since the last recorded fact.
     pub fn quiet(&self) -> Duration {
         let last = self.book.facts.last().map_or(0, |(at, _)| *at);
         Duration::from_micros(self.now().saturating_sub(last))
     }
 
-    /// Runs a client's code. Gives the bytes that it wants to send, and whether it closes.
+    /// Calls a model client. Returns the bytes that it wants to send, and whether it closes the connection.
     pub fn with_client(
         &mut self,
         index: usize,
@@ -65,63 +65,64 @@ impl Log {
     ) -> (Vec<u8>, bool) {
         let now = self.now();
         let done = self.book.with_client(index, now, f);
-        self.catch_up(now);
+        self.write_new_entries(now);
         done
     }
 
-    /// Notes what befell a node or a connection.
+    /// Records an event of a node or a connection.
     pub fn note(&mut self, fact: Fact) {
         let now = self.now();
         self.book.note(now, fact);
-        self.catch_up(now);
+        self.write_new_entries(now);
     }
 
-    /// A client's connection is over.
+    /// Records the end of a client's connection.
     pub fn ended(&mut self, index: usize, end: End) {
         let now = self.now();
         self.book.ended(index, now, end);
-        self.catch_up(now);
+        self.write_new_entries(now);
     }
 
-    /// Something was done to the broker or its network.
+    /// Records an injected fault of the broker or its network.
     pub fn fault(&mut self, what: String) {
         let now = self.now();
         self.write(now, Entry::Fault(what));
     }
 
-    /// The store may refuse from now on.
+    /// Records a fault after which the store is allowed to refuse commits.
     pub fn trouble(&mut self, why: String) {
         self.book.ledger.store_harmed = true;
         let now = self.now();
         self.write(now, Entry::StoreTrouble(why));
     }
 
-    /// A promise that is none of an oracle's was broken.
-    pub fn broken(&mut self, promise: &str, how: String) {
+    /// Records a violation that the oracles do not check, and ends the history.
+    pub fn broken(&mut self, oracle: &str, detail: String) {
         let now = self.now();
-        self.end(now, Entry::Broken(promise.to_owned(), how));
+        self.finish(now, Entry::Broken(oracle.to_owned(), detail));
     }
 
-    /// Nothing moves. Gives what is missing; unless this is the `last` chance for it to come it is not written down.
+    /// Checks that everything has been delivered, and returns the violation if not. A failed check is written to the
+    /// history only on the `last` attempt.
     pub fn at_rest(&mut self, drops: BTreeMap<String, u64>, last: bool) -> Option<String> {
         let now = self.now();
         self.book.ledger.now = now;
         let rest = self.book.rest_as_seen(&drops);
         self.book.at_rest(&rest);
-        let missing = self.book.judges.failure.take().map(|(promise, how)| format!("{promise}: {how}"));
+        let missing = self.book.judges.failure.take().map(|(oracle, detail)| format!("{oracle}: {detail}"));
         if missing.is_none() || last {
             self.write(now, Entry::AtRest(drops));
         }
         missing
     }
 
-    /// Whether a promise was broken.
-    pub fn is_over(&self) -> bool {
-        self.over
+    /// Returns whether a violation was found.
+    pub fn has_failed(&self) -> bool {
+        self.failed
     }
 
-    /// Writes what is new in the book, publications first: facts name them.
-    fn catch_up(&mut self, now: u64) {
+    /// Writes the book's new entries. Publications come first, because facts refer to them.
+    fn write_new_entries(&mut self, now: u64) {
         let (published, noted) = self.written;
         self.written = (self.book.ledger.publications.len(), self.book.facts.len());
         for at in published..self.written.0 {
@@ -133,30 +134,31 @@ impl Log {
             self.write(at, Entry::Fact(fact));
         }
         match self.book.breach() {
-            // Judged from the file it is found again.
-            Some((promise, how)) if promise == "wire" => {
-                let entry = Entry::Broken(promise.to_owned(), how.to_owned());
-                self.end(now, entry);
+            // A wire protocol error cannot be derived from the facts, so it needs its own entry for a later check of
+            // the file.
+            Some((oracle, detail)) if oracle == "wire" => {
+                let entry = Entry::Broken(oracle.to_owned(), detail.to_owned());
+                self.finish(now, entry);
             }
-            Some(_) => self.over = true,
+            Some(_) => self.failed = true,
             None => {}
         }
     }
 
-    fn end(&mut self, now: u64, entry: Entry) {
-        if !self.over {
+    fn finish(&mut self, now: u64, entry: Entry) {
+        if !self.failed {
             self.write(now, entry);
-            self.over = true;
+            self.failed = true;
         }
     }
 
     fn write(&mut self, at: u64, entry: Entry) {
-        if !self.over {
+        if !self.failed {
             history::write(&mut self.file, &(at, entry)).expect("the history can be written");
         }
     }
 
-    /// All that was written is in the file.
+    /// Flushes the history file.
     pub fn flush(&mut self) {
         self.file.flush().expect("the history can be written");
     }

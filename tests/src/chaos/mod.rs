@@ -1,12 +1,14 @@
-//! Real processes on trial: the model clients of the simulation speak to them over [lines](crate::line) that break, the
-//! processes are killed, stopped and get no room on their disk, and what clients did and saw is written down as a
-//! [history](mast_sim::history), which the oracles of the simulation judge.
+//! Chaos tests with real processes.
+//!
+//! The simulator's model clients connect through [faulty proxies](crate::fault_proxy) while the brokers are killed, stalled
+//! and starved of disk space. What the clients do and see is written to a [history](mast_sim::history), which the
+//! simulator's oracles check.
 
+mod client_driver;
 mod disk;
-mod life;
 mod log;
+mod processes;
 mod run;
-mod ward;
 
 pub use run::{Options, Outcome, histories, run, script};
 
@@ -15,10 +17,11 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-/// Reads a history and judges it.
+/// Reads a history and checks it. Returns its lines and the verdict.
 ///
 /// # Errors
-/// It cannot be read.
+///
+/// If the file cannot be read or parsed.
 pub fn judge(path: &Path) -> Result<(Vec<Line>, Result<Tally, Breach>), String> {
     let file = File::open(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let lines = history::read(BufReader::new(file)).map_err(|e| format!("{}: {e}", path.display()))?;

@@ -1,10 +1,10 @@
-//! One run: a phase in which everything may go wrong and only safety counts, then one in which nothing does and all that is
-//! owed has to come; then the history is judged.
+//! Runs one chaos test. In the fault phase, only safety is checked. In the settling phase, faults stop and every
+//! pending message must arrive. Finally, the history is checked.
 
+use super::client_driver::{RunState, drive_client};
 use super::judge;
-use super::life::{Stage, live};
-use super::log::Shared;
-use super::ward::{Temper, Ward};
+use super::log::SharedLog;
+use super::processes::{FaultKinds, Processes};
 use crate::broker::DEADLINE;
 use mast_sim::draw::Draw;
 use mast_sim::facts::Fact;
@@ -15,50 +15,52 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-/// So long nothing must have happened to look whether all is there. Too short a time costs another look, no more.
-const REST: Duration = Duration::from_millis(400);
-/// Session expiry of those who come back, seconds: no clock of a real machine decides about them.
-const LONG: u32 = 100_000;
+/// How long the log must be quiet before checking for missing messages. A check that comes too early is simply
+/// repeated.
+const QUIET_PERIOD: Duration = Duration::from_millis(400);
+/// The session expiry of persistent clients. It is long enough that no session expires during a run.
+const LONG_EXPIRY_SECS: u32 = 100_000;
 
-/// What run it is to be.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Of all that is drawn.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// Length of the first phase.
+    /// The length of the fault phase.
     pub time: Duration,
-    /// Most time between two things that a client does: the load.
+    /// The scale of the pause between two operations of a client, which sets the load.
     pub pause: Duration,
-    /// Three cores and two edges instead of one broker. It takes root and a nats-server.
+    /// Whether to run three cores and two edges instead of one broker. This needs root and nats-server.
     pub cluster: bool,
-    /// Where histories of failures are kept.
+    /// The directory for the histories of failed runs.
     pub histories: PathBuf,
 }
 
-/// How a run went.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// What was judged, or the broken promise with its story and the history that shows it.
+    /// Counts of what was checked, or the violation with the events that led to it.
     pub verdict: Result<Tally, String>,
-    /// The history, if it was kept.
+    /// The path of the history file, which exists only if the run failed.
     pub history: PathBuf,
 }
 
-/// Ends the run's threads, also when it fails.
-struct End<'a>(&'a Stage);
+/// Stops the client threads on drop, even if the run panics.
+struct StopOnDrop<'a>(&'a RunState);
 
-impl Drop for End<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.over.store(true, SeqCst);
+        self.0.finished.store(true, SeqCst);
     }
 }
 
-/// The clients of a run: those of the simulation, without what only a simulated clock can decide.
-fn guests(d: &mut Draw, swarm: Swarm) -> Vec<ClientSpec> {
+/// Generates the simulator's clients, with longer expiry and keep alive times so that real clocks do not affect the
+/// outcome.
+fn client_specs(d: &mut Draw, swarm: Swarm) -> Vec<ClientSpec> {
     let mut specs = clients(d, swarm);
     for spec in &mut specs {
-        if (1..LONG).contains(&spec.expiry_secs) {
-            spec.expiry_secs = LONG;
+        if (1..LONG_EXPIRY_SECS).contains(&spec.expiry_secs) {
+            spec.expiry_secs = LONG_EXPIRY_SECS;
         }
         if spec.keep_alive > 0 {
             spec.keep_alive += 5;
@@ -67,48 +69,55 @@ fn guests(d: &mut Draw, swarm: Swarm) -> Vec<ClientSpec> {
     specs
 }
 
-/// Runs once. The history is removed if all was well.
+/// Runs one chaos test. The history file is deleted if the run passes.
 ///
 /// # Panics
-/// The broker does not start, or no history can be written.
+///
+/// If the broker does not start or the history cannot be written.
 pub fn run(options: &Options) -> Outcome {
-    // A thread of its own: it moves into the network of a cluster.
-    std::thread::scope(|scope| scope.spawn(|| run_here(options)).join().expect("its own failure is above"))
+    // Use a new thread, because a cluster run moves its thread into a network namespace.
+    std::thread::scope(|scope| {
+        scope
+            .spawn(|| run_on_this_thread(options))
+            .join()
+            .expect("the thread panicked; see its message above")
+    })
 }
 
-fn run_here(options: &Options) -> Outcome {
+fn run_on_this_thread(options: &Options) -> Outcome {
     let mut draw = Draw::new(options.seed, 0xC4A05);
     let swarm = Swarm::draw(&mut draw);
-    let specs = guests(&mut draw, swarm);
-    let temper = Temper::draw(&mut draw);
+    let specs = client_specs(&mut draw, swarm);
+    let faults = FaultKinds::draw(&mut draw);
     std::fs::create_dir_all(&options.histories).expect("a directory for histories");
     let history = options.histories.join(format!("chaos-{}-{}.jsonl", options.seed, std::process::id()));
-    let start = if options.cluster { Ward::cluster } else { Ward::one };
-    let mut ward = start(temper, &mut draw);
+    let start = if options.cluster { Processes::cluster } else { Processes::single_node };
+    let mut processes = start(faults, &mut draw);
     let setup = Setup { seed: options.seed, clients: specs, clustered: options.cluster };
     let clients = setup.clients.len();
-    let stage = Stage::new(Shared::new(&history, setup), ward.doors(), Some((swarm, options.pause)));
+    let state =
+        RunState::new(SharedLog::new(&history, setup), processes.listeners(), Some((swarm, options.pause)));
     std::thread::scope(|scope| {
-        let _end = End(&stage);
+        let _stop = StopOnDrop(&state);
         for index in 0..clients {
-            let (stage, draw) = (&stage, Draw::new(draw.bits(), 0));
-            scope.spawn(move || live(stage, index, draw));
+            let (state, draw) = (&state, Draw::new(draw.bits(), 0));
+            scope.spawn(move || drive_client(state, index, draw));
         }
         let end = Instant::now() + options.time;
-        while Instant::now() < end && !stage.log.lock().is_over() {
+        while Instant::now() < end && !state.log.lock().has_failed() {
             std::thread::sleep(Duration::from_millis(draw.range(100, 1_500)));
-            ward.harm(&mut draw, &stage.log);
+            processes.inject_fault(&mut draw, &state.log);
         }
-        settle(&stage, &ward);
+        settle(&state, &processes);
     });
-    stage.log.lock().flush();
+    state.log.lock().flush();
     verdict(history)
 }
 
 fn verdict(history: PathBuf) -> Outcome {
     let verdict = match judge(&history) {
         Ok((_, Ok(tally))) => {
-            std::fs::remove_file(&history).expect("the history is there");
+            std::fs::remove_file(&history).expect("the history file exists");
             Ok(tally)
         }
         Ok((lines, Err(breach))) => Err(breach.story(&lines)),
@@ -117,54 +126,54 @@ fn verdict(history: PathBuf) -> Outcome {
     Outcome { verdict, history }
 }
 
-/// Faults are over: all come back and finish what they have begun, and what is owed comes.
-fn settle(stage: &Stage, ward: &Ward) {
-    stage.calm.store(true, SeqCst);
-    stage.log.lock().note(Fact::Calm);
-    if !rest(stage, ward) {
+/// Stops the faults, and waits until all clients have reconnected and received their pending messages.
+fn settle(state: &RunState, processes: &Processes) {
+    state.faults_stopped.store(true, SeqCst);
+    state.log.lock().note(Fact::Calm);
+    if !wait_until_settled(state, processes) {
         return;
     }
-    // Who watches looks at what is retained.
+    // Observers subscribe to everything, so that the retained messages are checked.
     let all = FilterSpec { filter: "#".to_owned(), qos: 1, no_local: false, rap: false, retain_handling: 0 };
-    for client in 0..stage.idle.len() {
-        let role = stage.log.lock().book.clients[client].spec.role;
+    for client in 0..state.idle.len() {
+        let role = state.log.lock().book.clients[client].spec.role;
         if role == Role::Observer {
-            stage.tell(client, Op::Subscribe { filters: vec![all.clone()], id: 0 });
+            state.send_command(client, Op::Subscribe { filters: vec![all.clone()], id: 0 });
         }
     }
-    rest(stage, ward);
+    wait_until_settled(state, processes);
 }
 
-/// Waits until nothing moves and nothing is missing. False if a promise was broken.
-fn rest(stage: &Stage, ward: &Ward) -> bool {
+/// Waits until the clients are idle and no message is missing. Returns false on a violation.
+fn wait_until_settled(state: &RunState, processes: &Processes) -> bool {
     let began = Instant::now();
     loop {
         std::thread::sleep(Duration::from_millis(50));
-        let busy = (0..stage.idle.len()).find(|client| !stage.is_idle(*client));
-        let quiet = stage.log.lock().quiet();
-        // As long as something moves what is missing may be on its way, but not for ever.
+        let busy = (0..state.idle.len()).find(|client| !state.is_idle(*client));
+        let quiet = state.log.lock().quiet();
+        // While there is activity, missing messages may still arrive. The total wait is bounded too.
         let last = quiet > DEADLINE || began.elapsed() > 10 * DEADLINE;
-        if stage.log.lock().is_over() {
+        if state.log.lock().has_failed() {
             return false;
         }
         match busy {
-            None if quiet > REST || last => {
-                let drops = ward.drops();
-                match stage.log.lock().at_rest(drops, last) {
+            None if quiet > QUIET_PERIOD || last => {
+                let drops = processes.drops();
+                match state.log.lock().at_rest(drops, last) {
                     None => return true,
                     Some(_) if last => return false,
                     Some(_) => {}
                 }
             }
             Some(index) if last => {
-                let mut log = stage.log.lock();
+                let mut log = state.log.lock();
                 let client = &log.book.clients[index];
                 let (online, out, queued) = (client.online(), client.out.first(), client.queue.len());
-                let how = format!(
-                    "client {index} does not come to rest: online: {online}, {out:?}, {queued} queued, {:?}, {:?}",
+                let detail = format!(
+                    "client {index} did not become idle: online: {online}, {out:?}, {queued} queued, {:?}, {:?}",
                     client.pending, client.held
                 );
-                log.broken("liveness", how);
+                log.broken("liveness", detail);
                 return false;
             }
             None | Some(_) => {}
@@ -172,39 +181,40 @@ fn rest(stage: &Stage, ward: &Ward) -> bool {
     }
 }
 
-/// What clients are told one after the other, each when the one before is done, at a broker to which nothing happens. Gives
-/// the history.
+/// Runs `steps` one at a time against a broker without faults, and returns the history. Each step names a client and
+/// its operation.
 ///
 /// # Panics
-/// The broker does not start, or somebody never gets done.
+///
+/// If the broker does not start or a step does not finish.
 pub fn script(clients: &[ClientSpec], steps: &[(usize, Op)]) -> Vec<Line> {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("history");
-    let ward = Ward::one(Temper::default(), &mut Draw::new(0, 0));
+    let processes = Processes::single_node(FaultKinds::default(), &mut Draw::new(0, 0));
     let setup = Setup { seed: 0, clients: clients.to_vec(), clustered: false };
-    let stage = Stage::new(Shared::new(&file, setup), ward.doors(), None);
+    let state = RunState::new(SharedLog::new(&file, setup), processes.listeners(), None);
     std::thread::scope(|scope| {
-        let _end = End(&stage);
+        let _stop = StopOnDrop(&state);
         for index in 0..clients.len() {
-            let stage = &stage;
-            scope.spawn(move || live(stage, index, Draw::new(index as u64, 0)));
+            let state = &state;
+            scope.spawn(move || drive_client(state, index, Draw::new(index as u64, 0)));
         }
         for (client, op) in steps {
             let leaves = matches!(op, Op::Disconnect { .. } | Op::Cut);
-            stage.tell(*client, op.clone());
+            state.send_command(*client, op.clone());
             let end = Instant::now() + DEADLINE;
-            while !stage.is_idle(*client) && !leaves {
-                assert!(Instant::now() < end, "client {client} never gets done with {op:?}");
+            while !state.is_idle(*client) && !leaves {
+                assert!(Instant::now() < end, "client {client} did not finish {op:?}");
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
-        settle(&stage, &ward);
+        settle(&state, &processes);
     });
-    stage.log.lock().flush();
+    state.log.lock().flush();
     judge(&file).expect("a history").0
 }
 
-/// Where histories are kept unless somebody says otherwise.
+/// Returns the default directory for histories.
 pub fn histories() -> PathBuf {
     Path::new(&crate::broker::target_dir()).join("chaos")
 }

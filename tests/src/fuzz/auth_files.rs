@@ -1,4 +1,4 @@
-//! Target `auth_files`: password files and access control lists in mosquitto's formats.
+//! Fuzz target `auth_files`: password and ACL files in Mosquitto's formats.
 
 use mast::auth::acl_file;
 use mast::auth::hash::StoredHash;
@@ -7,49 +7,50 @@ use mast_core::authz::{Access, Acl, Grant, Rule, Subject};
 use mast_core::topic::naive::naive_matches;
 use std::fmt::Write as _;
 
-/// Dearest hash that is tried, µs.
-const MAX_COST: u64 = 1100;
+/// The most expensive hash that is verified, in microseconds.
+const MAX_COST_MICROS: u64 = 1100;
 
-/// The text as a password file and as a list.
+/// Parses the input as a password file and as an ACL file.
 ///
 /// # Panics
-/// When what is read is not what was written, or a list's verdict is not what its rules say.
+///
+/// If a parsed file does not round-trip, or an ACL's verdict contradicts its rules.
 pub fn auth_files(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     match PasswordFile::parse(text) {
-        Ok(file) => passwords(text, &file),
+        Ok(file) => check_passwords(text, &file),
         Err((line, _)) => assert!(line <= text.lines().count()),
     }
     match acl_file::parse(text) {
-        Ok(acl) => list(&acl),
+        Ok(acl) => check_acl(&acl),
         Err((line, _)) => assert!(line as usize <= text.lines().count()),
     }
 }
 
-fn passwords(text: &str, file: &PasswordFile) {
+fn check_passwords(text: &str, file: &PasswordFile) {
     let Some(user) = file.users().min() else { return };
     assert!(file.find("").is_none());
-    let known = file.find(user).expect("it is of this file");
+    let known = file.find(user).expect("the user is in this file");
     assert!(file.decoy().is_some_and(|decoy| decoy.cost_us() >= known.cost_us()));
-    if known.cost_us() <= MAX_COST {
+    if known.cost_us() <= MAX_COST_MICROS {
         known.verify(b"secret");
     }
     let hash = StoredHash::Sha512 { salt: vec![1], hash: vec![2; 64] };
-    let (set, what) = edit_text(text, &Edit::Set { user, hash: &hash }).expect("the text is good");
-    assert_eq!(what, Edited::Updated, "{user:?}");
+    let (set, outcome) = edit_text(text, &Edit::Set { user, hash: &hash }).expect("the file is valid");
+    assert_eq!(outcome, Edited::Updated, "{user:?}");
     assert_eq!(PasswordFile::parse(&set).map(|f| f.len()).ok(), Some(file.len()));
-    let (rest, what) = edit_text(text, &Edit::Delete { user }).expect("the text is good");
-    assert_eq!(what, Edited::Deleted, "{user:?}");
+    let (rest, outcome) = edit_text(text, &Edit::Delete { user }).expect("the file is valid");
+    assert_eq!(outcome, Edited::Deleted, "{user:?}");
     assert_eq!(PasswordFile::parse(&rest).map(|f| f.len()).ok(), Some(file.len() - 1));
     for hash in text.lines().filter_map(|line| StoredHash::parse(line.split_once(':')?.1.trim_end()).ok()) {
         let written = hash.to_string();
-        let again = StoredHash::parse(&written).expect("it was just written");
+        let again = StoredHash::parse(&written).expect("freshly encoded data decodes");
         assert_eq!((again.to_string(), again.cost_us()), (written, hash.cost_us()));
     }
 }
 
-fn list(acl: &Acl) {
-    let again = acl_file::parse(&as_text(acl.rules())).expect("it was just written");
+fn check_acl(acl: &Acl) {
+    let again = acl_file::parse(&as_text(acl.rules())).expect("freshly encoded data decodes");
     let plain = |acl: &Acl| acl.rules().iter().map(|r| Rule { line: 0, ..r.clone() }).collect::<Vec<_>>();
     assert_eq!(plain(&again), plain(acl));
     let users =
@@ -67,23 +68,24 @@ fn list(acl: &Acl) {
     }
 }
 
-/// Some grant, and no denial.
+/// The reference model: a publish is allowed if a matching rule grants it and none denies it.
 fn may_publish(rules: &[Rule], user: Option<&str>, topic: &str) -> bool {
-    let whose = user.map_or(Subject::Anonymous, |user| Subject::User(user.to_owned()));
-    let mut own = rules.iter().filter(|rule| rule.subject == whose && naive_matches(&rule.filter, topic));
-    own.clone().all(|rule| rule.grant != Grant::Deny)
-        && own.any(|rule| matches!(rule.grant, Grant::Write | Grant::ReadWrite))
+    let subject = user.map_or(Subject::Anonymous, |user| Subject::User(user.to_owned()));
+    let mut matching =
+        rules.iter().filter(|rule| rule.subject == subject && naive_matches(&rule.filter, topic));
+    matching.clone().all(|rule| rule.grant != Grant::Deny)
+        && matching.any(|rule| matches!(rule.grant, Grant::Write | Grant::ReadWrite))
 }
 
 fn as_text(rules: &[Rule]) -> String {
-    let (mut out, mut whose) = (String::new(), &Subject::Anonymous);
+    let (mut out, mut subject) = (String::new(), &Subject::Anonymous);
     for rule in rules {
         let word = if rule.subject == Subject::Pattern { "pattern" } else { "topic" };
         if let Subject::User(user) = &rule.subject
-            && rule.subject != *whose
+            && rule.subject != *subject
         {
-            whose = &rule.subject;
-            writeln!(out, "user {user}").expect("memory");
+            subject = &rule.subject;
+            writeln!(out, "user {user}").expect("writing to a string");
         }
         let grant = match rule.grant {
             Grant::Read => "read",
@@ -91,7 +93,7 @@ fn as_text(rules: &[Rule]) -> String {
             Grant::ReadWrite => "readwrite",
             Grant::Deny => "deny",
         };
-        writeln!(out, "{word} {grant} {}", rule.filter).expect("memory");
+        writeln!(out, "{word} {grant} {}", rule.filter).expect("writing to a string");
     }
     out
 }

@@ -1,4 +1,4 @@
-//! Target `config`: the text of a configuration file.
+//! Fuzz target `config`: the text of a configuration file.
 
 use mast::config::keys::SECTIONS;
 use mast::config::kind::Kind;
@@ -7,11 +7,11 @@ use mast::config::{Config, ConfigErrors, Layers, Place, Sources};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What `mast config show` puts in place of a secret, and a secret that is good for every key.
+/// The placeholder that `mast config show` prints for a secret, and a secret that is valid for every key.
 const MASK: &str = "\"********\"";
 const SECRET: &str = "\"0123456789abcdef\"";
 
-/// For every kind of key something that it takes.
+/// Sample values, including at least one that is valid for each kind of key.
 const VALUES: [&str; 24] = [
     "true",
     "false",
@@ -39,7 +39,7 @@ const VALUES: [&str; 24] = [
     "[0, 1]",
 ];
 
-/// Settings by number, three bytes each: a section, its key and the value.
+/// Builds a configuration from the input. Each three bytes select a section, a key and a value.
 fn settings(data: &[u8]) -> String {
     let mut lines = BTreeMap::new();
     for &[section, key, value] in data.as_chunks::<3>().0 {
@@ -49,7 +49,7 @@ fn settings(data: &[u8]) -> String {
             Kind::Choice(words) => format!("'{}'", words[usize::from(value) % words.len()]),
             _ => VALUES[usize::from(value) % VALUES.len()].to_owned(),
         };
-        // "1" is a good name for everything.
+        // "1" is a valid name in every section.
         lines.insert(format!("{}.{}", section.path.join(".").replace('*', "1"), key.name), value);
     }
     lines.iter().map(|(key, value)| format!("{key} = {value}\n")).collect()
@@ -61,11 +61,11 @@ fn check(text: &str) -> Result<(Config, Layers), ConfigErrors> {
     Sources { place, ..Sources::default() }.check(Some((Path::new("mast.toml"), text)))
 }
 
-/// Never panics; what `mast config show` prints of an accepted file is accepted and means the same. Bytes that are no
-/// text choose settings.
+/// Parses the input as a configuration, or uses it to select settings if it is not UTF-8.
 ///
 /// # Panics
-/// When it does not.
+///
+/// If the output of `mast config show` for a valid configuration is invalid or means something else.
 pub fn config(data: &[u8]) {
     let text = std::str::from_utf8(data).map_or_else(|_| settings(data), str::to_owned);
     let (config, layers) = match check(&text) {
@@ -76,7 +76,7 @@ pub fn config(data: &[u8]) {
     let (mut again, layers) =
         check(&shown.replace(MASK, SECRET)).unwrap_or_else(|errors| panic!("{errors}\n{shown}"));
     assert_eq!(show(&layers, false), shown);
-    // Rules know the lines that they stand in.
+    // Rules record their line numbers, which differ in the printed form, so only their counts are compared.
     assert_eq!(again.rules.tenants.len(), config.rules.tenants.len());
     again.rules.clone_from(&config.rules);
     if !shown.contains(MASK) {

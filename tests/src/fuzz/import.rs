@@ -1,11 +1,12 @@
-//! Target `import`: Mosquitto's configuration and the files that it names.
+//! Fuzz target `import`: Mosquitto's configuration and the files that it refers to.
 
 use mast::import::Source;
 use mast::import::mosquitto::Import;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The input's parts. The first is the main file, and a path that ends in a digit names the part with that number.
+/// The files in the input. The first is the main file; a path whose stem ends in a digit selects the part with that
+/// index.
 struct Parts<'a>(Vec<&'a [u8]>);
 
 impl Source for Parts<'_> {
@@ -20,10 +21,11 @@ impl Source for Parts<'_> {
     }
 }
 
-/// Up to three files, separated by `~`.
+/// Imports up to three files, separated by `~`.
 ///
 /// # Panics
-/// When the report hides an error or has a control character.
+///
+/// If the report hides an error or contains a control character.
 pub fn import(data: &[u8]) {
     let parts = Parts(data.splitn(3, |byte| *byte == b'~').collect());
     let import =

@@ -1,4 +1,4 @@
-//! Target `journal`: a store that is opened, and one that is salvaged, after bytes of its journal changed or were lost.
+//! Fuzz target `journal`: opens and salvages a store whose journal files were changed or lost.
 
 use crate::store::history::{History, read_image};
 use mast::store::StoreError;
@@ -13,7 +13,7 @@ thread_local! {
     static WRITTEN: OnceCell<Written> = const { OnceCell::new() };
 }
 
-/// A history, the disk that it left, and the names of the journal's files.
+/// An intact store to start from: its commit history, its disk and the names of its journal files.
 struct Written {
     history: History,
     disk: FaultFiles,
@@ -33,32 +33,33 @@ fn write() -> Written {
     }
 }
 
-/// Changes the journal's files as `data` says and opens the store. A store that is refused can be salvaged.
+/// Damages the journal files as `data` describes, and opens the store. If opening fails, the store must be salvageable.
 ///
 /// # Panics
-/// When it opens with anything else than a beginning of what was committed.
+///
+/// If the store opens with anything other than a prefix of the committed data.
 pub fn journal(data: &[u8]) {
-    let Some((&how, changes)) = data.split_first() else { return };
+    let Some((&mode, changes)) = data.split_first() else { return };
     WRITTEN.with(|written| {
         let Written { history, disk, names } = written.get_or_init(write);
         let disk = disk.copy();
         disk.set_recording(false);
         change(&disk, names, changes).expect("the files can be written");
         let mut options = history.under.options.clone();
-        options.verify_at_open = how & 1 == 0;
+        options.verify_at_open = mode & 1 == 0;
         let all = history.images.last().expect("the first image");
-        // Opening may write.
+        // Open a copy, because opening may write.
         match read_image(&disk.copy(), &options, &history.under.clock) {
             Ok(image) if changes.is_empty() => assert_eq!(&image, all),
             Ok(image) if options.verify_at_open => assert_eq!(history.judge_image(&image, 0), Ok(())),
-            // What a sealed segment lost is found when it is read.
+            // Without verification at open, damage in a sealed segment is only detected when it is read.
             Ok(image) => assert!(image.log.iter().all(|entry| all.log.get_key_value(entry.0) == Some(entry))),
             Err(StoreError::Corrupt { .. } | StoreError::Format { .. } | StoreError::State { .. })
                 if !changes.is_empty() =>
             {
                 let copy = FaultFiles::new(64 << 20);
                 let (from, to): (Arc<dyn Files>, Arc<dyn Files>) = (Arc::new(disk), Arc::new(copy.clone()));
-                let report = salvage(&from, &to, 99).expect("damage alone is no error");
+                let report = salvage(&from, &to, 99).expect("damage does not make a salvage fail");
                 let image = read_image(&copy, &options, &history.under.clock)
                     .unwrap_or_else(|error| panic!("{error}; {report:?}"));
                 assert!(image.log.iter().all(|entry| all.log.get_key_value(entry.0) == Some(entry)));
@@ -68,17 +69,17 @@ pub fn journal(data: &[u8]) {
     });
 }
 
-/// Applies changes: a file and what happens to it, the place, and what else that takes.
+/// Applies the changes in `data`. Each starts with three bytes: the file and the kind of change, then the offset.
 fn change(disk: &FaultFiles, names: &[String], mut data: &[u8]) -> io::Result<()> {
-    while let Some((&[what, low, high], rest)) = data.split_first_chunk::<3>() {
+    while let Some((&[selector, low, high], rest)) = data.split_first_chunk::<3>() {
         data = rest;
-        let name = &names[usize::from(what >> 3) % names.len()];
+        let name = &names[usize::from(selector >> 3) % names.len()];
         let Ok(file) = disk.open(name) else { continue };
         let (at, len) = (u64::from(u16::from_le_bytes([low, high])), file.len()?);
-        match what & 7 {
+        match selector & 7 {
             0 => file.set_len(at.min(len))?,
             1 => disk.remove(name)?,
-            // A sector that went to another place.
+            // Copy a sector to another offset, like a misdirected write.
             2 => {
                 let mut sector = [0; 512];
                 let (from, to) = (u64::from(low) * 512, u64::from(high) * 512);
@@ -87,7 +88,7 @@ fn change(disk: &FaultFiles, names: &[String], mut data: &[u8]) -> io::Result<()
                     file.write_at(&sector, to)?;
                 }
             }
-            // Some bytes, whatever they are.
+            // Overwrite with the next input bytes.
             3 => {
                 let (bytes, rest) = data.split_at(data.len().min(64));
                 data = rest;

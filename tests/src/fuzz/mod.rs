@@ -1,5 +1,5 @@
-//! Bodies of the fuzz targets for what the broker's shell reads, from strangers or from a disk: functions of bytes, so
-//! that tests replay the corpora on the stable toolchain. Those for the core are in the simulator.
+//! Fuzz targets for the shell's input from the network and from disk. Each is a plain function of bytes, so tests can
+//! replay the corpora on stable Rust. The targets for `mast-core` are in the simulator.
 
 mod auth_files;
 mod config;
@@ -19,7 +19,7 @@ pub use records::records;
 pub use subjects::subjects;
 pub use token::token;
 
-/// A fuzz target by the name of its binary and corpus.
+/// A fuzz target: the name of its binary and corpus, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets of this crate.

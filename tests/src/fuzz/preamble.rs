@@ -1,23 +1,25 @@
-//! Target `preamble`: what may come before MQTT on a connection: a PROXY header, a WebSocket upgrade, frames.
+//! Fuzz target `preamble`: the layers below MQTT, which are the PROXY header, the WebSocket upgrade and WebSocket
+//! frames.
 
 use mast::config::WsSettings;
 use mast::listen::proxy::{self, Parsed, ProxyPolicy};
 use mast::listen::ws::{Handshake, Upgrade};
 use mast::listen::ws_codec::{WsCodec, WsState, WsViolation, wrap, wrap_masked};
 
-/// Longest body of a PROXY header, and longest upgrade request: small, so that inputs reach them.
+/// The size limits are small, so that fuzz inputs reach them.
 const MAX_BODY: usize = 64;
 const MAX_HEADER: usize = 400;
 const MAX_FRAME: u64 = 300;
 
-/// The first byte tells the layer and the length of the pieces in which the rest arrives.
+/// The first byte selects the layer and the size of the chunks in which the rest arrives.
 ///
 /// # Panics
-/// When the pieces give something else than the whole.
+///
+/// If parsing in chunks gives a different result than parsing all at once.
 pub fn preamble(data: &[u8]) {
-    let Some((&how, data)) = data.split_first() else { return };
-    let step = usize::from(how >> 2) + 1;
-    match how & 3 {
+    let Some((&mode, data)) = data.split_first() else { return };
+    let step = usize::from(mode >> 2) + 1;
+    match mode & 3 {
         0 => proxy(data, step),
         1 => upgrade(data, step),
         2 => frames(data, step, || WsCodec::new(MAX_FRAME)),
@@ -25,15 +27,15 @@ pub fn preamble(data: &[u8]) {
     }
 }
 
-/// All beginnings of `data` that a reader sees who gets `step` bytes at a time.
-fn beginnings(data: &[u8], step: usize) -> impl Iterator<Item = &[u8]> {
+/// Returns the prefixes of `data` that a reader sees when it receives `step` bytes at a time.
+fn prefixes(data: &[u8], step: usize) -> impl Iterator<Item = &[u8]> {
     (step..data.len()).step_by(step).chain([data.len()]).map(move |end| &data[..end])
 }
 
 fn proxy(data: &[u8], step: usize) {
     let whole = proxy::parse(data, MAX_BODY);
-    let mut answers = beginnings(data, step).map(|part| proxy::parse(part, MAX_BODY));
-    assert_eq!(answers.find(|a| *a != Ok(Parsed::Incomplete)).unwrap_or(Ok(Parsed::Incomplete)), whole);
+    let mut results = prefixes(data, step).map(|part| proxy::parse(part, MAX_BODY));
+    assert_eq!(results.find(|a| *a != Ok(Parsed::Incomplete)).unwrap_or(Ok(Parsed::Incomplete)), whole);
     let policy = ProxyPolicy { trusted: Vec::new(), max_body: MAX_BODY };
     match whole {
         Ok(Parsed::Header { length, .. }) => assert!(length <= data.len().min(policy.max_header())),
@@ -46,13 +48,13 @@ fn upgrade(data: &[u8], step: usize) {
     let settings = WsSettings { path: "/mqtt".to_owned(), origins: vec!["same".to_owned()] };
     let whole = Handshake::default().advance(data, &settings, MAX_HEADER);
     let mut handshake = Handshake::default();
-    let mut answers = beginnings(data, step).map(|part| handshake.advance(part, &settings, MAX_HEADER));
-    assert_eq!(answers.find(|a| *a != Upgrade::Incomplete).unwrap_or(Upgrade::Incomplete), whole);
+    let mut results = prefixes(data, step).map(|part| handshake.advance(part, &settings, MAX_HEADER));
+    assert_eq!(results.find(|a| *a != Upgrade::Incomplete).unwrap_or(Upgrade::Incomplete), whole);
     let response = match whole {
         Upgrade::Incomplete => return assert!(data.len() < MAX_HEADER),
         Upgrade::Accepted { length, response, .. } => {
             assert!(length <= data.len().min(MAX_HEADER));
-            // The first empty line is its end, however lines end.
+            // The request ends at the first empty line, with either kind of line ending.
             let request = data[..length - 1].trim_ascii_start();
             assert!(!request.windows(2).any(|w| w == b"\n\n") && !request.windows(3).any(|w| w == b"\n\r\n"));
             assert!(response.starts_with(b"HTTP/1.1 101 ") && response.ends_with(b"\r\n\r\n"));
@@ -60,12 +62,12 @@ fn upgrade(data: &[u8], step: usize) {
         }
         Upgrade::Refused { response, .. } => response,
     };
-    // Nothing of the request gets into the answer's lines.
-    let text = String::from_utf8(response).expect("an answer is text");
+    // The request cannot inject control characters into the response.
+    let text = String::from_utf8(response).expect("the response is UTF-8");
     assert!(text.lines().all(|line| !line.contains(char::is_control)), "{text:?}");
 }
 
-/// MQTT bytes, bytes to send, and how it ended.
+/// The decoded MQTT bytes, the bytes to send back, and the final state.
 type Outcome = (Vec<u8>, Vec<u8>, Result<WsState, WsViolation>);
 
 fn read(mut codec: WsCodec, data: &[u8], step: usize) -> Outcome {
@@ -84,7 +86,7 @@ fn frames(data: &[u8], step: usize, codec: impl Fn() -> WsCodec) {
     let whole = read(codec(), data, usize::MAX);
     assert_eq!(read(codec(), data, step), whole);
     assert!(whole.0.len() <= data.len());
-    // What is sent in frames arrives.
+    // Data wrapped in frames decodes to the same data.
     let (mut masked, mut plain) = (Vec::new(), Vec::new());
     for part in data.chunks(step) {
         wrap_masked(part, [step as u8, 2, 0, 255], &mut masked);

@@ -1,4 +1,4 @@
-//! Target `records`: values that lie in the store, records of the journal, mail of other nodes.
+//! Fuzz target `records`: stored values, journal records and inter-node messages.
 
 use bytes::Bytes;
 use mast::admin::records::{LimitObject, Object, TenantObject, TokenObject, UserObject, decode, encode};
@@ -10,15 +10,16 @@ use mast_core::store::rewritten;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 
-/// The first byte tells whose bytes the rest is.
+/// The first byte selects the decoder for the rest.
 ///
 /// # Panics
-/// When something that is read does not come back after it was written again.
+///
+/// If a decoded value changes when it is encoded and decoded again.
 pub fn records(data: &[u8]) {
     let Some((&kind, raw)) = data.split_first() else { return };
     match kind {
         0 => journal(raw),
-        1 => mail(raw),
+        1 => node_message(raw),
         2 => {
             object::<TenantObject>(raw);
             object::<UserObject>(raw);
@@ -30,7 +31,7 @@ pub fn records(data: &[u8]) {
     }
 }
 
-/// A value of a key: session, filter, cursor, group, watermark.
+/// Round-trips a stored value: a session, filter, cursor, group or watermark.
 fn value(space: u8, raw: &[u8]) {
     let Some(space) = Space::from_byte(space % 10) else { return };
     if let Some(again) = rewritten(space, raw) {
@@ -40,26 +41,26 @@ fn value(space: u8, raw: &[u8]) {
 
 fn key(raw: &[u8]) {
     let Some(key) = Key::from_bytes(Bytes::copy_from_slice(raw)) else { return };
-    let (space, tenant, rest) = key.split().expect("it was read");
+    let (space, tenant, rest) = key.split().expect("a decoded value is valid");
     assert_eq!(Key::new(space, tenant, &[rest]), key);
 }
 
 fn object<T: Object>(raw: &[u8]) {
     let Ok(object) = decode::<T>(raw) else { return };
-    let again = encode(&object).expect("it was read");
+    let again = encode(&object).expect("a decoded value is valid");
     let same = decode::<T>(&again).and_then(|o| encode(&o).map_err(|e| e.to_string()));
     assert_eq!(same, Ok(again));
 }
 
-fn mail(raw: &[u8]) {
-    let registry = Registry::new(&["acme", "zeta"]).expect("the names are good");
-    let Some((node, mail)) = wire::decode(raw, &registry) else { return };
-    let again = wire::encode(node, &mail, &registry).expect("its tenant is there");
-    let (back, same) = wire::decode(&again, &registry).expect("it was just written");
-    assert_eq!((back, format!("{same:?}")), (node, format!("{mail:?}")));
+fn node_message(raw: &[u8]) {
+    let registry = Registry::new(&["acme", "zeta"]).expect("valid tenant names");
+    let Some((node, decoded)) = wire::decode(raw, &registry) else { return };
+    let again = wire::encode(node, &decoded, &registry).expect("the tenant exists");
+    let (back, same) = wire::decode(&again, &registry).expect("freshly encoded data decodes");
+    assert_eq!((back, format!("{same:?}")), (node, format!("{decoded:?}")));
 }
 
-/// The body of a record, which a checksum keeps from being anything; one day a checksum fails.
+/// Round-trips a journal record. A checksum normally protects these bytes, but the decoder must not rely on it.
 fn journal(body: &[u8]) {
     const SALT: u64 = 9;
     let Some(record) = record::decode(body) else { return };
@@ -79,8 +80,8 @@ fn journal(body: &[u8]) {
         }
     }
     group.finish(1, 0, Wall(0));
-    let group = record::read_group(&out, SALT, 0).expect("it was just written");
-    let again = record::decode(&group.records[RECORD_HEADER..]).expect("it was just written");
+    let group = record::read_group(&out, SALT, 0).expect("freshly encoded data decodes");
+    let again = record::decode(&group.records[RECORD_HEADER..]).expect("freshly encoded data decodes");
     assert_eq!(format!("{again:?}"), format!("{record:?}"));
     assert!(out.len() >= GROUP_HEADER + RECORD_HEADER + body.len());
 }

@@ -1,4 +1,4 @@
-//! Target `token`: passwords that may be JSON web tokens.
+//! Fuzz target `token`: passwords that may be JSON Web Tokens.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, crypto};
@@ -12,8 +12,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 const SECRET: &[u8; 32] = b"0123456789abcdef0123456789abcdef";
-const OTHER: &[u8; 32] = b"fedcba9876543210fedcba9876543210";
-/// Seconds since 1970.
+const WRONG_SECRET: &[u8; 32] = b"fedcba9876543210fedcba9876543210";
+/// The current time, in seconds since the Unix epoch.
 const NOW: u64 = 1000;
 
 const SETTINGS: &str = "\
@@ -29,23 +29,26 @@ leeway = '1s'
 fn verifier() -> &'static JwtVerifier {
     static VERIFIER: OnceLock<JwtVerifier> = OnceLock::new();
     VERIFIER.get_or_init(|| {
-        // Read once.
+        // The verifier reads the file once, so it can be temporary.
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(file.path(), SECRET).expect("a secret");
         let text = format!("[jwt]\nsecret_file = '{}'\n{SETTINGS}", file.path().display());
         let sources = Sources { place: Place { is_root: true, ..Place::default() }, ..Sources::default() };
-        let (config, _) = sources.check(Some((Path::new("mast.toml"), &text))).expect("it is good");
-        JwtVerifier::new(&config.jwt).expect("the secret is good")
+        let (config, _) =
+            sources.check(Some((Path::new("mast.toml"), &text))).expect("a valid configuration");
+        JwtVerifier::new(&config.jwt).expect("a valid secret")
     })
 }
 
-/// The bytes as a password; and as header and claims, a line each, that somebody signed.
+/// Verifies the input as a password, then as a JWT header and claims (one line each) signed with the right and a wrong
+/// secret.
 ///
 /// # Panics
-/// When a token is accepted that nobody signed, or that does not say what was understood.
+///
+/// If a token without a valid signature is accepted, or the resulting user contradicts the claims.
 pub fn token(data: &[u8]) {
     let verify = |password: &[u8]| verifier().verify(password, Wall(NOW * 1000));
-    assert!(!matches!(verify(data), Token::Accepted(_)), "nobody signed it");
+    assert!(!matches!(verify(data), Token::Accepted(_)), "an unsigned token was accepted");
     let end = data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len());
     let (header, claims) = (&data[..end], data.get(end + 1..).unwrap_or_default());
     let text = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
@@ -54,17 +57,23 @@ pub fn token(data: &[u8]) {
         let signature = crypto::sign(text.as_bytes(), &key, Algorithm::HS256).expect("a signature");
         verify(format!("{text}.{signature}").as_bytes())
     };
-    assert!(!matches!(signed(OTHER), Token::Accepted(_)), "another secret signed it");
+    assert!(
+        !matches!(signed(WRONG_SECRET), Token::Accepted(_)),
+        "a token signed with another secret was accepted"
+    );
     if let Token::Accepted(user) = signed(SECRET) {
-        let header: Value = serde_json::from_slice(header).expect("it was accepted");
+        let header: Value = serde_json::from_slice(header).expect("an accepted token is valid JSON");
         assert_eq!(header["alg"], "HS256");
-        says(&serde_json::from_slice(claims).expect("it was accepted"), &user);
+        assert_matches_claims(
+            &serde_json::from_slice(claims).expect("an accepted token is valid JSON"),
+            &user,
+        );
     }
 }
 
-fn says(claims: &Value, user: &User) {
+fn assert_matches_claims(claims: &Value, user: &User) {
     assert!(claims["sub"] == *user.name && !user.name.is_empty());
-    let tenant = user.tenant.as_deref().expect("a token names one");
+    let tenant = user.tenant.as_deref().expect("a token names a tenant");
     assert!(claims["tenant"] == *tenant && check_name(tenant).is_ok());
     assert!(user.expires.is_some_and(|at| at > Wall(NOW * 1000)) && claims["exp"].is_number());
     assert_eq!(claims["iss"], "us");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use mast_tests::{Broker, Client, Connect, twin::runs_once, ws};
+use mast_tests::{Broker, Client, Connect, two_tenants::runs_once, ws};
 
 fn password_broker(config: &str) -> Broker {
     let mut broker = Broker::prepared();

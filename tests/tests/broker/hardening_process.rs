@@ -9,7 +9,7 @@ use mast_tests::{
     broker::{DEADLINE, workspace},
     client::{Event, Out, qos},
     raw,
-    twin::runs_once,
+    two_tenants::runs_once,
     ws::{self},
 };
 

@@ -8,7 +8,7 @@ use mast_tests::{
     Broker, Client, Connect,
     broker::DEADLINE,
     client::{Event, Out},
-    slow::{self, Plan},
+    slow_consumer::{self, Plan},
 };
 
 const MIB: u64 = 1 << 20;
@@ -48,7 +48,7 @@ fn a_stalled_consumer_later_receives_everything_and_uses_bounded_memory() {
     for persistent in [true, false] {
         let plan =
             Plan { count: 50_000, size: 200, stop: Duration::ZERO, persistent, stopped: true, pair_rate: 0 };
-        let seen = slow::run(&plan);
+        let seen = slow_consumer::run(&plan);
         assert_eq!((seen.lost, seen.reordered), (0, 0), "persistent {persistent}");
         assert!(seen.grown < 64 * MIB, "persistent {persistent}: {seen:?}");
     }

@@ -1,6 +1,6 @@
 //! Recordings of a broker (`mast --record`) and their replay.
 
-use mast_tests::recorded::{recorded, recordings, small};
+use mast_tests::recorded::{committed_recording, record_workload, recordings};
 use mast_tests::{Broker, Connect, broker::binary};
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ fn output_text(output: &Output) -> String {
 
 #[test]
 fn a_recording_replays_identically_and_contains_no_secrets() {
-    let mut broker = recorded(60, "[node]\nshards = 1\n");
+    let mut broker = record_workload(60, "[node]\nshards = 1\n");
     let files = recordings(&broker);
     assert_eq!(files.len(), 1);
     let replayed = replay(&files[0], &[]);
@@ -61,7 +61,7 @@ fn a_recording_replays_identically_and_contains_no_secrets() {
 
 #[test]
 fn each_shard_replays_independently_and_payloads_are_recorded_when_enabled() {
-    let broker = recorded(60, "payloads = true\n[node]\nshards = 2\n");
+    let broker = record_workload(60, "payloads = true\n[node]\nshards = 2\n");
     let files = recordings(&broker);
     assert_eq!(files.len(), 2);
     let mut all = Vec::new();
@@ -78,7 +78,7 @@ fn each_shard_replays_independently_and_payloads_are_recorded_when_enabled() {
 
 #[test]
 fn a_recording_stops_at_its_size_limit_and_the_broker_keeps_running() {
-    let broker = recorded(60, "payloads = true\nmax_bytes = \"1MiB\"\n[node]\nshards = 8\n");
+    let broker = record_workload(60, "payloads = true\nmax_bytes = \"1MiB\"\n[node]\nshards = 8\n");
     let files = recordings(&broker);
     let size: u64 = files.iter().map(|f| f.metadata().expect("a file").len()).sum();
     assert!(size <= 1 << 20, "{size}");
@@ -132,7 +132,7 @@ fn a_recording_under_load_replays_and_a_damaged_one_replays_up_to_the_damage() {
 /// An earlier version wrote this recording, so it only has to be readable.
 #[test]
 fn a_recording_from_an_earlier_version_is_readable() {
-    let report = output_text(&replay(&small(), &["--trace"]));
+    let report = output_text(&replay(&committed_recording(), &["--trace"]));
     assert!(report.contains("end: the broker was stopped"), "{report}");
     assert!(report.contains("> Publish \"t/2/x\" QoS 2"), "{report}");
 }

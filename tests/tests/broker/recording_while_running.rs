@@ -1,7 +1,7 @@
 //! Recordings started while the broker runs, and ring recordings that keep only the newest data.
 
 use mast_tests::broker::binary;
-use mast_tests::recorded::{live, recordings};
+use mast_tests::recorded::{recordings, run_workload};
 use mast_tests::{Api, Broker, Connect};
 use serde_json::{Value, json};
 use std::fs;
@@ -65,7 +65,7 @@ fn a_recording_started_with_existing_sessions_replays_on_its_own() {
         ("before/last".into(), "before/last".into())
     );
     drop((early, offline));
-    live(&broker, 60);
+    run_workload(&broker, 60);
     api.delete(PATH).ok();
     let listed = api.get(PATH).ok();
     assert!(listed["items"].as_array().is_some_and(|all| all.iter().all(|item| item["runs"] == false)));

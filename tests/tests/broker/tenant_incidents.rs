@@ -4,7 +4,7 @@
 use mast_tests::{
     Api, Broker, Client, Connect, Version,
     certs::{Authority, client_config, connect},
-    twin::runs_once,
+    two_tenants::runs_once,
     ws,
 };
 use serde_json::json;

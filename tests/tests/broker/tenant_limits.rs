@@ -8,7 +8,7 @@ use mast_core::{
 use mast_tests::{
     Broker, Client, Connect, Property, Version,
     client::{Out, qos},
-    twin::runs_once,
+    two_tenants::runs_once,
 };
 use std::time::Duration;
 

@@ -17,7 +17,7 @@ use mast_tests::{
     client::props_buf,
     covers,
     http::{Answer, Server},
-    twin::runs_once,
+    two_tenants::runs_once,
 };
 use serde_json::{Value, json};
 

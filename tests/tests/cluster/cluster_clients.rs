@@ -190,7 +190,7 @@ fn assert_failures_are_survived(partitions: bool) {
     let failures: Vec<Failure> = FAILURES
         .iter()
         .map(|(_, f)| *f)
-        .filter(|f| f.is_cut() == partitions && *f != Failure::RollingRestart)
+        .filter(|f| f.is_partition() == partitions && *f != Failure::RollingRestart)
         .collect();
     // Each partition lasts 30 seconds.
     let report = run(rounds.unwrap_or(if partitions { 1 } else { 3 }), &failures, |_, _| {});

@@ -2,7 +2,7 @@
 
 use mast_tests::Broker;
 use mast_tests::broker::fresh_ip;
-use mast_tests::cluster::{example, lives, member, servers};
+use mast_tests::cluster::{example, is_running_server, member, servers};
 use mast_tests::nats_client::NatsClient;
 use rustix::process::Signal;
 use std::net::TcpListener;
@@ -18,12 +18,12 @@ fn a_single_core_restarts_its_nats_server_and_stops_it_on_exit() {
     let server = servers(&core);
     assert_eq!(server.len(), 1, "{server:?}");
     assert!(core.terminate().success(), "{}", core.log());
-    assert!(!lives(server[0]), "SIGTERM ends the server before mast ends");
+    assert!(!is_running_server(server[0]), "SIGTERM ends the server before mast ends");
 
     core.launch();
     let server = servers(&core);
     core.kill();
-    core.until("nats-server to exit after mast was killed", || !lives(server[0]));
+    core.until("nats-server to exit after mast was killed", || !is_running_server(server[0]));
 
     core.launch();
     let server = servers(&core);
@@ -49,7 +49,8 @@ fn the_example_cores_keep_three_replicas_and_an_edge_connects_to_them() {
     let stream = "{\"name\":\"T\",\"subjects\":[\"t.>\"],\"num_replicas\":3,\"storage\":\"file\"}";
     let mut created = None;
     cores[0].until("a stream with three copies", || {
-        created = NatsClient::to(&cores[0]).and_then(|mut core| core.ask("$JS.API.STREAM.CREATE.T", stream));
+        created =
+            NatsClient::to(&cores[0]).and_then(|mut core| core.request("$JS.API.STREAM.CREATE.T", stream));
         created.as_ref().is_some_and(|answer| answer.contains("\"num_replicas\":3"))
     });
 
@@ -93,7 +94,7 @@ fn a_replaced_core_is_ready_only_once_it_has_the_data() {
     let mut request = |subject: &str, body: &str, success: &str| {
         cores[0].until(subject, || {
             client
-                .ask(subject, body)
+                .request(subject, body)
                 .is_some_and(|answer| answer.contains(success) && !answer.contains("error"))
         });
     };

@@ -12,7 +12,7 @@ use mast_tests::{
     broker::DEADLINE,
     client::{Event, Out},
     raw,
-    twin::runs_once,
+    two_tenants::runs_once,
     ws,
 };
 

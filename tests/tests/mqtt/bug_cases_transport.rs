@@ -10,7 +10,7 @@ use mast_tests::{
     Broker, Client, Connect, Version,
     certs::{self, Authority},
     raw,
-    twin::runs_once,
+    two_tenants::runs_once,
     ws::{self, Ws, opcode},
 };
 

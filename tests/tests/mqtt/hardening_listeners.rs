@@ -10,7 +10,7 @@ use mast_tests::{
     certs::{self, Authority},
     client::Event,
     raw,
-    twin::runs_once,
+    two_tenants::runs_once,
     ws::{self, Ws},
 };
 

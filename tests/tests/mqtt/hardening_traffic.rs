@@ -5,7 +5,7 @@ use mast_tests::{
     Broker, Client, Connect, Property, Version,
     broker::DEADLINE,
     client::{Event, Out, qos},
-    twin::runs_once,
+    two_tenants::runs_once,
 };
 
 fn options(max_qos: u8) -> SubOptions {

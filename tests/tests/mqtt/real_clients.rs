@@ -13,7 +13,7 @@ use mast_tests::{
     Broker, Client, Connect,
     broker::{DEADLINE, target_dir, workspace},
     certs::{self, Authority},
-    twin::runs_once,
+    two_tenants::runs_once,
     ws,
 };
 

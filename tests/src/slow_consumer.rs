@@ -1,5 +1,5 @@
-//! A consumer that stops reading while much is published for it: whether it gets everything in order afterwards, what
-//! it costs the broker's memory meanwhile, and what it costs others.
+//! Measures a consumer that stops reading while messages are published to it: whether it later receives everything in
+//! order, how much memory the broker uses meanwhile, and how other clients are affected.
 
 use std::{
     process::{Child, Command, Stdio},
@@ -16,84 +16,83 @@ use crate::{
     usage::field,
 };
 
-/// Messages that are sent before memory is looked at first: whatever exists once exists then.
-const WARM: u32 = 1000;
-/// Unacknowledged messages of the publisher.
+/// The number of messages sent before the memory baseline is taken, so that one-time allocations are excluded.
+const WARMUP_MESSAGES: u32 = 1000;
+/// The publisher's maximum number of unacknowledged messages.
 const WINDOW: u32 = 50;
 
-/// What a round does.
+/// The parameters of a round.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Messages for the consumer, QoS 1.
+    /// The number of QoS 1 messages for the consumer.
     pub count: u32,
-    /// Bytes of each payload.
+    /// The payload size in bytes.
     pub size: usize,
-    /// Time that publishing is spread over, and that the consumer stands still at least; 0 = as fast as it goes.
+    /// The time over which publishing is spread, which is also the minimum stall. Zero publishes as fast as possible.
     pub stop: Duration,
-    /// The consumer's session outlives its connection.
+    /// Whether the consumer has a persistent session.
     pub lasting: bool,
-    /// The consumer stands still; else it reads all the time.
+    /// Whether the consumer stalls. Otherwise it reads continuously.
     pub stopped: bool,
-    /// Messages a second of another pair, measured from when they are due; 0 = no pair.
+    /// The messages per second of an unrelated pair whose latency is measured, or 0 for none.
     pub pair_rate: u32,
 }
 
-/// What a round saw.
+/// The result of a round.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
-    /// By how much the broker's resident memory grew while the messages were published and the consumer stood still, at
-    /// most.
+pub struct Measurement {
+    /// The peak growth of the broker's resident memory during the stall, in bytes.
     pub grown: u64,
-    /// Messages that did not come.
+    /// The number of messages that never arrived.
     pub lost: u32,
-    /// Messages that came behind a later one.
+    /// The number of messages that arrived after a later one.
     pub reordered: u32,
-    /// The other pair: 99 % of its messages came within so many µs.
+    /// The unrelated pair's p99 latency in microseconds, from the time each message was due.
     pub pair_p99: u64,
-    /// Messages of the other pair that are missing, double or out of order.
+    /// The number of the unrelated pair's messages that were missing, duplicated or reordered.
     pub pair_faults: u64,
-    /// Time that publishing took.
+    /// How long publishing took.
     pub publishing: Duration,
 }
 
-fn number(n: u32, size: usize) -> Vec<u8> {
+fn numbered_payload(n: u32, size: usize) -> Vec<u8> {
     let mut payload = n.to_string().into_bytes();
     payload.resize(size.max(payload.len()), b' ');
     payload
 }
 
-/// Publishes numbers with a window of unacknowledged ones, evenly over `time`.
+/// Publishes the numbers in `range` evenly over `time`, with at most `WINDOW` unacknowledged.
 fn publish(p: &mut Client, range: std::ops::Range<u32>, size: usize, time: Duration) {
     let (begin, start, count) = (Instant::now(), range.start, range.end - range.start);
-    let mut open = 0;
+    let mut in_flight = 0;
     for n in range {
-        if open == WINDOW {
+        if in_flight == WINDOW {
             for _ in 0..WINDOW / 2 {
                 assert!(p.expect(PacketType::PubAck).reason() < 0x80);
-                open -= 1;
+                in_flight -= 1;
             }
         }
         let due = begin + time.mul_f64(f64::from(n - start) / f64::from(count));
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        p.send_publish(&Out { topic: "slow", payload: &number(n, size), qos: 1, ..Out::default() });
-        open += 1;
+        p.send_publish(&Out { topic: "slow", payload: &numbered_payload(n, size), qos: 1, ..Out::default() });
+        in_flight += 1;
     }
-    for _ in 0..open {
+    for _ in 0..in_flight {
         assert!(p.expect(PacketType::PubAck).reason() < 0x80);
     }
 }
 
-/// Reads numbers until `count` came or nothing comes; acknowledges each.
-fn take(s: &mut Client, count: u32, seen: &mut Seen) {
+/// Receives and acknowledges `count` messages, and counts gaps and reorderings.
+fn receive(s: &mut Client, count: u32, result: &mut Measurement) {
     let (mut got, mut next) = (0, 0);
     while got < count {
         let message = s.expect_publish();
         s.ack(AckKind::PubAck, message.id);
         let n: u32 = message.text().trim_end().parse().expect("a number");
         if n < next {
-            seen.reordered += 1;
+            result.reordered += 1;
         }
-        seen.lost += n.saturating_sub(next);
+        result.lost += n.saturating_sub(next);
         next = next.max(n + 1);
         got += 1;
     }
@@ -115,55 +114,55 @@ fn start_pair(broker: &Broker, plan: &Plan) -> Option<Child> {
     })
 }
 
-/// One round with a broker of its own.
-pub fn run(plan: &Plan) -> Seen {
+/// Starts a broker and runs one round.
+pub fn run(plan: &Plan) -> Measurement {
     let broker = Broker::with("[limits]\nstall_timeout = \"1h\"\n");
     let connect = Connect::v5("s").keep_alive(3600);
     let mut consumer = if plan.lasting { connect.lasting() } else { connect }.open(&broker);
     assert_eq!(consumer.subscribe("slow", 1), 1);
     let mut publisher = Connect::v5("p").keep_alive(3600).open(&broker);
-    let mut seen = Seen::default();
-    publish(&mut publisher, 0..WARM, plan.size, Duration::ZERO);
+    let mut result = Measurement::default();
+    publish(&mut publisher, 0..WARMUP_MESSAGES, plan.size, Duration::ZERO);
     let pair = start_pair(&broker, plan);
     let before = broker.rss();
     let begin = Instant::now();
-    let over = AtomicBool::new(false);
+    let finished = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let most = scope.spawn(|| {
-            let mut most = broker.rss();
-            while !over.load(Ordering::Relaxed) {
+        let peak = scope.spawn(|| {
+            let mut peak = broker.rss();
+            while !finished.load(Ordering::Relaxed) {
                 std::thread::sleep(Duration::from_millis(50));
-                most = most.max(broker.rss());
+                peak = peak.max(broker.rss());
             }
-            most
+            peak
         });
         let reader = (!plan.stopped).then(|| {
             let consumer = &mut consumer;
             scope.spawn(move || {
-                let mut seen = Seen::default();
-                take(consumer, plan.count, &mut seen);
-                seen
+                let mut result = Measurement::default();
+                receive(consumer, plan.count, &mut result);
+                result
             })
         });
-        publish(&mut publisher, WARM..plan.count, plan.size, plan.stop);
-        seen.publishing = begin.elapsed();
+        publish(&mut publisher, WARMUP_MESSAGES..plan.count, plan.size, plan.stop);
+        result.publishing = begin.elapsed();
         std::thread::sleep(plan.stop.saturating_sub(begin.elapsed()));
-        over.store(true, Ordering::Relaxed);
-        seen.grown = most.join().expect("the watcher ends").saturating_sub(before);
+        finished.store(true, Ordering::Relaxed);
+        result.grown = peak.join().expect("the memory sampler finishes").saturating_sub(before);
         if let Some(reader) = reader {
             let read = reader.join().expect("the consumer gets everything");
-            (seen.lost, seen.reordered) = (read.lost, read.reordered);
+            (result.lost, result.reordered) = (read.lost, read.reordered);
         }
     });
     if plan.stopped {
-        take(&mut consumer, plan.count, &mut seen);
+        receive(&mut consumer, plan.count, &mut result);
     }
     if let Some(pair) = pair {
         let out = pair.wait_with_output().expect("mast bench ends").stdout;
         let json = String::from_utf8(out).expect("text");
-        seen.pair_p99 = field(&json, "\"delivery_micros\"", "p99");
+        result.pair_p99 = field(&json, "\"delivery_micros\"", "p99");
         let faults = ["missing", "duplicates", "out_of_order"];
-        seen.pair_faults = faults.iter().map(|key| field(&json, "{", key)).sum();
+        result.pair_faults = faults.iter().map(|key| field(&json, "{", key)).sum();
     }
-    seen
+    result
 }

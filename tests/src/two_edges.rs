@@ -1,33 +1,33 @@
-//! Every test against a cluster: `MAST_TWO_EDGES=1`.
+//! With `MAST_TWO_EDGES=1`, runs each test against a cluster.
 //!
-//! A test's broker is then two processes, each with the test's configuration: an edge that is the cluster's core as
-//! well, and an edge that joins it. Connections take turns between both, so that the clients of a test meet across
-//! edges. What a test does to its broker is done to both.
+//! The test's broker then consists of two processes with the same configuration: one that is both core and edge, and an
+//! edge that joins it. Connections alternate between them, so the test's clients communicate across edges. Operations
+//! on the broker apply to both.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{broker::Broker, nats};
 
-/// Asks for it.
-const TWO: &str = "MAST_TWO_EDGES";
+/// The environment variable that enables this mode.
+const MODE_VAR: &str = "MAST_TWO_EDGES";
 
 /// The second edge of a test's broker.
 pub struct Edges {
-    /// Its process.
+    /// The second edge's process.
     pub other: Box<Broker>,
     others_turn: AtomicBool,
 }
 
 impl Edges {
-    /// The other edge of a test's broker, if clusters are asked for.
-    pub fn take_part(first: &mut Broker) -> Option<Edges> {
-        std::env::var_os(TWO).map(|_| Edges::join(first))
+    /// Returns a second edge for `first` if `MAST_TWO_EDGES` is set.
+    pub fn if_enabled(first: &mut Broker) -> Option<Edges> {
+        std::env::var_os(MODE_VAR).map(|_| Edges::join(first))
     }
 
-    /// Makes a broker the core of a cluster, and gives its other edge.
+    /// Configures `first` as core and edge, and creates a second edge that joins it.
     pub fn join(first: &mut Broker) -> Edges {
-        let mut other = Broker::one();
+        let mut other = Broker::single_process();
         let (core, edge) = (first.admin().ip().to_string(), other.admin().ip().to_string());
         let server = nats::binary().display().to_string();
         let members: [(&mut Broker, &[(&str, &str)]); 2] = [
@@ -44,14 +44,14 @@ impl Edges {
         Edges { other: Box::new(other), others_turn: AtomicBool::new(false) }
     }
 
-    /// Writes the other edge's configuration: its own addresses and sockets, and the files that lie in `dir`.
+    /// Writes the second edge's configuration. It has its own addresses and sockets, but shares the files in `dir`.
     pub fn configure(&self, config: &str, dir: &Path) {
         let socket = format!("socket = \"{}", self.other.dir().display());
         let text = config.replace("socket = \"{dir}", &socket).replace("{dir}", &dir.display().to_string());
         self.other.configure(&text);
     }
 
-    /// The other edge, if it is its turn.
+    /// Returns the second edge on every other call.
     pub fn turn(&self) -> Option<&Broker> {
         self.others_turn.fetch_xor(true, Ordering::Relaxed).then_some(&self.other)
     }

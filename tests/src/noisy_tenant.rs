@@ -1,5 +1,5 @@
-//! One tenant that floods at its limits, and what another notices of it: the delay of its messages, measured from
-//! when they were due, beside the same without the flood.
+//! Measures another tenant's latency with and without a tenant that floods at its rate limit. Latency is measured from
+//! the time at which each message was due to be sent.
 
 use std::{
     process::{Child, Command, Stdio},
@@ -11,35 +11,35 @@ use crate::{
     usage,
 };
 
-/// What is measured.
+/// The parameters of a measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// Messages that the loud tenant may publish, a second.
+    /// The noisy tenant's limit in publishes per second.
     pub allowed: u32,
-    /// Publishing clients of the loud tenant, each as fast as it is let.
+    /// The number of the noisy tenant's publishers. Each sends as fast as it is allowed to.
     pub loud: u32,
-    /// Messages a second of the quiet tenant.
+    /// The quiet tenant's messages per second.
     pub quiet_rate: u32,
-    /// Time of one measurement.
+    /// The duration of one measurement.
     pub time: Duration,
 }
 
-/// What was seen of one measurement.
+/// The result of one measurement.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Seen {
-    /// 99 % of the quiet tenant's messages came within so many µs.
+pub struct Measurement {
+    /// The quiet tenant's p99 latency in microseconds.
     pub p99: u64,
-    /// Its messages that are missing, double or out of order.
+    /// The number of its messages that were missing, duplicated or reordered.
     pub faults: u64,
-    /// The broker's CPU time of the measurement as a part of the machine's.
+    /// The broker's CPU usage as a fraction of all CPU cores.
     pub cpu: f64,
-    /// Messages a second that the loud tenant got through.
+    /// The noisy tenant's accepted messages per second.
     pub loud: f64,
-    /// Times that the limit made the loud tenant wait.
+    /// How often the limit throttled the noisy tenant.
     pub waits: f64,
 }
 
-/// A broker of two tenants, each with a listener of its own.
+/// Starts a broker with two tenants, each with its own listener.
 fn start(plan: &Plan) -> Broker {
     let mut broker = Broker::prepared();
     broker.configure(&format!(
@@ -65,16 +65,16 @@ fn bench(broker: &Broker, port: u16, time: Duration, options: &[&str]) -> Child 
         .expect("mast bench runs")
 }
 
-/// The loud tenant's messages that got through, and how often the limit made it wait.
-const LOUD: [&str; 2] = [
+/// The metrics for the noisy tenant's accepted messages and limit hits.
+const NOISY_METRICS: [&str; 2] = [
     "mast_tenant_publish_total{tenant=\"loud\"}",
     "mast_tenant_limit_hits_total{tenant=\"loud\",limit=\"publishes_per_second\",mode=\"enforced\"}",
 ];
-/// Seconds that the flood runs before and after what is measured.
+/// How long the flood runs before and after the measurement.
 const MARGIN: Duration = Duration::from_secs(2);
 
-/// One measurement with a broker of its own, with the flood or without.
-pub fn run(plan: &Plan, flood: bool) -> Seen {
+/// Starts a broker and takes one measurement, with or without the flood.
+pub fn run(plan: &Plan, flood: bool) -> Measurement {
     let broker = start(plan);
     let loud = flood.then(|| {
         let pairs = plan.loud.to_string();
@@ -83,7 +83,7 @@ pub fn run(plan: &Plan, flood: bool) -> Seen {
     });
     std::thread::sleep(MARGIN);
     let (cpu, begin) = (usage::cpu(&broker), Instant::now());
-    let read = || LOUD.map(|name| broker.metric(name));
+    let read = || NOISY_METRICS.map(|name| broker.metric(name));
     let before = read();
     let rate = plan.quiet_rate.to_string();
     let quiet = bench(&broker, 1885, plan.time, &["-t", "quiet", "--rate", &rate]);
@@ -91,7 +91,7 @@ pub fn run(plan: &Plan, flood: bool) -> Seen {
     let json = String::from_utf8(json).expect("text");
     let seconds = begin.elapsed().as_secs_f64();
     let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
-    let seen = Seen {
+    let result = Measurement {
         p99: usage::field(&json, "\"delivery_micros\"", "p99"),
         faults: ["missing", "duplicates", "out_of_order"]
             .iter()
@@ -104,5 +104,5 @@ pub fn run(plan: &Plan, flood: bool) -> Seen {
     if let Some(mut loud) = loud {
         loud.wait().expect("the flood ends");
     }
-    seen
+    result
 }

@@ -1,4 +1,5 @@
-//! Many tenants on one broker: what they cost at rest, at a start, and per message beside a single tenant.
+//! Measures the cost of many tenants on one broker: idle memory, start time, and CPU per message compared with a single
+//! tenant.
 
 use std::{
     sync::Barrier,
@@ -16,47 +17,47 @@ use crate::{
 };
 
 const SECRET: &str = "many tenants share this secret of tokens";
-/// Connections that are opened at the same time.
+/// The number of threads that open connections in parallel.
 const OPENERS: usize = 4;
-/// Publisher and subscriber pairs that measure the cost of messages.
+/// The number of publisher and subscriber pairs in the CPU measurement.
 const PAIRS: usize = 50;
-/// Messages that a pair has under way.
+/// The number of messages that each pair has in flight.
 const WINDOW: usize = 20;
 
-/// What is measured.
+/// The parameters of a measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// Tenants; the first is the default one.
+    /// The number of tenants. The first is the default tenant.
     pub tenants: usize,
-    /// Persistent sessions of each, with one subscription.
+    /// The number of persistent sessions per tenant, each with one subscription.
     pub sessions: usize,
-    /// Messages of each pair and run.
+    /// The number of messages per pair and pass.
     pub messages: usize,
-    /// Runs of each kind, alternating.
+    /// The number of passes. Each measures one tenant, then many.
     pub passes: usize,
 }
 
-/// What was seen. Bytes of resident memory, CPU seconds of the broker per million messages of QoS 1.
+/// The results. Memory is resident bytes; CPU cost is the broker's CPU seconds per million QoS 1 messages.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
-    /// Start to readiness without any session.
+pub struct Measurement {
+    /// The time from start to readiness without sessions.
     pub first_start: Duration,
-    /// Start to readiness after kill -9, with all sessions.
+    /// The time from start to readiness after SIGKILL, with all sessions.
     pub restart: Duration,
-    /// With all tenants and no session.
+    /// Memory with all tenants and no sessions.
     pub rss_empty: u64,
-    /// With all sessions, none connected.
-    pub rss_absent: u64,
-    /// With all sessions connected and idle.
+    /// Memory with all sessions offline.
+    pub rss_offline: u64,
+    /// Memory with all sessions connected and idle.
     pub rss_connected: u64,
-    /// All pairs in one tenant, by pass.
+    /// The CPU cost of each pass with all pairs in one tenant.
     pub one: Vec<f64>,
-    /// Each pair in a tenant of its own, by pass.
+    /// The CPU cost of each pass with each pair in its own tenant.
     pub many: Vec<f64>,
 }
 
-impl Seen {
-    /// Cost in many tenants beside that in one; the median of the passes.
+impl Measurement {
+    /// Returns the median ratio of the CPU cost with many tenants to that with one.
     pub fn ratio(&self) -> f64 {
         let mut ratios: Vec<f64> = self.many.iter().zip(&self.one).map(|(many, one)| many / one).collect();
         ratios.sort_by(f64::total_cmp);
@@ -76,7 +77,7 @@ fn tenant(n: usize) -> String {
 }
 
 fn login(connect: Connect, n: usize) -> Connect {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock behind 1970").as_secs();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_secs();
     let claims = Claims { sub: "device".to_owned(), tenant: tenant(n), exp: now + 86_400 };
     let key = EncodingKey::from_secret(SECRET.as_bytes()).expect("a secret");
     let token = encode(&Header::new(Algorithm::HS256), &claims, &key).expect("a token");
@@ -98,7 +99,7 @@ fn start(plan: &Plan) -> (Broker, Duration) {
     (broker, begin.elapsed())
 }
 
-/// Opens every session; `subscribe` = for the first time.
+/// Connects every session. With `subscribe`, the sessions must be new and each subscribes; otherwise they must exist.
 fn open_all(broker: &Broker, plan: &Plan, subscribe: bool) -> Vec<Client> {
     let open = |opener: usize| {
         let mut clients = Vec::new();
@@ -119,7 +120,7 @@ fn open_all(broker: &Broker, plan: &Plan, subscribe: bool) -> Vec<Client> {
     })
 }
 
-fn work(publisher: &mut Client, subscriber: &mut Client, topic: &str, messages: usize) {
+fn exchange(publisher: &mut Client, subscriber: &mut Client, topic: &str, messages: usize) {
     for _ in 0..messages / WINDOW {
         for _ in 0..WINDOW {
             publisher.send_publish(&Out { topic, payload: &[b'x'; 64], qos: 1, ..Out::default() });
@@ -134,21 +135,23 @@ fn work(publisher: &mut Client, subscriber: &mut Client, topic: &str, messages: 
     }
 }
 
-/// CPU seconds per million messages; pair `n` is in tenant `n` or, if not `spread`, all are in the first.
+/// Returns the CPU seconds per million messages. With `spread`, pair `n` uses tenant `n`; otherwise all use the first
+/// tenant.
 fn cost(broker: &Broker, plan: &Plan, spread: bool) -> f64 {
     let (ready, done) = (Barrier::new(PAIRS + 1), Barrier::new(PAIRS + 1));
     std::thread::scope(|scope| {
         for pair in 0..PAIRS {
             let (ready, done) = (&ready, &done);
             scope.spawn(move || {
-                let place = if spread { pair % plan.tenants } else { 0 };
-                let open = |what: &str| login(Connect::v5(&format!("{what}-{pair}")), place).open(broker);
+                let tenant_index = if spread { pair % plan.tenants } else { 0 };
+                let open =
+                    |what: &str| login(Connect::v5(&format!("{what}-{pair}")), tenant_index).open(broker);
                 let (mut publisher, mut subscriber) = (open("publisher"), open("subscriber"));
                 let topic = format!("pair/{pair}");
                 assert_eq!(subscriber.subscribe(&topic, 1), 1);
-                work(&mut publisher, &mut subscriber, &topic, WINDOW * 5);
+                exchange(&mut publisher, &mut subscriber, &topic, WINDOW * 5);
                 ready.wait();
-                work(&mut publisher, &mut subscriber, &topic, plan.messages);
+                exchange(&mut publisher, &mut subscriber, &topic, plan.messages);
                 done.wait();
             });
         }
@@ -159,24 +162,24 @@ fn cost(broker: &Broker, plan: &Plan, spread: bool) -> f64 {
     })
 }
 
-/// Measures with a broker of its own.
-pub fn run(plan: &Plan) -> Seen {
+/// Starts a broker and runs the measurement.
+pub fn run(plan: &Plan) -> Measurement {
     let (mut broker, first_start) = start(plan);
-    let mut seen = Seen { first_start, rss_empty: broker.rss(), ..Seen::default() };
+    let mut result = Measurement { first_start, rss_empty: broker.rss(), ..Measurement::default() };
     for client in open_all(&broker, plan, true) {
         client.disconnect();
     }
     broker.kill();
     let begin = Instant::now();
     broker.launch();
-    seen.restart = begin.elapsed();
-    seen.rss_absent = broker.rss();
+    result.restart = begin.elapsed();
+    result.rss_offline = broker.rss();
     let connected = open_all(&broker, plan, false);
-    seen.rss_connected = broker.rss();
+    result.rss_connected = broker.rss();
     for _ in 0..plan.passes {
-        seen.one.push(cost(&broker, plan, false));
-        seen.many.push(cost(&broker, plan, true));
+        result.one.push(cost(&broker, plan, false));
+        result.many.push(cost(&broker, plan, true));
     }
     drop(connected);
-    seen
+    result
 }
