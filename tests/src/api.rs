@@ -15,7 +15,7 @@ pub struct Api {
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     /// The status line and headers, in lower case.
     pub headers: String,
@@ -24,7 +24,7 @@ pub struct Answer {
     pub text: String,
 }
 
-impl Answer {
+impl Response {
     /// Parses the body. Returns null if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_default()
@@ -62,7 +62,7 @@ impl Answer {
 
 impl Api {
     /// Creates a client with the broker's bootstrap token.
-    pub fn first(broker: &Broker) -> Api {
+    pub fn bootstrap(broker: &Broker) -> Api {
         let file = broker.data_dir().join("bootstrap-token");
         let token = std::fs::read_to_string(file).expect("the bootstrap token file");
         Api::at(broker, token.trim())
@@ -84,7 +84,7 @@ impl Api {
     }
 
     /// Creates a token for `tenant` and returns a client that uses it.
-    pub fn of_tenant(&self, tenant: &str) -> Api {
+    pub fn for_tenant(&self, tenant: &str) -> Api {
         let created = self.post("/api/v1/tokens", &serde_json::json!({ "tenant": tenant })).ok();
         self.with(created["token"].as_str().expect("a token"))
     }
@@ -116,7 +116,7 @@ impl Api {
     }
 
     /// Sends a request with extra `headers`, each of which must end with CRLF.
-    pub fn send(&self, method: &str, path: &str, headers: &str, body: &[u8]) -> Answer {
+    pub fn send(&self, method: &str, path: &str, headers: &str, body: &[u8]) -> Response {
         let mut stream = TcpStream::connect_timeout(&self.address, DEADLINE).expect("connect");
         stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
         let token = match self.token.as_str() {
@@ -135,7 +135,7 @@ impl Api {
         let (head, text) =
             response.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {response:?}"));
         let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).expect("a status");
-        Answer {
+        Response {
             status,
             headers: head.to_lowercase(),
             cookie: head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).map(str::to_owned),
@@ -143,23 +143,23 @@ impl Api {
         }
     }
 
-    pub fn get(&self, path: &str) -> Answer {
+    pub fn get(&self, path: &str) -> Response {
         self.send("GET", path, "", b"")
     }
 
-    pub fn post(&self, path: &str, body: &Value) -> Answer {
+    pub fn post(&self, path: &str, body: &Value) -> Response {
         self.send("POST", path, "", body.to_string().as_bytes())
     }
 
-    pub fn patch(&self, path: &str, body: &Value) -> Answer {
+    pub fn patch(&self, path: &str, body: &Value) -> Response {
         self.send("PATCH", path, "", body.to_string().as_bytes())
     }
 
-    pub fn put(&self, path: &str, body: &Value) -> Answer {
+    pub fn put(&self, path: &str, body: &Value) -> Response {
         self.send("PUT", path, "", body.to_string().as_bytes())
     }
 
-    pub fn delete(&self, path: &str) -> Answer {
+    pub fn delete(&self, path: &str) -> Response {
         self.send("DELETE", path, "", b"")
     }
 }

@@ -19,7 +19,7 @@ use mast_core::{
 
 use crate::{
     broker::DEADLINE,
-    packet::{Got, Pub},
+    packet::{ReceivedPacket, ReceivedPublish},
     transcript::Transcript,
 };
 
@@ -71,7 +71,7 @@ pub(crate) fn pipelines_and_closes_early() -> bool {
 #[derive(Debug)]
 pub enum Event {
     /// A packet.
-    Packet(Got),
+    Packet(ReceivedPacket),
     /// The broker closed the connection.
     Closed,
     /// The read timed out.
@@ -112,9 +112,9 @@ pub struct Client {
     /// Protocol version.
     pub version: Version,
     /// The CONNACK, once it has been received.
-    pub connack: Option<Got>,
+    pub connack: Option<ReceivedPacket>,
     buf: Vec<u8>,
-    pending: VecDeque<Got>,
+    pending: VecDeque<ReceivedPacket>,
     next_id: u16,
     transcript: Option<(Transcript, String)>,
 }
@@ -173,7 +173,8 @@ impl Client {
                 && self.buf.len() >= total
             {
                 let rest = self.buf.split_off(total);
-                let got = Got { bytes: std::mem::replace(&mut self.buf, rest), version: self.version };
+                let got =
+                    ReceivedPacket { bytes: std::mem::replace(&mut self.buf, rest), version: self.version };
                 if let Some((transcript, name)) = &self.transcript {
                     transcript.record_received(name, &got);
                 }
@@ -203,7 +204,7 @@ impl Client {
         Event::Closed
     }
 
-    fn read_or_fail(&mut self, what: &str) -> Got {
+    fn read_or_fail(&mut self, what: &str) -> ReceivedPacket {
         match self.read(DEADLINE) {
             Event::Packet(got) => got,
             Event::Closed => panic!("closed while waiting for {what}; buffered packets: {:?}", self.pending),
@@ -212,7 +213,7 @@ impl Client {
     }
 
     /// Returns the next packet, starting with any that [`Client::expect`] has buffered.
-    pub fn recv(&mut self) -> Got {
+    pub fn recv(&mut self) -> ReceivedPacket {
         match self.pending.pop_front() {
             Some(got) => got,
             None => self.read_or_fail("any packet"),
@@ -220,7 +221,7 @@ impl Client {
     }
 
     /// Returns the next packet of type `ty`. Packets of other types are buffered for later calls.
-    pub fn expect(&mut self, ty: PacketType) -> Got {
+    pub fn expect(&mut self, ty: PacketType) -> ReceivedPacket {
         if let Some(at) = self.pending.iter().position(|g| g.ty() == ty) {
             return self.pending.remove(at).expect("just found");
         }
@@ -235,24 +236,24 @@ impl Client {
     }
 
     /// Returns the next PUBLISH without acknowledging it.
-    pub fn expect_publish(&mut self) -> Pub {
+    pub fn expect_publish(&mut self) -> ReceivedPublish {
         self.expect(PacketType::Publish).publish()
     }
 
     /// Returns the next PUBLISH after acknowledging it as its QoS requires.
-    pub fn message(&mut self) -> Pub {
+    pub fn message(&mut self) -> ReceivedPublish {
         let message = self.expect_publish();
         self.acknowledge(&message);
         message
     }
 
     /// Returns the next `n` PUBLISH packets after acknowledging each.
-    pub fn messages(&mut self, n: usize) -> Vec<Pub> {
+    pub fn messages(&mut self, n: usize) -> Vec<ReceivedPublish> {
         (0..n).map(|_| self.message()).collect()
     }
 
     /// Completes the exchange of a received PUBLISH.
-    pub fn acknowledge(&mut self, message: &Pub) {
+    pub fn acknowledge(&mut self, message: &ReceivedPublish) {
         match message.qos {
             1 => self.ack(AckKind::PubAck, message.id),
             2 => {
@@ -289,7 +290,7 @@ impl Client {
     }
 
     /// Asserts that the next acknowledgement of type `ty` has this packet ID and reason code.
-    pub fn expect_ack(&mut self, ty: PacketType, id: u16, reason: u8) -> Got {
+    pub fn expect_ack(&mut self, ty: PacketType, id: u16, reason: u8) -> ReceivedPacket {
         let got = self.expect(ty);
         assert_eq!((got.id(), got.reason()), (id, reason), "{got:?}");
         got
@@ -374,7 +375,11 @@ impl Client {
     }
 
     /// Sends a SUBSCRIBE and returns its SUBACK.
-    pub fn subscribe_all(&mut self, filters: &[(&str, SubOptions)], props: &[Property<'_>]) -> Got {
+    pub fn subscribe_all(
+        &mut self,
+        filters: &[(&str, SubOptions)],
+        props: &[Property<'_>],
+    ) -> ReceivedPacket {
         let id = self.send_subscribe(filters, props);
         let ack = self.expect(PacketType::SubAck);
         assert_eq!(ack.id(), id, "{ack:?}");
@@ -399,7 +404,7 @@ impl Client {
     }
 
     /// Unsubscribes and returns the UNSUBACK.
-    pub fn unsubscribe(&mut self, filters: &[&str]) -> Got {
+    pub fn unsubscribe(&mut self, filters: &[&str]) -> ReceivedPacket {
         let id = self.fresh_id();
         let mut list = NamesBuf::new();
         for filter in filters {
@@ -440,8 +445,8 @@ impl Client {
     }
 
     /// Waits for the broker to close the connection, and returns the packets received until then.
-    pub fn expect_closed(&mut self) -> Vec<Got> {
-        let mut seen: Vec<Got> = self.pending.drain(..).collect();
+    pub fn expect_closed(&mut self) -> Vec<ReceivedPacket> {
+        let mut seen: Vec<ReceivedPacket> = self.pending.drain(..).collect();
         loop {
             match self.read(DEADLINE) {
                 Event::Packet(got) => seen.push(got),
@@ -453,7 +458,7 @@ impl Client {
 
     /// Asserts that the broker closes the connection, after DISCONNECT with `reason` in MQTT 5 and without DISCONNECT
     /// in older versions. Returns the packets before it.
-    pub fn expect_end(&mut self, reason: u8) -> Vec<Got> {
+    pub fn expect_end(&mut self, reason: u8) -> Vec<ReceivedPacket> {
         let mut seen = self.expect_closed();
         if self.version.is_v5() {
             let last = seen.pop().unwrap_or_else(|| panic!("closed without DISCONNECT {reason:#04x}"));
@@ -487,7 +492,7 @@ impl Client {
     }
 
     /// Like [`Client::assert_quiet`], but allows PUBLISH packets and buffers them for [`Client::take_publishes`].
-    pub fn assert_quiet_but_publishes(&mut self) {
+    pub fn collect_publishes(&mut self) {
         for _ in 0..2 {
             self.ping();
             std::thread::sleep(Duration::from_millis(60));
@@ -497,7 +502,7 @@ impl Client {
     }
 
     /// Asserts that the broker refuses a SUBSCRIBE with `code`, in either SUBACK or DISCONNECT.
-    pub fn expect_end_or_codes(&mut self, code: u8) {
+    pub fn expect_subscribe_refused(&mut self, code: u8) {
         let got = self.recv();
         match got.ty() {
             PacketType::SubAck => assert!(got.codes().iter().all(|c| *c == code), "{got:?}"),
@@ -507,7 +512,7 @@ impl Client {
     }
 
     /// Removes and returns the buffered PUBLISH packets, without reading from the socket.
-    pub fn waiting(&mut self) -> Vec<Pub> {
+    pub fn take_publishes(&mut self) -> Vec<ReceivedPublish> {
         let mut found = Vec::new();
         self.pending.retain(|got| {
             let publish = got.ty() == PacketType::Publish;
@@ -520,7 +525,7 @@ impl Client {
     }
 
     /// Returns the CONNACK.
-    pub fn connack(&self) -> &Got {
+    pub fn connack(&self) -> &ReceivedPacket {
         self.connack.as_ref().expect("connected")
     }
 }

@@ -64,7 +64,7 @@ pub fn is_running_server(pid: u32) -> bool {
 pub fn apis(edges: [&Broker; 2]) -> [Api; 2] {
     let has_token = |edge: &&Broker| edge.data_dir().join("bootstrap-token").exists();
     let first = edges.into_iter().find(has_token).expect("an edge created the bootstrap token");
-    edges.map(|edge| Api::at(edge, Api::first(first).token()))
+    edges.map(|edge| Api::at(edge, Api::bootstrap(first).token()))
 }
 
 /// A test cluster, by default with three cores and two edges.

@@ -5,7 +5,7 @@ use mast_core::codec::{Packet, PacketType, Property, PropsBuf, Version, Will};
 use crate::{
     broker::Broker,
     client::{Client, Wire, props_buf, qos},
-    packet::Got,
+    packet::ReceivedPacket,
 };
 
 /// A CONNECT to send. The default is a clean session with a keep alive of 300 s.
@@ -71,7 +71,7 @@ impl Connect {
 
     /// Requests a persistent session: clears Clean Start and, in MQTT 5, sets a session expiry of one hour.
     #[must_use]
-    pub fn lasting(self) -> Connect {
+    pub fn persistent(self) -> Connect {
         let v5 = self.version.is_v5();
         let resume = self.resume();
         if v5 { resume.prop(Property::SessionExpiry(3600)) } else { resume }
@@ -180,7 +180,7 @@ impl Connect {
     }
 
     /// Connects over TCP and returns the CONNACK, whatever its reason code.
-    pub fn attempt(&self, broker: &Broker) -> (Client, Got) {
+    pub fn attempt(&self, broker: &Broker) -> (Client, ReceivedPacket) {
         self.attempt_on(broker.tcp())
     }
 
@@ -192,7 +192,7 @@ impl Connect {
     }
 
     /// Connects over `wire` and returns the CONNACK, whatever its reason code.
-    pub fn attempt_on(&self, wire: impl Wire + 'static) -> (Client, Got) {
+    pub fn attempt_on(&self, wire: impl Wire + 'static) -> (Client, ReceivedPacket) {
         let mut client = self.start_on(wire);
         let connack = client.recv();
         assert_eq!(connack.ty(), PacketType::ConnAck, "{connack:?}");

@@ -36,7 +36,7 @@ pub fn run(clients: usize, kills: u32) -> Report {
     let open = |n: usize| {
         let connect = Connect::v5(&format!("crowd{n}")).keep_alive(KEEP_ALIVE_SECS);
         // Half of the sessions are persistent.
-        if n.is_multiple_of(2) { connect.lasting() } else { connect }.open(&cluster.edges[n / 2 % 2])
+        if n.is_multiple_of(2) { connect.persistent() } else { connect }.open(&cluster.edges[n / 2 % 2])
     };
     let (mut publishers, mut idle): (Vec<Numbered>, Vec<Numbered>) =
         (0..clients).map(|n| (n, open(n))).partition(|(n, _)| n.is_multiple_of(CLIENTS_PER_PUBLISHER));

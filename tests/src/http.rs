@@ -31,7 +31,7 @@ pub struct Request {
 
 /// The response that a handler returns.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     /// The status code. With `None`, the server closes the connection without responding.
     pub status: Option<u16>,
     /// Body.
@@ -40,19 +40,19 @@ pub struct Answer {
     pub after: Duration,
 }
 
-impl Answer {
+impl Response {
     /// Creates a 200 response.
-    pub fn ok(body: impl ToString) -> Answer {
-        Answer::with(200, body)
+    pub fn ok(body: impl ToString) -> Response {
+        Response::with(200, body)
     }
 
     /// Creates a response with the given status.
-    pub fn with(status: u16, body: impl ToString) -> Answer {
-        Answer { status: Some(status), body: body.to_string(), after: Duration::ZERO }
+    pub fn with(status: u16, body: impl ToString) -> Response {
+        Response { status: Some(status), body: body.to_string(), after: Duration::ZERO }
     }
 }
 
-type Handler = Arc<dyn Fn(&Request) -> Answer + Send + Sync>;
+type Handler = Arc<dyn Fn(&Request) -> Response + Send + Sync>;
 
 /// A running server, stopped on drop.
 pub struct Server {
@@ -65,12 +65,12 @@ pub struct Server {
 
 impl Server {
     /// Starts a plain HTTP server on a free loopback port.
-    pub fn start(handler: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
+    pub fn start(handler: impl Fn(&Request) -> Response + Send + Sync + 'static) -> Server {
         Server::run(None, Arc::new(handler))
     }
 
     /// Starts an HTTPS server on a free loopback port.
-    pub fn start_tls(pair: &Pair, handler: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
+    pub fn start_tls(pair: &Pair, handler: impl Fn(&Request) -> Response + Send + Sync + 'static) -> Server {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let cert = CertificateDer::from_pem_slice(pair.cert.as_bytes()).expect("PEM");
         let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).expect("PEM");
@@ -130,7 +130,7 @@ impl Drop for Server {
 }
 
 /// Serves one request and closes the connection.
-fn serve(mut stream: impl Read + Write, seen: &Mutex<Vec<Request>>, handler: &dyn Fn(&Request) -> Answer) {
+fn serve(mut stream: impl Read + Write, seen: &Mutex<Vec<Request>>, handler: &dyn Fn(&Request) -> Response) {
     let Some(request) = read(&mut stream) else { return };
     seen.lock().unwrap_or_else(PoisonError::into_inner).push(request.clone());
     let response = handler(&request);

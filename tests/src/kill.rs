@@ -297,7 +297,7 @@ impl Subscriber {
         }
     }
 
-    fn handle_packet(&mut self, client: &mut Client, got: &crate::packet::Got) {
+    fn handle_packet(&mut self, client: &mut Client, got: &crate::packet::ReceivedPacket) {
         match got.ty() {
             PacketType::Publish => {
                 let m = got.publish();
@@ -332,7 +332,7 @@ impl Subscriber {
 fn connect(broker: SocketAddr, name: &str) -> Option<Client> {
     let tcp = std::net::TcpStream::connect_timeout(&broker, DEADLINE).ok()?;
     tcp.set_nodelay(true).ok()?;
-    let mut client = Connect::v5(name).lasting().keep_alive(600).start_on(tcp);
+    let mut client = Connect::v5(name).persistent().keep_alive(600).start_on(tcp);
     match client.read(DEADLINE) {
         Event::Packet(got) if RETRYABLE_REASONS.iter().any(|reason| reason.0 == got.reason()) => None,
         Event::Packet(got) => {

@@ -44,7 +44,7 @@ pub use broker::Broker;
 pub use client::Client;
 pub use connect::Connect;
 pub use mast_core::codec::{Property, Reason, SubOptions, Version};
-pub use packet::{Got, Pub};
+pub use packet::{ReceivedPacket, ReceivedPublish};
 
 /// Declares the specification statements that a test covers: `covers!["MQTT-3.1.0-1", "v311:MQTT-3.1.0-1"]`. It expands
 /// to nothing; [`registry`] reads it from the source text.

@@ -105,7 +105,7 @@ fn open_all(broker: &Broker, plan: &Plan, subscribe: bool) -> Vec<Client> {
         let mut clients = Vec::new();
         for at in (opener..plan.tenants * plan.sessions).step_by(OPENERS) {
             let id = format!("session-{}", at % plan.sessions);
-            let mut client = login(Connect::v5(&id).lasting(), at / plan.sessions).open(broker);
+            let mut client = login(Connect::v5(&id).persistent(), at / plan.sessions).open(broker);
             assert_eq!(client.connack().session_present(), !subscribe, "{id}");
             if subscribe {
                 assert_eq!(client.subscribe(&format!("to/{id}/#"), 1), 1);

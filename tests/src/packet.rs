@@ -4,14 +4,14 @@ use mast_core::codec::{self, Packet, PacketType, Props, Reason, Version, prop_id
 
 /// One packet from the broker.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Got {
+pub struct ReceivedPacket {
     /// The encoded packet, including the fixed header.
     pub bytes: Vec<u8>,
     /// The connection's protocol version.
     pub version: Version,
 }
 
-impl Got {
+impl ReceivedPacket {
     /// Decodes the packet. Panics if a server is not allowed to send it.
     pub fn packet(&self) -> Packet<'_> {
         let frame = codec::cut(&self.bytes, u32::MAX).expect("a valid header").expect("a whole packet");
@@ -29,9 +29,9 @@ impl Got {
     }
 
     /// Decodes the packet as a PUBLISH. Panics if it has another type.
-    pub fn publish(&self) -> Pub {
+    pub fn publish(&self) -> ReceivedPublish {
         match self.packet() {
-            Packet::Publish(p) => Pub {
+            Packet::Publish(p) => ReceivedPublish {
                 dup: p.dup,
                 qos: p.qos as u8,
                 retain: p.retain,
@@ -103,7 +103,7 @@ impl Got {
     }
 }
 
-impl std::fmt::Debug for Got {
+impl std::fmt::Debug for ReceivedPacket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let frame = codec::cut(&self.bytes, u32::MAX).ok().flatten();
         match frame.map(|frame| codec::decode(&frame, self.version)) {
@@ -117,7 +117,7 @@ impl std::fmt::Debug for Got {
 /// A received PUBLISH.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[allow(missing_docs)] // the fields are the packet's
-pub struct Pub {
+pub struct ReceivedPublish {
     pub dup: bool,
     pub qos: u8,
     pub retain: bool,
@@ -128,7 +128,7 @@ pub struct Pub {
     pub props: OwnedProps,
 }
 
-impl Pub {
+impl ReceivedPublish {
     /// Returns the payload as text.
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.payload).expect("tests send text here")

@@ -33,7 +33,7 @@ pub fn recordings(broker: &Broker) -> Vec<PathBuf> {
 pub fn run_workload(broker: &Broker, messages: usize) {
     let login = |connect: Connect| connect.login("ann", "pass-word-of-ann");
     let payload = |n: usize| format!("payload-of-ann {n} \u{20ac} {}", "z".repeat(n * 40));
-    let mut offline = login(Connect::v5("away")).lasting().open(broker);
+    let mut offline = login(Connect::v5("away")).persistent().open(broker);
     assert!(offline.subscribe("t/+/x", 2) < 0x80);
     offline.disconnect();
     let mut listener = login(Connect::v311("listener")).open(broker);
@@ -60,7 +60,7 @@ pub fn run_workload(broker: &Broker, messages: usize) {
     let mut late = login(Connect::v311("late")).open(broker);
     assert!(late.subscribe("t/kept", 1) < 0x80);
     assert_eq!(late.message().payload, payload(99).as_bytes());
-    let mut offline = login(Connect::v5("away")).lasting().open(broker);
+    let mut offline = login(Connect::v5("away")).persistent().open(broker);
     let queued = (0..messages).filter(|n| n % 3 > 0).count();
     assert_eq!(offline.messages(queued).len(), queued);
     // Add a protocol error and a session takeover.

@@ -31,7 +31,7 @@ pub struct Plan {
     /// The time over which publishing is spread, which is also the minimum stall. Zero publishes as fast as possible.
     pub stop: Duration,
     /// Whether the consumer has a persistent session.
-    pub lasting: bool,
+    pub persistent: bool,
     /// Whether the consumer stalls. Otherwise it reads continuously.
     pub stopped: bool,
     /// The messages per second of an unrelated pair whose latency is measured, or 0 for none.
@@ -118,7 +118,7 @@ fn start_pair(broker: &Broker, plan: &Plan) -> Option<Child> {
 pub fn run(plan: &Plan) -> Measurement {
     let broker = Broker::with("[limits]\nstall_timeout = \"1h\"\n");
     let connect = Connect::v5("s").keep_alive(3600);
-    let mut consumer = if plan.lasting { connect.lasting() } else { connect }.open(&broker);
+    let mut consumer = if plan.persistent { connect.persistent() } else { connect }.open(&broker);
     assert_eq!(consumer.subscribe("slow", 1), 1);
     let mut publisher = Connect::v5("p").keep_alive(3600).open(&broker);
     let mut result = Measurement::default();

@@ -7,7 +7,7 @@ use std::{
 
 use mast_core::codec::{self, Packet, Property, Version};
 
-use crate::packet::Got;
+use crate::packet::ReceivedPacket;
 
 /// A transcript. Clones share the same text.
 #[derive(Clone, Default)]
@@ -41,7 +41,7 @@ impl Transcript {
         }
     }
 
-    pub(crate) fn record_received(&self, name: &str, got: &Got) {
+    pub(crate) fn record_received(&self, name: &str, got: &ReceivedPacket) {
         self.line(format_args!("{name} <- {}", describe(&got.packet())));
     }
 

@@ -181,7 +181,7 @@ fn drain(clients: Vec<Client>, count: u64, read: &AtomicU64, work: Duration) -> 
 /// Measures how the replay of a large backlog affects a live publisher and subscriber.
 fn replay(cluster: &mut Cluster) {
     let [one, two] = &cluster.edges[..] else { panic!("two edges") };
-    let reader = Connect::v5("reader").lasting();
+    let reader = Connect::v5("reader").persistent();
     let mut client = reader.open(one);
     client.subscribe("replay/#", 1);
     client.disconnect();
@@ -213,7 +213,7 @@ fn groups(cluster: &mut Cluster) {
         [Duration::ZERO, WORK_PER_MESSAGE].into_iter().flat_map(|work| [1, 2, 4].map(|n| (work, n)))
     {
         let name = format!("{members}.{}", work.as_micros());
-        let connect = |n: usize| Connect::v5(&format!("member{name}.{n}")).lasting();
+        let connect = |n: usize| Connect::v5(&format!("member{name}.{n}")).persistent();
         for n in 0..members {
             let mut client = connect(n).open(&cluster.edges[n % 2]);
             client.subscribe(&format!("$share/g/group{name}/#"), 1);

@@ -94,7 +94,7 @@ fn filled(scale: usize) -> Cluster {
     };
     report("empty");
     in_parallel(devices, |n| {
-        let mut device = Connect::v5(&format!("dev{n}")).lasting().open(edge);
+        let mut device = Connect::v5(&format!("dev{n}")).persistent().open(edge);
         device.subscribe(&format!("dev/{n}/cmd"), 1);
         device.disconnect();
     });
@@ -125,7 +125,7 @@ fn probe(cluster: &mut Cluster, pass: usize) -> [f64; 4] {
     let cpu = || cpu_secs(&cluster.cores) + cpu_secs(&cluster.edges);
     let (before, started) = (cpu(), Instant::now());
     for n in pass * PROBES..(pass + 1) * PROBES {
-        let mut device = Connect::v5(&format!("dev{n}")).lasting().open(&cluster.edges[1]);
+        let mut device = Connect::v5(&format!("dev{n}")).persistent().open(&cluster.edges[1]);
         device.messages(10);
         device.disconnect();
     }
@@ -150,7 +150,7 @@ fn size() {
 fn load(cluster: &Cluster, (writers, readers): (usize, usize), size: u16, interval: Duration) {
     let pair = |n: usize| {
         let mut reader = Connect::v5(&format!("reader{n}"))
-            .lasting()
+            .persistent()
             .open(&cluster.edges[cluster.edges.len() - 1 - n % readers]);
         reader.subscribe(&format!("pair/{n}"), 1);
         (n, cluster.edges[n % writers].client(""), reader)
@@ -184,7 +184,7 @@ fn load(cluster: &Cluster, (writers, readers): (usize, usize), size: u16, interv
 
 fn cores() {
     let cluster = start(5, 5, 8);
-    Api::first(&cluster.edges[0]).run(&["cluster", "rebalance"]);
+    Api::bootstrap(&cluster.edges[0]).run(&["cluster", "rebalance"]);
     (0..3).for_each(|_| load(&cluster, (5, 5), 40, Duration::ZERO));
 }
 

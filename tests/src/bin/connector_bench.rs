@@ -6,7 +6,7 @@
 
 use mast_core::codec;
 use mast_tests::broker::fresh_ip;
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::kafka::{self, Kafka};
 use mast_tests::mosquitto::Mosquitto;
 use mast_tests::nats::Servers;
@@ -105,7 +105,7 @@ fn bridge(from_mosquitto: bool) -> Figures {
 fn integration(mut settings: Value) -> Figures {
     const PATH: &str = "/api/v1/tenants/default/connectors/c";
     let broker = Broker::start();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     (settings["topics"], settings["enabled"]) = (json!(["t/#"]), json!(false));
     api.put(PATH, &json!({ "settings": settings })).ok();
     broker.until("its session", || api.get(PATH).ok()["state"] == "disabled");
@@ -138,7 +138,7 @@ fn main() {
         ("bridge", || bridge(false)),
         ("Mosquitto's bridge", || bridge(true)),
         ("webhook", || {
-            let server = Server::start(|_| Answer::ok(""));
+            let server = Server::start(|_| Response::ok(""));
             integration(json!({ "url": [server.url("/")] }))
         }),
         ("Kafka", || kafka(json!({}))),

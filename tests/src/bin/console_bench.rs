@@ -23,7 +23,7 @@ fn fill(broker: &Broker, first: usize) {
         let mut packets = Vec::new();
         for (id, n) in (1..).zip(numbers) {
             let (mut device, topic) =
-                (Connect::v5(&format!("dev{n}")).lasting().open(broker), format!("dev/{n}/cmd"));
+                (Connect::v5(&format!("dev{n}")).persistent().open(broker), format!("dev/{n}/cmd"));
             device.subscribe(&topic, 1);
             device.disconnect();
             packets.extend(raw::publish5(0x33, topic.as_bytes(), Some(id), &[], &[0; 64]));
@@ -70,7 +70,7 @@ fn traffic(broker: &Broker) {
 fn main() {
     let broker = &Broker::with("[limits]\naccept_rate = 1000000");
     std::thread::scope(|scope| (0..THREADS).for_each(|first| drop(scope.spawn(move || fill(broker, first)))));
-    let api = Api::first(broker);
+    let api = Api::bootstrap(broker);
     let get = |path: &str| {
         api.get(&format!("/api/v1{}{path}", if path.starts_with('/') { "" } else { "/tenants/default/" }))
             .ok()

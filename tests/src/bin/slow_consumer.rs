@@ -22,7 +22,7 @@ fn main() -> ExitCode {
         count: 200_000,
         size: 200,
         stop: Duration::from_secs(60),
-        lasting: true,
+        persistent: true,
         stopped: true,
         pair_rate: 200,
     };

@@ -19,7 +19,7 @@ fn create_tenant(api: &Api, name: &str, user: &str) {
 }
 
 fn login(broker: &Broker, user: &str, id: &str) -> Client {
-    Connect::v5(id).login(user, "pw").lasting().open(broker)
+    Connect::v5(id).login(user, "pw").persistent().open(broker)
 }
 
 fn connack_reason(broker: &Broker, user: &str, id: &str) -> u8 {
@@ -29,7 +29,7 @@ fn connack_reason(broker: &Broker, user: &str, id: &str) -> u8 {
 #[test]
 fn the_bootstrap_token_is_issued_once_and_revoked_when_another_token_is_created() {
     let mut broker = broker();
-    let first = Api::first(&broker);
+    let first = Api::bootstrap(&broker);
     let file = broker.data_dir().join("bootstrap-token");
     let mode =
         std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&file).expect("the file").permissions());
@@ -51,7 +51,7 @@ fn the_bootstrap_token_is_issued_once_and_revoked_when_another_token_is_created(
 #[test]
 fn requests_need_a_token_and_are_limited_to_its_scope() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     create_tenant(&api, "globex", "gus");
     for path in ["/api/v1/tenants", "/api/v1/openapi.json", "/api/v1/tenants/acme/users", "/api/v1/audit"] {
@@ -63,7 +63,7 @@ fn requests_need_a_token_and_are_limited_to_its_scope() {
     reader.get("/api/v1/tenants/acme/users").ok();
     reader.post("/api/v1/tenants", &json!({ "name": "x" })).is(403, "read_only");
     reader.delete("/api/v1/tenants/acme/users/ann").is(403, "read_only");
-    let acme = api.of_tenant("acme");
+    let acme = api.for_tenant("acme");
     assert_eq!(acme.get("/api/v1/tenants").items("name"), ["acme"]);
     assert_eq!(acme.get("/api/v1/tokens").items("tenant"), ["acme"]);
     acme.post("/api/v1/tenants", &json!({ "name": "x" })).is(403, "scope");
@@ -95,7 +95,7 @@ fn requests_need_a_token_and_are_limited_to_its_scope() {
 #[test]
 fn tenant_and_user_changes_apply_at_runtime_and_survive_a_kill() {
     let mut broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     assert!(connack_reason(&broker, "ann", "c1") >= 0x80);
     create_tenant(&api, "acme", "ann");
     let mut ann = login(&broker, "ann", "c1");
@@ -132,7 +132,7 @@ fn tenant_and_user_changes_apply_at_runtime_and_survive_a_kill() {
 #[test]
 fn an_update_with_a_stale_etag_is_refused() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     let path = "/api/v1/tenants/acme/users/ann";
     let read = api.get(path);
@@ -156,7 +156,7 @@ fn the_api_cannot_change_objects_defined_in_the_configuration_file() {
          [[tenant.filed.rule]]\neffect = \"allow\"\ntopics = [\"#\"]\n",
     );
     broker.launch();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     assert_eq!(api.get("/api/v1/tenants/filed").ok()["owner"], "file");
     api.post("/api/v1/tenants", &json!({ "name": "filed" })).is(409, "exists");
     let refused = api.delete("/api/v1/tenants/filed");
@@ -166,7 +166,7 @@ fn the_api_cannot_change_objects_defined_in_the_configuration_file() {
     refused.is(409, "owned_by_file");
     assert!(refused.text.contains("tenant.filed.password_file"), "{refused:?}");
     // A tenant token must not learn the node's file paths.
-    let filed = api.of_tenant("filed");
+    let filed = api.for_tenant("filed");
     for refused in [
         filed.post("/api/v1/tenants/filed/users", &json!({ "name": "bob", "password": "x" })),
         filed.put("/api/v1/tenants/filed/rules", &json!({ "rules": [] })),
@@ -182,7 +182,7 @@ fn the_api_cannot_change_objects_defined_in_the_configuration_file() {
 #[test]
 fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     let long = "x".repeat(65);
     for name in ["", "a b", "ü", "_sys", "system", "_other", long.as_str()] {
@@ -223,7 +223,7 @@ fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
 #[test]
 fn sessions_are_listed_read_disconnected_and_deleted() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     create_tenant(&api, "globex", "gus");
     let mut clients: Vec<Client> = (0..5).map(|n| login(&broker, "ann", &format!("c{n}"))).collect();
@@ -275,7 +275,7 @@ fn sessions_are_listed_read_disconnected_and_deleted() {
 #[test]
 fn retained_messages_are_listed_read_and_deleted() {
     let mut broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     create_tenant(&api, "globex", "gus");
     for (user, text) in [("ann", "of acme"), ("gus", "of globex")] {
@@ -299,7 +299,7 @@ fn retained_messages_are_listed_read_and_deleted() {
 #[test]
 fn every_operation_in_the_openapi_document_rejects_unknown_query_parameters() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let document = api.get("/api/v1/openapi.json").ok();
     assert!(document["openapi"].as_str().is_some_and(|v| v.starts_with("3.1")));
     let paths = document["paths"].as_object().expect("paths");
@@ -316,7 +316,7 @@ fn every_operation_in_the_openapi_document_rejects_unknown_query_parameters() {
 #[test]
 fn rules_apply_once_the_request_returns_and_denials_name_the_rule() {
     let mut broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     create_tenant(&api, "globex", "gus");
     let rules = "/api/v1/tenants/acme/rules";
@@ -360,7 +360,7 @@ fn rules_apply_once_the_request_returns_and_denials_name_the_rule() {
     api.put(rules, &json!({ "rules": [{ "name": "x", "effect": "maybe", "action": "all" }] }))
         .is(400, "body");
     assert_eq!(api.get(rules).ok()["revision"].to_string(), revision);
-    let acme = api.of_tenant("acme");
+    let acme = api.for_tenant("acme");
     acme.get("/api/v1/rules").is(403, "scope");
     acme.get("/api/v1/tenants/globex/rules").is(404, "missing");
     // Node rules are evaluated first, and their denials also apply to superusers.
@@ -387,7 +387,7 @@ fn rules_apply_once_the_request_returns_and_denials_name_the_rule() {
 #[test]
 fn listeners_open_and_close_at_runtime_and_survive_a_kill() {
     let mut broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     assert_eq!(api.get("/api/v1/listeners").items("owner"), ["file"]);
     api.delete("/api/v1/listeners/main").is(409, "owned_by_file");
@@ -425,7 +425,7 @@ fn listeners_open_and_close_at_runtime_and_survive_a_kill() {
 #[test]
 fn limits_are_set_by_name_apply_immediately_and_survive_a_kill() {
     let mut broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     create_tenant(&api, "globex", "gus");
     let base = "/api/v1/tenants/acme/limits";
@@ -446,7 +446,7 @@ fn limits_are_set_by_name_apply_immediately_and_survive_a_kill() {
     api.put(&limit, &json!({ "value": -1 })).is(400, "body");
     api.put(&format!("{base}/max_qos"), &json!({ "value": 3 })).is(422, "invalid");
     api.put(&format!("{base}/nothing"), &json!({ "value": 3 })).is(404, "missing");
-    api.of_tenant("acme").put(&limit, &json!({ "value": 9 })).is(403, "scope");
+    api.for_tenant("acme").put(&limit, &json!({ "value": 9 })).is(403, "scope");
     api.delete(&limit).ok();
     api.delete(&limit).is(404, "missing");
     drop(std::mem::replace(&mut ann, again));
@@ -455,11 +455,11 @@ fn limits_are_set_by_name_apply_immediately_and_survive_a_kill() {
 #[test]
 fn a_tenant_token_sees_only_its_metrics_and_excess_tenants_share_one_label() {
     let broker = Broker::with("[limits]\nmax_tenant_labels = 2\n");
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     for name in ["acme", "globex", "initech"] {
         api.post("/api/v1/tenants", &json!({ "name": name })).ok();
     }
-    let own = api.of_tenant("initech").get("/metrics");
+    let own = api.for_tenant("initech").get("/metrics");
     assert_eq!(own.status, 200);
     assert!(own.text.contains("mast_tenant_connections{tenant=\"initech\"} 0"), "{}", own.text);
     assert!(!own.text.contains("acme") && !own.text.contains("mast_connects_total"), "{}", own.text);

@@ -1,7 +1,7 @@
 //! Changes to authenticators, listener chains and certificates while the broker runs.
 
 use mast_tests::certs::{Authority, client_config, connect};
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::{Api, Broker, Connect};
 use serde_json::json;
 
@@ -13,11 +13,11 @@ fn connack_reason(broker: &Broker, user: &str) -> u8 {
 
 #[test]
 fn an_http_authenticator_applies_immediately_and_survives_a_kill() {
-    let server = Server::start(|_| Answer::ok(json!({ "result": "allow", "tenant": "default" })));
+    let server = Server::start(|_| Response::ok(json!({ "result": "allow", "tenant": "default" })));
     let mut broker = Broker::with(&format!(
         "{LIMITS}[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\nallow_anonymous = false\n"
     ));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     assert_eq!(connack_reason(&broker, "eve"), 0x87);
     let http = "/api/v1/authenticators/http";
     let settings = json!({ "settings": {
@@ -43,7 +43,7 @@ fn an_http_authenticator_applies_immediately_and_survives_a_kill() {
     }
     api.put("/api/v1/authenticators/password", &settings).is(422, "invalid");
     api.put("/api/v1/authenticators/magic", &settings).is(404, "missing");
-    api.of_tenant("default").put(http, &settings).is(403, "scope");
+    api.for_tenant("default").put(http, &settings).is(403, "scope");
     assert_eq!(connack_reason(&broker, "eve"), 0);
     // Disabling and enabling keeps the settings.
     api.run(&["authenticator", "off", "http"]);
@@ -72,7 +72,7 @@ fn a_jwt_authenticator_applies_immediately_when_set_or_removed() {
     let broker = Broker::with(&format!(
         "{LIMITS}[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\nallow_anonymous = false\n"
     ));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let secret = "a secret of the tests with 32 bytes and more";
     let file = broker.write("secret", secret).display().to_string();
     let claims = json!({ "sub": "ann", "tenant": "default", "exp": 4_000_000_000_u64 });
@@ -90,12 +90,12 @@ fn a_jwt_authenticator_applies_immediately_when_set_or_removed() {
 
 #[test]
 fn the_api_cannot_change_authenticators_defined_in_the_configuration_file() {
-    let server = Server::start(|_| Answer::ok(json!({ "result": "ignore" })));
+    let server = Server::start(|_| Response::ok(json!({ "result": "ignore" })));
     let broker = Broker::with(&format!(
         "[http_auth]\nurl = \"{}\"\n[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\nauthenticators = [\"http\"]\n",
         server.url("/")
     ));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let refused = api.put("/api/v1/authenticators/http", &json!({ "enabled": false }));
     refused.is(409, "owned_by_file");
     assert!(refused.text.contains("[http_auth]"), "{refused:?}");
@@ -107,7 +107,7 @@ fn the_api_cannot_change_authenticators_defined_in_the_configuration_file() {
 #[test]
 fn replacing_a_certificate_keeps_connections_open_and_never_exposes_the_key() {
     let mut broker = Broker::with(&format!("{LIMITS}[listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\n"));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let ip = broker.address().ip();
     let (old, new) = (Authority::new("old"), Authority::new("new"));
     let listener = |tls: serde_json::Value| json!({ "name": "secure", "kind": "mqtt", "bind": [ip], "port": 8883, "allow_anonymous": true, "tls": tls });

@@ -24,7 +24,7 @@ fn connack_reason(broker: &Broker, id: &str, port: u16) -> u8 {
 #[test]
 fn a_ban_disconnects_matching_clients_applies_immediately_and_survives_a_kill() {
     let mut broker = broker("");
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let open = |id: &str, port| Connect::v5(id).open_on(ws::tcp(broker.at(port)));
     let (mut bad, mut other, mut staying) = (open("bad", 1884), open("bad", 1885), open("staying", 1884));
     let created =
@@ -51,7 +51,7 @@ fn a_ban_disconnects_matching_clients_applies_immediately_and_survives_a_kill() 
 #[test]
 fn an_expired_ban_allows_connections_again_and_is_deleted_from_the_store() {
     let broker = broker("");
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let created = api.post("/api/v1/bans", &json!({ "client_id": "late-*", "expires_in": 2 })).ok();
     assert_eq!(connack_reason(&broker, "late-1", 1884), 0x8A);
     broker.until("the ban to end", || connack_reason(&broker, "late-1", 1884) == 0);
@@ -70,8 +70,8 @@ fn an_expired_ban_allows_connections_again_and_is_deleted_from_the_store() {
 fn tenants_see_only_their_own_bans_and_cannot_delete_configured_ones() {
     let broker =
         broker("[[ban]]\nclient_id = \"filed\"\n[[ban]]\nclient_id = \"filed\"\ntenant = \"acme\"\n");
-    let api = Api::first(&broker);
-    let (acme, globex) = (api.of_tenant("acme"), api.of_tenant("globex"));
+    let api = Api::bootstrap(&broker);
+    let (acme, globex) = (api.for_tenant("acme"), api.for_tenant("globex"));
     let created = acme.post("/api/v1/bans", &json!({ "client_id": "*" })).ok();
     assert_eq!(created["tenant"], "acme", "a tenant's token bans in that tenant");
     assert_eq!((connack_reason(&broker, "x", 1884), connack_reason(&broker, "x", 1885)), (0x8A, 0));
@@ -105,9 +105,9 @@ fn tenants_see_only_their_own_bans_and_cannot_delete_configured_ones() {
 #[test]
 fn an_automatic_flapping_ban_can_be_listed_and_lifted() {
     let broker = broker("[flapping]\nmax_connects = 2\nwindow = \"1h\"\nban = \"1h\"\n");
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     assert_eq!([(); 3].map(|()| connack_reason(&broker, "flapper", 1884)), [0, 0, 0x8A]);
-    let acme = api.of_tenant("acme");
+    let acme = api.for_tenant("acme");
     assert_eq!(acme.get("/api/v1/bans").items("source"), ["flapping"]);
     let id = acme.get("/api/v1/bans").items("id").remove(0);
     acme.delete(&format!("/api/v1/bans/{id}")).ok();
@@ -117,7 +117,7 @@ fn an_automatic_flapping_ban_can_be_listed_and_lifted() {
 #[test]
 fn clients_that_connect_while_a_ban_is_being_created_are_disconnected() {
     let broker = broker("");
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     for round in 0..5 {
         let connect = |thread: usize| {
             let (mut connected, mut code) = (Vec::new(), 0);

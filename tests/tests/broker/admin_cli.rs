@@ -9,7 +9,7 @@ fn broker() -> Broker {
 #[test]
 fn the_cli_creates_and_shows_tenants_users_and_rules() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let run = |args: &[&str], input: &str| {
         let (success, out, err) = api.command(args, input);
         assert!(success, "{args:?}: {err}");
@@ -18,7 +18,7 @@ fn the_cli_creates_and_shows_tenants_users_and_rules() {
     run(&["tenant", "create", "acme", "--description", "the first"], "");
     assert!(run(&["tenant", "list"], "").contains("acme     serving  store  the first"));
     run(&["user", "create", "ann", "-t", "acme", "--attribute", "site=north"], "pw\n");
-    let mut ann = Connect::v5("c1").login("ann", "pw").lasting().open(&broker);
+    let mut ann = Connect::v5("c1").login("ann", "pw").persistent().open(&broker);
     assert!(ann.subscribe("a/#", 1) < 0x80 && ann.retain("a/kept", "text", 1) < 0x80);
     assert!(run(&["session", "list", "-t", "acme"], "").contains("c1      ann   true"));
     assert!(run(&["session", "subscriptions", "c1", "-t", "acme"], "").contains("a/#"));
@@ -32,7 +32,7 @@ fn the_cli_creates_and_shows_tenants_users_and_rules() {
     assert!(run(&["drops", "-t", "acme", "--totals"], "").contains("not_authorized: 1"));
     run(&["user", "disable", "ann", "-t", "acme"], "");
     run(&["session", "disconnect", "c1", "-t", "acme"], "");
-    ann.waiting();
+    ann.take_publishes();
     ann.expect_end(0x98);
     let json = run(&["user", "show", "ann", "-t", "acme", "--json"], "");
     assert!(json.contains("\"enabled\":false"), "{json}");

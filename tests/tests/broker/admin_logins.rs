@@ -14,7 +14,7 @@ fn broker() -> (Broker, Api) {
         listener("acme", 1884),
         listener("globex", 1885)
     ));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     for (tenant, user) in [("acme", "ann"), ("globex", "gus")] {
         let users = format!("/api/v1/tenants/{tenant}/users");
         api.post(&users, &json!({ "name": user, "password": "pw" })).ok();
@@ -43,7 +43,7 @@ fn refused(api: &Api, scope_path: &str) -> Vec<(String, String, String, u64)> {
 #[test]
 fn a_refused_login_is_visible_only_to_the_tenant_that_it_targeted() {
     let (broker, api) = broker();
-    let (acme, globex) = (api.of_tenant("acme"), api.of_tenant("globex"));
+    let (acme, globex) = (api.for_tenant("acme"), api.for_tenant("globex"));
     for _ in 0..3 {
         Connect::v5("c1").login("ann", "secret-guess").expect_refusal(&broker, 0x86);
     }
@@ -74,7 +74,7 @@ fn limits_are_shown_with_their_usage_and_hit_counts() {
     let mut ann = Connect::v5("c1").login("ann", "pw").open(&broker);
     assert!(ann.subscribe("a", 0) < 0x80 && ann.subscribe("b", 0) < 0x80);
     Connect::v5("c2").login("ann", "pw").expect_refusal(&broker, 0x97);
-    let acme = api.of_tenant("acme");
+    let acme = api.for_tenant("acme");
     let limit = |name: &str| acme.get(&format!("/api/v1/tenants/acme/limits/{name}")).ok();
     let (connections, subscriptions) = (limit("connections"), limit("subscriptions"));
     assert_eq!((&connections["used"], &connections["hits"]["enforced"]), (&json!(1), &json!(1)));
@@ -108,7 +108,7 @@ fn explain_uses_the_active_rules_of_the_running_broker() {
     assert!(success && out.starts_with("allowed: rule \"own site\" (acme, rule 1 of the API)"), "{out}");
     assert_eq!(explain("s/south/x"), (false, "denied: no rule matches\n".to_owned()));
     // A tenant token sees only the rule's name.
-    let acme = api.of_tenant("acme");
+    let acme = api.for_tenant("acme");
     let request = json!({ "action": "publish", "topic": "s/north/x", "user": "ann" });
     let explanation = acme.post("/api/v1/tenants/acme/explain", &request).ok();
     assert_eq!(explanation, json!({ "allowed": true, "why": "rule \"own site\"" }));
@@ -142,7 +142,7 @@ fn a_user_change_applies_immediately_and_keeps_other_users_logins_cached() {
 #[test]
 fn a_password_hash_with_excessive_cost_is_refused() {
     let (broker, api) = broker();
-    let acme = api.of_tenant("acme");
+    let acme = api.for_tenant("acme");
     let users = "/api/v1/tenants/acme/users";
     let hash = |cost: &str| {
         format!(

@@ -45,17 +45,17 @@ fn run_schemathesis(broker: &Broker, api: &Api, examples: u32, excluded_paths: &
 #[test]
 fn generated_requests_with_a_tenant_token_cause_no_5xx_and_never_reach_another_tenant() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     let other = format!("{MARKER}-corp");
     let user = format!("{MARKER}-user");
     create_tenant(&api, &other, &user);
-    let mut client = Connect::v5(&format!("{MARKER}-client")).login(&user, "pw").lasting().open(&broker);
+    let mut client = Connect::v5(&format!("{MARKER}-client")).login(&user, "pw").persistent().open(&broker);
     assert!(client.subscribe(&format!("{MARKER}/#"), 1) < 0x80);
     assert!(client.retain(&format!("{MARKER}/kept"), MARKER, 1) < 0x80);
     let before = tenant_data(&api, &other);
     // Exclude token routes: the token could delete itself, and later requests would test nothing.
-    run_schemathesis(&broker, &api.of_tenant("acme"), 20, "/tokens/");
+    run_schemathesis(&broker, &api.for_tenant("acme"), 20, "/tokens/");
     client.ping();
     assert_eq!(tenant_data(&api, &other), before, "the other tenant must be unchanged");
     assert_eq!(broker.metric("mast_tenant_canary_total"), 0.0);
@@ -64,7 +64,7 @@ fn generated_requests_with_a_tenant_token_cause_no_5xx_and_never_reach_another_t
 #[test]
 fn generated_requests_with_a_global_token_cause_no_5xx() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     // The bootstrap token would be revoked as soon as a generated request creates a token.
     let created = api.post("/api/v1/tokens", &json!({})).ok();

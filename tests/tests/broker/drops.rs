@@ -16,7 +16,7 @@ fn broker() -> (Broker, Api) {
          [listener.globex]\nbind = [\"{ip}\"]\nport = 1884\ntenant = \"globex\"\nallow_anonymous = true\n\
          [tenant.acme]\n[tenant.globex]\n",
     );
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let rules = json!({ "rules": [
         { "name": "locked", "effect": "deny", "action": "publish", "topics": ["locked/#"] },
         { "name": "rest", "effect": "allow", "action": "all" },
@@ -65,7 +65,7 @@ fn every_drop_is_reported_to_its_tenant_with_reason_client_and_topic() {
             let by_qos = denied["items"].as_array().map_or(0, Vec::len);
             assert_eq!(by_qos, 2, "one for each QoS: {denied}");
             // More messages than an offline session may queue.
-            let offline = connect("away").lasting();
+            let offline = connect("away").persistent();
             let mut client = open(&broker, port, &offline);
             client.subscribe(&format!("kept/{label}"), 1);
             client.disconnect();
@@ -119,7 +119,7 @@ fn every_drop_is_reported_to_its_tenant_with_reason_client_and_topic() {
         assert_eq!(client_drops(&api, tenant, "expired", &name), entry("receiver", &topic, 1));
     }
     for ((tenant, _), (other, _)) in [(TENANTS[0], TENANTS[1]), (TENANTS[1], TENANTS[0])] {
-        let own = api.of_tenant(tenant);
+        let own = api.for_tenant(tenant);
         let all = drops(&own, tenant, "limit=1000");
         assert!(!all.to_string().contains(other), "{all}");
         for (reason, count) in
@@ -173,7 +173,7 @@ fn a_tenant_recreated_under_the_same_name_starts_with_empty_drop_statistics() {
         "[listener.main]\nbind = [\"{ip}\"]\nport = 1883\nallow_anonymous = false\n\
          [limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n",
     );
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let create_tenant = || {
         api.post("/api/v1/tenants", &json!({ "name": "fleet" })).ok();
         api.post("/api/v1/tenants/fleet/users", &json!({ "name": "ann", "password": "pw" })).ok();

@@ -96,7 +96,7 @@ fn h24_critical_memory_pressure_disconnects_only_the_largest_qos0_consumers() {
     runs_once("it fills the memory of the whole broker");
     let broker = Broker::start();
     let (mut stalled, mut quiet) = (broker.client("stalled"), broker.client("quiet"));
-    let mut persistent_reader = Connect::v5("owed").lasting().open(&broker);
+    let mut persistent_reader = Connect::v5("owed").persistent().open(&broker);
     stalled.subscribe("t", 0);
     quiet.subscribe("u", 0);
     persistent_reader.subscribe("t", 1);
@@ -127,7 +127,7 @@ fn h25_a_full_store_refuses_durable_writes_reports_unready_serves_qos0_and_recov
     let broker = Broker::with(
         "[store]\nsegment_size = \"1MiB\"\nmax_bytes = \"8MiB\"\nmin_age = \"0s\"\ncheckpoint_bytes = \"1MiB\"\n",
     );
-    let connect = Connect::v5("s").lasting();
+    let connect = Connect::v5("s").persistent();
     let mut s = connect.open(&broker);
     s.subscribe("t", 1);
     s.disconnect();

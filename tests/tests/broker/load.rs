@@ -80,7 +80,7 @@ fn a_burst_of_1024_persistent_sessions_connects_and_resumes_after_a_crash() {
     let mut broker = Broker::start();
     let storm = |broker: &Broker, present: bool| {
         let mut waiting: Vec<Client> =
-            (0..1024).map(|n| Connect::v5(&format!("c{n}")).lasting().start_on(broker.tcp())).collect();
+            (0..1024).map(|n| Connect::v5(&format!("c{n}")).persistent().start_on(broker.tcp())).collect();
         for c in &mut waiting {
             let connack = c.recv();
             assert_eq!((connack.reason(), connack.session_present()), (0, present), "{connack:?}");
@@ -102,7 +102,7 @@ fn a_burst_of_1024_persistent_sessions_connects_and_resumes_after_a_crash() {
 fn a_restart_with_many_queued_messages_is_fast_and_loses_none() {
     let count: u32 = std::env::var("MAST_QUEUED").ok().and_then(|n| n.parse().ok()).unwrap_or(50_000);
     let mut broker = Broker::with("[offline]\nmax_messages = 10000000\nmax_bytes = \"10GiB\"\n");
-    let connect = Connect::v5("s").lasting();
+    let connect = Connect::v5("s").persistent();
     let mut s = connect.open(&broker);
     s.subscribe("t/#", 1);
     s.disconnect();
@@ -122,7 +122,7 @@ fn many_publishers_and_subscribers_lose_nothing_and_keep_each_publishers_order()
     let mut readers: Vec<Client> = (0..4)
         .map(|n| {
             let connect = Connect::v5(&format!("s{n}"));
-            let mut s = if n % 2 == 0 { connect.lasting().open(&broker) } else { connect.open(&broker) };
+            let mut s = if n % 2 == 0 { connect.persistent().open(&broker) } else { connect.open(&broker) };
             s.subscribe("t/+", 2);
             s
         })

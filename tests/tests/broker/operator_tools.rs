@@ -47,7 +47,7 @@ fn damage(store: &Path, payload: &str) -> PathBuf {
 #[test]
 fn a_broker_starts_from_the_salvaged_copy_of_a_damaged_store() {
     let mut broker = Broker::with("[store]\nsegment_size = \"1MiB\"\n");
-    let mut offline = Connect::v5("away").lasting().open(&broker);
+    let mut offline = Connect::v5("away").persistent().open(&broker);
     assert!(offline.subscribe("t/#", 1) < 0x80);
     offline.disconnect();
     let mut c = Connect::v5("c").open(&broker);
@@ -77,7 +77,7 @@ fn a_broker_starts_from_the_salvaged_copy_of_a_damaged_store() {
     assert!(report.contains("lost: queued message: tenant default \"t/7\""), "{report}");
     assert!(report.contains("copied: ") && report.contains(&name), "{report}");
     broker.launch();
-    let mut offline = Connect::v5("away").lasting().open(&broker);
+    let mut offline = Connect::v5("away").persistent().open(&broker);
     assert!(offline.connack().session_present());
     let got = offline.messages(29);
     let expected: Vec<String> = (0..30).filter(|i| *i != 7).map(payload).collect();

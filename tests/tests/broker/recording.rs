@@ -44,7 +44,7 @@ fn a_recording_replays_identically_and_contains_no_secrets() {
 
     // A second run starts from the stored state and ends in a crash.
     broker.launch();
-    let mut offline = Connect::v5("away").login("ann", "pass-word-of-ann").lasting().open(&broker);
+    let mut offline = Connect::v5("away").login("ann", "pass-word-of-ann").persistent().open(&broker);
     assert!(offline.publish("t/1/x", "payload-of-ann", 2) < 0x80);
     assert_eq!(offline.messages(1).len(), 1);
     broker.until("the traffic to be recorded", || {

@@ -39,10 +39,10 @@ fn files(answer: &Value) -> Vec<PathBuf> {
 #[test]
 fn a_recording_started_with_existing_sessions_replays_on_its_own() {
     let broker = broker("[node]\nshards = 2\n");
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let login = |connect: Connect| connect.login("ann", "pass-word-of-ann");
     // Before recording, create sessions, queued messages, a retained message and unfinished QoS exchanges.
-    let mut offline = login(Connect::v5("absent")).lasting().open(&broker);
+    let mut offline = login(Connect::v5("absent")).persistent().open(&broker);
     assert!(offline.subscribe("before/#", 2) < 0x80);
     offline.disconnect();
     let mut early = login(Connect::v311("early")).open(&broker);
@@ -57,7 +57,7 @@ fn a_recording_started_with_existing_sessions_replays_on_its_own() {
     assert_eq!(started.len(), 2, "one for each shard");
     api.post(PATH, &json!({})).is(409, "runs");
     assert_eq!(early.messages(101).len(), 101);
-    let mut offline = login(Connect::v5("absent")).lasting().open(&broker);
+    let mut offline = login(Connect::v5("absent")).persistent().open(&broker);
     assert_eq!(offline.messages(101).len(), 101);
     assert!(publisher.publish("before/last", "payload-of-ann", 2) < 0x80);
     assert_eq!(
@@ -106,7 +106,7 @@ fn a_tenant_recording_contains_only_that_tenants_payloads() {
         })
         .concat();
     let broker = Broker::with(&format!("[node]\nshards = 1\n[tenant.acme]\n[tenant.globex]\n{listeners}"));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let mut clients = [("acme", 1884), ("globex", 1885)].map(|(name, port)| {
         let mut client = Connect::v5("c").open_on(mast_tests::ws::tcp(broker.at(port)));
         assert!(client.subscribe("t", 1) < 0x80);
@@ -127,7 +127,7 @@ fn a_tenant_recording_contains_only_that_tenants_payloads() {
     let has = |text: &str| bytes.windows(text.len()).any(|w| w == text.as_bytes());
     assert!(has("late words of acme") && !has("words of globex"));
 
-    api.of_tenant("acme").post(PATH, &json!({ "tenant": "acme" })).is(403, "scope");
+    api.for_tenant("acme").post(PATH, &json!({ "tenant": "acme" })).is(403, "scope");
     api.post(PATH, &json!({ "tenant": "nobody" })).is(404, "missing");
     api.post(PATH, &json!({ "client": "c" })).is(422, "invalid");
     api.post(PATH, &json!({ "seconds": 0 })).is(422, "invalid");

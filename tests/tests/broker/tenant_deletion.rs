@@ -17,7 +17,7 @@ fn create_tenant(api: &Api, name: &str, user: &str) {
 }
 
 fn login(broker: &Broker, user: &str, id: &str) -> Client {
-    Connect::v5(id).login(user, "pw").lasting().open(broker)
+    Connect::v5(id).login(user, "pw").persistent().open(broker)
 }
 
 /// Creates online and offline sessions, plain and shared subscriptions, queued and retained messages, and a delayed
@@ -27,7 +27,7 @@ fn fill(broker: &Broker, user: &str) -> Client {
     assert!(offline.subscribe("q/#", 1) < 0x80 && offline.subscribe("$share/g/s/#", 1) < 0x80);
     offline.disconnect();
     let delay = Property::WillDelay(3600);
-    let will = Connect::v5("dying").login(user, "pw").lasting();
+    let will = Connect::v5("dying").login(user, "pw").persistent();
     let will = will.will_with("q/will", "dead", 1, true, &[delay]);
     will.open(broker).reset();
     let mut online = login(broker, user, "online");
@@ -66,16 +66,16 @@ fn assert_empty(broker: &Broker, api: &Api, name: &str, user: &str) {
 #[test]
 fn deleting_a_tenant_removes_all_its_data_and_does_not_affect_other_tenants() {
     let broker = broker();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     create_tenant(&api, "acme", "ann");
     create_tenant(&api, "globex", "gus");
-    let acme = api.of_tenant("acme");
+    let acme = api.for_tenant("acme");
     let mut deleted_client = fill(&broker, "ann");
     let mut other_client = fill(&broker, "gus");
     other_client.messages(60);
     let answer = api.delete("/api/v1/tenants/acme");
     assert_eq!((answer.status, answer.ok()["state"].as_str()), (202, Some("ending")));
-    deleted_client.waiting();
+    deleted_client.take_publishes();
     deleted_client.expect_end(0x98);
     wait_until_deleted(&broker, &api, "acme");
     acme.get("/api/v1/tenants").is(401, "token_unknown");
@@ -94,7 +94,7 @@ fn deleting_a_tenant_removes_all_its_data_and_does_not_affect_other_tenants() {
 fn a_tenant_deletion_resumes_after_a_kill() {
     for pause in [0, 2, 10, 40] {
         let mut broker = broker();
-        let api = Api::first(&broker);
+        let api = Api::bootstrap(&broker);
         create_tenant(&api, "acme", "ann");
         drop(fill(&broker, "ann"));
         assert_eq!(api.delete("/api/v1/tenants/acme").status, 202);

@@ -11,7 +11,7 @@ use std::{
 use mast_tests::{
     Broker, Connect,
     certs::Authority,
-    http::{Answer, Request, Server},
+    http::{Request, Response, Server},
     ws,
 };
 use serde_json::{Value, json};
@@ -38,11 +38,11 @@ fn body(request: &Request) -> Value {
 }
 
 /// Allows the password `good`. The tenant is the part of the user name before the dot.
-fn allow_by_name(request: &Request) -> Answer {
+fn allow_by_name(request: &Request) -> Response {
     let fields = body(request);
     let user = fields["username"].as_str().unwrap_or_default();
     let tenant = user.split('.').next().unwrap_or_default();
-    Answer::ok(match fields["password"].as_str() {
+    Response::ok(match fields["password"].as_str() {
         Some("good") => json!({ "result": "allow", "tenant": tenant, "client_id": "dev-*" }),
         Some("other") => json!({ "result": "ignore" }),
         _ if user == "ann" => json!({ "result": "ignore" }),
@@ -99,7 +99,7 @@ fn deny_refuses_the_login_and_ignore_tries_the_next_authenticator() {
 fn the_emqx_request_and_response_format_is_supported() {
     let server = Server::start(|request| {
         let fields = body(request);
-        Answer::ok(match fields["username"].as_str() {
+        Response::ok(match fields["username"].as_str() {
             Some("super") => {
                 json!({ "result": "allow", "is_superuser": true, "client_attrs": { "tenant": "acme" } })
             }
@@ -107,7 +107,7 @@ fn the_emqx_request_and_response_format_is_supported() {
                 json!({ "result": "allow", "client_attrs": { "tenant": "acme", "site": "x" }, "acl": [] })
             }
             Some("none") => json!({ "result": "allow", "is_superuser": false }),
-            Some("empty") => return Answer::with(204, ""),
+            Some("empty") => return Response::with(204, ""),
             _ => json!({ "result": "deny" }),
         })
     });
@@ -132,18 +132,18 @@ fn the_emqx_request_and_response_format_is_supported() {
 #[test]
 fn any_auth_server_failure_refuses_the_login() {
     let server = Server::start(|request| match body(request)["username"].as_str().unwrap_or_default() {
-        "error" => Answer::with(500, json!({ "result": "allow", "tenant": "acme" })),
-        "moved" => Answer::with(302, json!({ "result": "allow", "tenant": "acme" })),
-        "text" => Answer::ok("allow"),
-        "cut" => Answer { status: None, ..Answer::ok("") },
-        "long" => Answer::ok(format!("{{\"result\":\"allow\",\"x\":\"{}\"}}", "x".repeat(100_000))),
-        "tenant" => Answer::ok(json!({ "result": "allow", "tenant": "a/b" })),
-        "expired" => Answer::ok(json!({ "result": "allow", "tenant": "acme", "expires_at": 1 })),
-        "late" => Answer {
+        "error" => Response::with(500, json!({ "result": "allow", "tenant": "acme" })),
+        "moved" => Response::with(302, json!({ "result": "allow", "tenant": "acme" })),
+        "text" => Response::ok("allow"),
+        "cut" => Response { status: None, ..Response::ok("") },
+        "long" => Response::ok(format!("{{\"result\":\"allow\",\"x\":\"{}\"}}", "x".repeat(100_000))),
+        "tenant" => Response::ok(json!({ "result": "allow", "tenant": "a/b" })),
+        "expired" => Response::ok(json!({ "result": "allow", "tenant": "acme", "expires_at": 1 })),
+        "late" => Response {
             after: Duration::from_secs(2),
-            ..Answer::ok(json!({ "result": "allow", "tenant": "acme" }))
+            ..Response::ok(json!({ "result": "allow", "tenant": "acme" }))
         },
-        _ => Answer::ok(json!({ "result": "allow", "tenant": "acme" })),
+        _ => Response::ok(json!({ "result": "allow", "tenant": "acme" })),
     });
     let broker = broker(&server.url("/"), "timeout = \"500ms\"", "");
     for user in ["error", "moved", "text", "cut", "long", "tenant", "expired", "late"] {
@@ -168,7 +168,7 @@ fn only_allowed_logins_are_cached_and_only_for_identical_requests() {
         let now = Arc::clone(&denies);
         let server = Server::start(move |_| {
             let result = if now.load(Ordering::SeqCst) { "deny" } else { "allow" };
-            Answer::ok(json!({ "result": result, "tenant": "acme" }))
+            Response::ok(json!({ "result": result, "tenant": "acme" }))
         });
         (denies, server)
     };
@@ -201,7 +201,7 @@ fn only_allowed_logins_are_cached_and_only_for_identical_requests() {
 #[test]
 fn an_https_auth_server_is_used_only_if_its_ca_is_trusted() {
     let (authority, untrusted) = (Authority::new("ca"), Authority::new("other"));
-    let answers = |_: &Request| Answer::ok(json!({ "result": "allow", "tenant": "acme" }));
+    let answers = |_: &Request| Response::ok(json!({ "result": "allow", "tenant": "acme" }));
     let ip = std::net::Ipv4Addr::LOCALHOST.into();
     let good = Server::start_tls(&authority.server(ip), answers);
     let bad = Server::start_tls(&untrusted.server(ip), answers);
@@ -222,7 +222,7 @@ fn an_https_auth_server_is_used_only_if_its_ca_is_trusted() {
 fn the_connection_closes_at_the_expiry_time_from_the_auth_server() {
     let server = Server::start(|_| {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
-        Answer::ok(json!({ "result": "allow", "tenant": "acme", "expires_at": now.as_secs() + 3 }))
+        Response::ok(json!({ "result": "allow", "tenant": "acme", "expires_at": now.as_secs() + 3 }))
     });
     let broker = broker(&server.url("/"), "", "");
     let mut c = Connect::v5("c").login("u", "p").open(&broker);

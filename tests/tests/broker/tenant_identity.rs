@@ -105,7 +105,8 @@ fn a_listener_uses_only_the_authenticators_in_its_chain() {
 #[test]
 fn the_connection_closes_when_its_token_expires() {
     let broker = token_broker("");
-    let connect = |version| Connect::new(version, "c").lasting().login("dev1", &token_of("acme", "dev1", 2));
+    let connect =
+        |version| Connect::new(version, "c").persistent().login("dev1", &token_of("acme", "dev1", 2));
     let mut v5 = connect(Version::V5).open(&broker);
     v5.expect_end(0x87);
     let mut v3 = connect(Version::V311).open(&broker);
@@ -115,7 +116,7 @@ fn the_connection_closes_when_its_token_expires() {
         broker.metric("mast_connections_cut_total{reason=\"credential_expired\"}") >= 2.0
     });
     // A new token resumes the session.
-    let again = Connect::v5("c").lasting().login("dev1", &token_of("acme", "dev1", 600)).open(&broker);
+    let again = Connect::v5("c").persistent().login("dev1", &token_of("acme", "dev1", 600)).open(&broker);
     assert!(again.connack().session_present());
 }
 

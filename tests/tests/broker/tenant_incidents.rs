@@ -18,7 +18,7 @@ fn broker() -> (Broker, Api) {
          [listener.globex]\nbind = [\"{ip}\"]\nport = 1884\ntenant = \"globex\"\nallow_anonymous = false\n\
          [tenant.acme]\n[tenant.globex]\n",
     );
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     for (tenant, user) in [("acme", "ann"), ("globex", "ann"), ("globex", "gus")] {
         let users = format!("/api/v1/tenants/{tenant}/users");
         api.post(&users, &json!({ "name": user, "password": tenant })).ok();
@@ -37,21 +37,21 @@ fn globex(broker: &Broker, user: &str, connect: Connect) -> Client {
 #[test]
 fn a_tenant_cannot_disconnect_or_hijack_another_tenants_session_by_client_id() {
     let (broker, api) = broker();
-    let mut victim = acme(&broker, Connect::v5("device").lasting());
+    let mut victim = acme(&broker, Connect::v5("device").persistent());
     assert!(victim.subscribe("t", 1) < 0x80);
     for version in [Version::V311, Version::V5] {
-        for connect in [Connect::new(version, "device"), Connect::new(version, "device").lasting()] {
+        for connect in [Connect::new(version, "device"), Connect::new(version, "device").persistent()] {
             let thief = globex(&broker, "ann", connect);
             assert!(!thief.connack().session_present());
             thief.disconnect();
         }
     }
-    let token = api.of_tenant("globex");
+    let token = api.for_tenant("globex");
     token.post("/api/v1/tenants/acme/sessions/device/disconnect", &json!({})).is(404, "missing");
     token.delete("/api/v1/tenants/acme/sessions/device").is(404, "missing");
     victim.ping();
     victim.disconnect();
-    assert!(acme(&broker, Connect::v5("device").lasting()).connack().session_present());
+    assert!(acme(&broker, Connect::v5("device").persistent()).connack().session_present());
 }
 
 #[test]
@@ -60,11 +60,11 @@ fn a_recreated_tenant_does_not_inherit_users_rules_or_denials() {
         "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n[listener.main]\nbind = [\"{ip}\"]\nport = 1883\n\
          allow_anonymous = false\n",
     );
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let create_tenant = || api.post("/api/v1/tenants", &json!({ "name": "fleet" })).ok();
     let user = |name: &str| {
         api.post("/api/v1/tenants/fleet/users", &json!({ "name": name, "password": "pw" })).ok();
-        Connect::v5("c").login(name, "pw").lasting().open(&broker)
+        Connect::v5("c").login(name, "pw").persistent().open(&broker)
     };
     create_tenant();
     let rules = json!({ "rules": [
@@ -75,7 +75,7 @@ fn a_recreated_tenant_does_not_inherit_users_rules_or_denials() {
     let mut old = user("old");
     assert_eq!(old.publish("locked/x", "x", 1), 0x87);
     assert!(old.retain("kept", "x", 1) < 0x80);
-    let token = api.of_tenant("fleet");
+    let token = api.for_tenant("fleet");
     api.delete("/api/v1/tenants/fleet");
     broker.until("the tenant to be gone", || api.get("/api/v1/tenants/fleet").status == 404);
     token.get("/api/v1/tenants/fleet").is(401, "token_unknown");
@@ -94,7 +94,7 @@ fn a_recreated_tenant_does_not_inherit_users_rules_or_denials() {
 fn a_tenant_admin_cannot_read_another_tenants_metrics() {
     let (broker, api) = broker();
     let (_a, _g) = (acme(&broker, Connect::v5("c")), globex(&broker, "gus", Connect::v5("c")));
-    let token = api.of_tenant("acme");
+    let token = api.for_tenant("acme");
     let own = token.get("/metrics");
     assert_eq!(own.status, 200, "{own:?}");
     assert!(own.text.contains("tenant=\"acme\"") && !own.text.contains("globex"), "{}", own.text);
@@ -104,13 +104,13 @@ fn a_tenant_admin_cannot_read_another_tenants_metrics() {
 #[test]
 fn a_tenant_admin_cannot_read_another_tenants_sessions_or_payloads() {
     let (broker, api) = broker();
-    let mut offline = globex(&broker, "gus", Connect::v5("absent").lasting());
+    let mut offline = globex(&broker, "gus", Connect::v5("absent").persistent());
     assert!(offline.subscribe("queued/#", 1) < 0x80);
     offline.disconnect();
     let mut p = globex(&broker, "ann", Connect::v5("p"));
     assert!(p.publish("queued/x", "secret", 1) < 0x80);
     assert!(p.retain("kept", "secret", 1) < 0x80);
-    let token = api.of_tenant("acme");
+    let token = api.for_tenant("acme");
     for path in [
         "sessions/absent",
         "sessions/absent/subscriptions",
@@ -130,7 +130,7 @@ fn a_tenant_admin_cannot_read_another_tenants_sessions_or_payloads() {
 #[test]
 fn omitting_or_mangling_the_tenant_in_a_path_does_not_reveal_other_tenants() {
     let (_broker, api) = broker();
-    let token = api.of_tenant("acme");
+    let token = api.for_tenant("acme");
     for path in ["/api/v1/tenants", "/api/v1/tokens", "/api/v1/audit"] {
         let answer = token.get(path);
         answer.ok();
@@ -175,7 +175,7 @@ fn a_superuser_has_privileges_only_in_its_own_tenant() {
     assert!(superuser.publish("x", "own", 1) < 0x80);
     assert_eq!(superuser.message().text(), "own");
     superuser.assert_quiet();
-    let token = api.of_tenant("acme");
+    let token = api.for_tenant("acme");
     token.patch("/api/v1/tenants/globex/users/gus", &json!({ "superuser": true })).is(404, "missing");
 }
 

@@ -1,7 +1,7 @@
 //! Two tenants on one broker use the same client IDs, topics, groups and wills. No data crosses between them, and
 //! neither can detect the other.
 
-use mast_tests::{Broker, Client, Connect, Property, Version, packet::Pub, ws};
+use mast_tests::{Broker, Client, Connect, Property, Version, packet::ReceivedPublish, ws};
 
 /// Starts a broker with a shared listener, where the user determines the tenant, and an anonymous listener for each
 /// tenant.
@@ -32,7 +32,7 @@ fn globex(broker: &Broker, connect: Connect) -> Client {
     connect.login("gus", "pw").open(broker)
 }
 
-fn texts(messages: &[Pub]) -> Vec<(&str, &str)> {
+fn texts(messages: &[ReceivedPublish]) -> Vec<(&str, &str)> {
     messages.iter().map(|m| (m.topic.as_str(), m.text())).collect()
 }
 
@@ -40,9 +40,9 @@ fn texts(messages: &[Pub]) -> Vec<(&str, &str)> {
 fn equal_client_ids_neither_take_over_nor_resume_each_others_sessions() {
     let broker = broker();
     for version in [Version::V311, Version::V5] {
-        let mut a = acme(&broker, Connect::new(version, "c").lasting());
+        let mut a = acme(&broker, Connect::new(version, "c").persistent());
         assert!(a.subscribe("t", 1) < 0x80);
-        let mut g = globex(&broker, Connect::new(version, "c").lasting());
+        let mut g = globex(&broker, Connect::new(version, "c").persistent());
         assert!(!g.connack().session_present());
         a.ping();
         a.disconnect();
@@ -52,7 +52,7 @@ fn equal_client_ids_neither_take_over_nor_resume_each_others_sessions() {
         // A clean start in one tenant does not affect the other.
         g.disconnect();
         globex(&broker, Connect::new(version, "c")).disconnect();
-        let mut a = acme(&broker, Connect::new(version, "c").lasting());
+        let mut a = acme(&broker, Connect::new(version, "c").persistent());
         assert!(a.connack().session_present());
         assert_eq!(texts(&[a.message()]), [("t", "for acme")]);
         a.assert_quiet();
@@ -144,10 +144,10 @@ fn wills_stay_in_their_tenant_even_when_delayed_or_published_after_a_crash() {
     acme(&broker, Connect::v5("w").will("gone", "now", 1, true)).reset();
     assert_eq!(texts(&[a.message()]), [("gone", "now")]);
     let delay = [Property::WillDelay(1)];
-    acme(&broker, Connect::v5("w").lasting().will_with("gone", "later", 1, true, &delay)).reset();
+    acme(&broker, Connect::v5("w").persistent().will_with("gone", "later", 1, true, &delay)).reset();
     assert_eq!(texts(&[a.message()]), [("gone", "later")]);
     g.assert_quiet();
-    let waiting = acme(&broker, Connect::v5("w2").lasting().will("gone2", "crash", 1, true));
+    let waiting = acme(&broker, Connect::v5("w2").persistent().will("gone2", "crash", 1, true));
     broker.crash();
     drop(waiting);
     let (mut a, mut g) = (acme(&broker, Connect::v5("s")), globex(&broker, Connect::v5("s")));
@@ -171,8 +171,8 @@ fn sys_topics_count_only_the_tenants_own_clients() {
         }
         assert!(!message.topic.contains("acme") && !message.text().contains("acme"), "{message:?}");
     }
-    g.assert_quiet_but_publishes();
-    for message in g.waiting() {
+    g.collect_publishes();
+    for message in g.take_publishes() {
         if message.topic == "$SYS/broker/clients/connected" {
             connected = message.text().parse().expect("a number");
         }

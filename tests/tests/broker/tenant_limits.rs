@@ -65,7 +65,7 @@ impl Case {
     /// Queues `all` messages for an offline session and calls `after_publish`. The session must receive fewer than
     /// `all` exactly if the limit is enforced.
     fn check_queued(&self, all: usize, after_publish: impl FnOnce(&Broker)) {
-        let mut offline = self.connect("away").lasting().open(&self.broker);
+        let mut offline = self.connect("away").persistent().open(&self.broker);
         offline.subscribe("t", 1);
         offline.disconnect();
         let mut sender = self.client("sender");
@@ -74,7 +74,7 @@ impl Case {
             assert!(sender.publish("t", body, 1) < 0x80);
         }
         after_publish(&self.broker);
-        let mut back = self.connect("away").lasting().open(&self.broker);
+        let mut back = self.connect("away").persistent().open(&self.broker);
         assert_eq!(sender.publish("t", "end", 1) & 0x80, 0);
         let mut got = 0;
         while back.message().text() != "end" {
@@ -128,9 +128,9 @@ fn exceed(row: Row, case: &Case) {
             assert_eq!(over, !case.observed);
         }
         Row::PersistentSessions => {
-            case.connect("first").lasting().open(&case.broker).disconnect();
-            case.refuses(&case.connect("second").lasting(), 0x97);
-            assert!(case.connect("first").lasting().open(&case.broker).connack().session_present());
+            case.connect("first").persistent().open(&case.broker).disconnect();
+            case.refuses(&case.connect("second").persistent(), 0x97);
+            assert!(case.connect("first").persistent().open(&case.broker).connack().session_present());
         }
         Row::Subscriptions => {
             case.client("other");
@@ -235,7 +235,7 @@ fn exceed(row: Row, case: &Case) {
             );
         }
         Row::SessionExpiry => {
-            let client = case.connect("client").lasting().open(&case.broker);
+            let client = case.connect("client").persistent().open(&case.broker);
             if case.v5() && !case.observed {
                 assert_eq!(client.connack().props().session_expiry(), Some(1));
             }
@@ -247,7 +247,7 @@ fn exceed(row: Row, case: &Case) {
             case.broker.until("the session is over", || {
                 std::thread::sleep(wait);
                 wait *= 2;
-                let back = case.connect("client").lasting().open(&case.broker);
+                let back = case.connect("client").persistent().open(&case.broker);
                 let present = back.connack().session_present();
                 back.disconnect();
                 !present
@@ -399,7 +399,7 @@ fn a_reload_applies_limits_and_usage_counts_survive_a_crash() {
     runs_once("it reads broker-wide metrics");
     let mut broker = Broker::with("[tenant.default.limits]\n");
     for id in ["a", "b"] {
-        let mut client = Connect::v5(id).lasting().open(&broker);
+        let mut client = Connect::v5(id).persistent().open(&broker);
         client.subscribe("x", 1);
         client.retain(id, "kept", 1);
         client.disconnect();
@@ -409,7 +409,7 @@ fn a_reload_applies_limits_and_usage_counts_survive_a_crash() {
     broker.configure(limits);
     assert!(broker.reload());
     let refuses = |broker: &Broker| {
-        Connect::v5("c").lasting().expect_refusal(broker, 0x97);
+        Connect::v5("c").persistent().expect_refusal(broker, 0x97);
         let mut clean = broker.client("clean");
         assert_eq!(clean.subscribe("y", 1), 0x97);
         assert_eq!(clean.retain("c", "no", 1), 0x97);

@@ -16,7 +16,7 @@ use mast_tests::{
     broker::{target_dir, workspace},
     client::props_buf,
     covers,
-    http::{Answer, Server},
+    http::{Response, Server},
     two_tenants::runs_once,
 };
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ fn connack_reason(broker: &Broker, token: &str) -> u8 {
 fn jwks_keys_are_fetched_at_start_and_again_for_an_unknown_key_id() {
     let keys = Arc::new(Mutex::new(vec![1]));
     let shown = Arc::clone(&keys);
-    let server = Server::start(move |_| Answer::ok(jwks(&shown.lock().expect("the keys"))));
+    let server = Server::start(move |_| Response::ok(jwks(&shown.lock().expect("the keys"))));
     let broker = broker_with_jwks(&server.url("/keys"), "jwks_pause = \"100ms\"\njwks_refresh = \"1h\"");
     assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0);
     assert!(server.seen()[0].line.starts_with("GET /keys "));
@@ -86,7 +86,7 @@ fn jwks_keys_are_fetched_at_start_and_again_for_an_unknown_key_id() {
 
 #[test]
 fn unknown_key_ids_do_not_trigger_repeated_jwks_fetches() {
-    let server = Server::start(|_| Answer::ok(jwks(&[1])));
+    let server = Server::start(|_| Response::ok(jwks(&[1])));
     let broker = broker_with_jwks(&server.url("/"), "jwks_pause = \"1h\"\njwks_refresh = \"1h\"");
     assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0);
     for n in 10..30 {
@@ -100,8 +100,8 @@ fn tokens_are_refused_until_the_first_jwks_fetch_and_later_failures_keep_the_key
     let works = Arc::new(AtomicBool::new(false));
     let now = Arc::clone(&works);
     let server = Server::start(move |_| match now.load(Ordering::SeqCst) {
-        true => Answer::ok(jwks(&[1])),
-        false => Answer::with(503, "{}"),
+        true => Response::ok(jwks(&[1])),
+        false => Response::with(503, "{}"),
     });
     let broker = broker_with_jwks(&server.url("/"), "jwks_pause = \"100ms\"\njwks_refresh = \"1s\"");
     assert_eq!(connack_reason(&broker, &token(1, "acme", "u", 600)), 0x88);

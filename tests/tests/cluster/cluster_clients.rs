@@ -24,12 +24,12 @@ fn two_edges_behave_like_one_broker() {
     check_admin_changes_on_both_edges(one, two);
 
     // When the session's edge is killed, the client resumes on the other edge.
-    let mut resuming = Connect::v5("stays").lasting().open(one);
+    let mut resuming = Connect::v5("stays").persistent().open(one);
     resuming.subscribe("s/#", 2);
     one.kill();
     let mut publisher = two.client("publisher");
     assert_eq!(publisher.publish("s/1", "while away", 2), 0);
-    let mut resuming = Connect::v5("stays").lasting().open(two);
+    let mut resuming = Connect::v5("stays").persistent().open(two);
     assert!(resuming.connack().session_present());
     assert_eq!(text(&mut resuming), "while away");
 }
@@ -41,7 +41,7 @@ fn a_session_may_have_thousands_of_subscriptions() {
     let [one, two] = &cluster.edges[..] else { panic!("two edges") };
     let filters: Vec<String> = (0..2500).map(|n| format!("many/{n}")).collect();
     let subscriptions: Vec<_> = filters.iter().map(|f| (f.as_str(), SubOptions::new(qos(1)))).collect();
-    let many = Connect::v5("many").lasting();
+    let many = Connect::v5("many").persistent();
     let mut session = many.open(one);
     for chunk in subscriptions.chunks(900) {
         assert!(session.subscribe_all(chunk, &[]).codes().iter().all(|code| *code == 1));
@@ -79,20 +79,20 @@ fn check_delivery_across_edges(one: &Broker, two: &Broker) {
 }
 
 fn check_session_migration(one: &Broker, two: &Broker) {
-    let mut mover = Connect::v5("mover").lasting().open(one);
+    let mut mover = Connect::v5("mover").persistent().open(one);
     mover.subscribe("m/#", 2);
     mover.disconnect();
     let mut publisher = two.client("publisher");
     for n in 0..50 {
         assert_eq!(publisher.publish("m/1", n.to_string(), 1), 0);
     }
-    let mut mover = Connect::v5("mover").lasting().open(two);
+    let mut mover = Connect::v5("mover").persistent().open(two);
     assert!(mover.connack().session_present());
     let received: Vec<String> = mover.messages(50).iter().map(|m| m.text().to_owned()).collect();
     assert_eq!(received, (0..50).map(|n: u8| n.to_string()).collect::<Vec<_>>());
 
     // A takeover from the other edge while the client is connected.
-    let _again = Connect::v5("mover").lasting().open(one);
+    let _again = Connect::v5("mover").persistent().open(one);
     mover.expect_end(Reason::SESSION_TAKEN_OVER.0);
 }
 
@@ -135,7 +135,7 @@ fn shared_subscriptions_work_again_after_an_edge_was_stalled() {
                 assert_eq!(publisher.publish(&format!("{group}/{n}"), "x", 1), 0);
                 for (worker, got) in workers.iter_mut().zip(&mut got) {
                     worker.ping();
-                    for message in worker.waiting() {
+                    for message in worker.take_publishes() {
                         worker.acknowledge(&message);
                         *got = true;
                     }

@@ -31,7 +31,7 @@ fn a_drained_edge_redirects_its_clients_without_publishing_their_wills() {
     let mut watcher = two.client("watcher");
     watcher.subscribe("will/#", 1);
     let persistent_with_will =
-        |connect: Connect, name: &str| connect.lasting().will(&format!("will/{name}"), name, 1, false);
+        |connect: Connect, name: &str| connect.persistent().will(&format!("will/{name}"), name, 1, false);
     let (v5, v311) =
         (persistent_with_will(Connect::v5("v5"), "v5"), persistent_with_will(Connect::v311("v311"), "v311"));
     let brief = Connect::v5("brief").will("will/brief", "brief", 1, false);
@@ -101,7 +101,7 @@ fn check_cluster_wide_listing(cluster: &Cluster, api: &Api) {
     assert!(api.run(&["cluster", "status"]).contains("edge1"));
 
     let mut clients: Vec<Client> =
-        (0..6).map(|n| Connect::v5(&format!("c{n}")).lasting().open(&edges[n % 2])).collect();
+        (0..6).map(|n| Connect::v5(&format!("c{n}")).persistent().open(&edges[n % 2])).collect();
     let sessions = "/api/v1/tenants/default/sessions";
     let sorted = |mut names: Vec<String>| {
         names.sort();

@@ -7,7 +7,7 @@ use std::time::Duration;
 #[test]
 fn a_session_survives_twice_the_logs_maximum_age() {
     let mut broker = Broker::of_cluster("[offline]\nmax_age = \"5s\"\n");
-    let connect = Connect::v5("away").lasting();
+    let connect = Connect::v5("away").persistent();
     let mut session = connect.open(&broker);
     let mut options = SubOptions::new(mast_tests::client::qos(2));
     options.retain_as_published = true;
@@ -44,7 +44,7 @@ fn a_session_survives_twice_the_logs_maximum_age() {
 #[test]
 fn a_shared_subscription_outlives_a_restart_of_all_edges() {
     let mut broker = Broker::of_cluster("");
-    let connect = Connect::v5("away").lasting();
+    let connect = Connect::v5("away").persistent();
     let mut session = connect.open(&broker);
     assert_eq!(session.subscribe("$share/group/jobs", 1), 1);
     session.disconnect();
@@ -62,7 +62,7 @@ fn one_tenant_filling_the_log_does_not_affect_another_tenants_data() {
          [tenant.plant]\n[tenant.telemetry]\n",
     );
     let plant = |connect: Connect| connect.open_on(ws::tcp(broker.at(1883)));
-    let mut session = plant(Connect::v5("panel").lasting());
+    let mut session = plant(Connect::v5("panel").persistent());
     session.subscribe("alarm/#", 1);
     session.disconnect();
     let mut publisher = plant(Connect::v5("publisher"));
@@ -84,13 +84,13 @@ fn one_tenant_filling_the_log_does_not_affect_another_tenants_data() {
 
     // Run twice, once on each edge.
     for n in 0..2 {
-        let mut fresh = plant(Connect::v5(&format!("fresh{n}")).lasting());
+        let mut fresh = plant(Connect::v5(&format!("fresh{n}")).persistent());
         assert_eq!(fresh.subscribe("state", 1), 1);
         assert_eq!(fresh.message().text(), "running");
         fresh.disconnect();
-        assert!(plant(Connect::v5(&format!("fresh{n}")).lasting()).connack().session_present());
+        assert!(plant(Connect::v5(&format!("fresh{n}")).persistent()).connack().session_present());
     }
-    let mut session = plant(Connect::v5("panel").lasting());
+    let mut session = plant(Connect::v5("panel").persistent());
     assert!(session.connack().session_present());
     let before = session.message();
     assert_eq!(before.text(), "before the flood");
@@ -105,7 +105,7 @@ fn a_tenant_over_its_log_limit_loses_its_oldest_messages() {
          [tenant.plant]\n[tenant.telemetry.limits]\nlog_bytes = \"4MiB\"\n",
     );
     let mut publishers = [1883, 1884].map(|port| {
-        let connect = |name: &str| Connect::v5(name).lasting().open_on(ws::tcp(broker.at(port)));
+        let connect = |name: &str| Connect::v5(name).persistent().open_on(ws::tcp(broker.at(port)));
         let mut session = connect("away");
         session.subscribe("t", 1);
         session.disconnect();
@@ -118,7 +118,7 @@ fn a_tenant_over_its_log_limit_loses_its_oldest_messages() {
         }
     };
     publish(160, &payload);
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let used = |tenant: &str| {
         let limit = api.get(&format!("/api/v1/tenants/{tenant}/limits/log_bytes")).ok();
         limit["used"].as_u64().expect("the usage is reported")
@@ -131,7 +131,7 @@ fn a_tenant_over_its_log_limit_loses_its_oldest_messages() {
     // The remaining messages arrive, up to the last. The edges' caches are too small to hold any that were trimmed.
     let mut count = [0, 0];
     for (port, count) in [1883, 1884].into_iter().zip(&mut count) {
-        let mut session = Connect::v5("away").lasting().open_on(ws::tcp(broker.at(port)));
+        let mut session = Connect::v5("away").persistent().open_on(ws::tcp(broker.at(port)));
         while session.message().text() != "the last one" {
             *count += 1;
         }

@@ -18,7 +18,7 @@ fn create_tenant(edges: &[Broker], apis: &[Api; 2], name: &str, user: &str) {
 }
 
 fn login(edge: &Broker, user: &str, id: &str) -> Client {
-    Connect::v5(id).login(user, "pw").lasting().open(edge)
+    Connect::v5(id).login(user, "pw").persistent().open(edge)
 }
 
 /// On both edges, creates online and offline sessions, plain and shared subscriptions, queued and retained messages,
@@ -30,7 +30,7 @@ fn fill(edges: &[Broker], user: &str) -> Vec<Client> {
         assert!(offline.subscribe("q/#", 1) < 0x80 && offline.subscribe("$share/g/s/#", 1) < 0x80);
         offline.disconnect();
         let delay = Property::WillDelay(3600);
-        let dying = Connect::v5(&format!("dying{n}")).login(user, "pw").lasting();
+        let dying = Connect::v5(&format!("dying{n}")).login(user, "pw").persistent();
         dying.will_with("q/will", "dead", 1, true, &[delay]).open(edge).reset();
         let mut client = login(edge, user, &format!("online{n}"));
         assert!(client.subscribe("$share/g/s/#", 1) < 0x80);
@@ -97,14 +97,14 @@ fn a_tenant_is_deleted_on_all_edges_and_its_name_can_be_reused() {
     create_tenant(edges, &apis, "acme", "ann");
     create_tenant(edges, &apis, "globex", "gus");
     apis[0].post("/api/v1/bans", &json!({ "tenant": "acme", "client_id": "banned" })).ok();
-    let acme_api = apis[1].with(apis[0].of_tenant("acme").token());
+    let acme_api = apis[1].with(apis[0].for_tenant("acme").token());
     let mut deleted_clients = fill(edges, "ann");
     let mut other_clients = fill(edges, "gus");
 
     let answer = apis[0].delete("/api/v1/tenants/acme");
     assert_eq!((answer.status, answer.ok()["state"].as_str()), (202, Some("ending")));
     for client in &mut deleted_clients {
-        client.waiting();
+        client.take_publishes();
         client.expect_end(Reason::ADMINISTRATIVE_ACTION.0);
     }
     edges.iter().zip(&apis).for_each(|(edge, api)| wait_until_deleted(edge, api, "acme"));
@@ -137,7 +137,7 @@ fn a_tenant_is_deleted_on_all_edges_and_its_name_can_be_reused() {
     cluster.edges[leader].kill();
     let edges = &cluster.edges;
     edges[other].freeze(Signal::CONT);
-    deleted_clients[other].waiting();
+    deleted_clients[other].take_publishes();
     deleted_clients[other].expect_end(Reason::ADMINISTRATIVE_ACTION.0);
     wait_until_deleted(&edges[other], &apis[other], "acme");
     cluster.edges[leader].launch();

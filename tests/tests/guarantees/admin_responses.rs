@@ -1,7 +1,7 @@
 //! A response to an admin change comes only once the change is active, on every edge.
 
 use crate::support::*;
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Connect};
 use rustix::process::Signal;
@@ -39,7 +39,7 @@ fn two_edges(servers: &Servers) -> ([Broker; 2], [Api; 2]) {
 #[test]
 fn a_connector_runs_while_clients_use_up_the_connection_limit() {
     for broker in node_and_cluster("[tenant.default.limits]\nconnections = 1") {
-        let (server, api) = (Server::start(|_| Answer::ok("")), Api::first(&broker));
+        let (server, api) = (Server::start(|_| Response::ok("")), Api::bootstrap(&broker));
         let mut client = broker.client("only");
         assert_ne!(api.put(CONNECTOR, &webhook(&server, &["t/#"])).ok()["state"], "standby");
         publish_many(&mut client, 20, |n, id| publish("t/a", id, &n.to_string()));
@@ -54,7 +54,7 @@ fn a_connector_runs_while_clients_use_up_the_connection_limit() {
 #[test]
 fn a_connector_that_cannot_subscribe_fails_the_request_and_changes_nothing() {
     for broker in node_and_cluster("[auth]\ndefault_access = 'allow'") {
-        let (server, api) = (Server::start(|_| Answer::ok("")), Api::first(&broker));
+        let (server, api) = (Server::start(|_| Response::ok("")), Api::bootstrap(&broker));
         for (limit, value) in [("persistent_sessions", 0), ("subscriptions_per_client", 1), ("wildcards", 0)]
         {
             api.put(&format!("{LIMITS}/{limit}"), &json!({ "value": value })).ok();
@@ -81,7 +81,7 @@ fn a_connector_that_cannot_subscribe_fails_the_request_and_changes_nothing() {
 
 #[test]
 fn a_route_added_at_one_edge_is_active_at_the_edge_that_runs_the_connector() {
-    let (servers, server) = (Servers::start(1), Server::start(|_| Answer::ok("")));
+    let (servers, server) = (Servers::start(1), Server::start(|_| Response::ok("")));
     let (edges, apis) = two_edges(&servers);
     assert_eq!(apis[0].put(CONNECTOR, &webhook(&server, &["t"])).ok()["node"], "a");
     let mut client = edges[1].client("");
@@ -114,7 +114,7 @@ fn a_change_is_active_on_the_other_edge_or_the_response_names_that_edge() {
         assert_eq!(ann.subscribe("#", 1), 0xA2);
         api.post("/api/v1/bans", &json!({ "tenant": tenant, "client_id": "ann" })).ok();
         assert_eq!(other_api.get(&at("/usage")).ok()["connections"], 0);
-        other_api.with(api.of_tenant(&tenant).token()).get(&at("")).ok();
+        other_api.with(api.for_tenant(&tenant).token()).get(&at("")).ok();
     }
     // This path exists only in the first edge's process.
     let secret =
@@ -135,21 +135,21 @@ fn a_change_is_active_on_the_other_edge_or_the_response_names_that_edge() {
 fn setting_a_limit_that_the_configuration_file_removes_is_refused() {
     let broker =
         Broker::with("[tenant_limits]\nconnections = 5\n[tenant.default.limits]\nconnections = 'none'");
-    Api::first(&broker)
+    Api::bootstrap(&broker)
         .put(&format!("{LIMITS}/connections"), &json!({ "value": 1 }))
         .is(409, "owned_by_file");
 }
 
 #[test]
 fn a_reload_returns_once_its_connectors_have_subscribed() {
-    let (server, broker) = (Server::start(|_| Answer::ok("")), Broker::start());
+    let (server, broker) = (Server::start(|_| Response::ok("")), Broker::start());
     let mut client = broker.client("");
     let topics = Vec::from_iter((0..100).map(|n| format!("t/{n}")));
     broker.configure(&format!(
         "[tenant.default.connector.c]\nurl = ['{}']\ntopics = {topics:?}",
         server.url("/")
     ));
-    Api::first(&broker).post("/api/v1/reload", &json!({})).ok();
+    Api::bootstrap(&broker).post("/api/v1/reload", &json!({})).ok();
     client.publish("t/99", "x", 1);
     await_payloads(&broker, &server, 1);
 }

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use mast_tests::certs::{Authority, client_config, connect};
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::{Value, json};
@@ -357,7 +357,7 @@ impl Row {
 fn check_all(broker: Broker, is_cluster: bool) {
     let server = Server::start(|request| {
         let allowed = request.head.contains("x-key: hunter4") && request.body.contains("\"web\"");
-        Answer::ok(json!({ "result": if allowed { "allow" } else { "deny" }, "tenant": "default" }))
+        Response::ok(json!({ "result": if allowed { "allow" } else { "deny" }, "tenant": "default" }))
     });
     let (authority, ip) = (Authority::new("ca"), broker.address().ip());
     let (pair, ca) = (authority.server(ip), broker.write("ca.pem", &authority.pem));
@@ -366,7 +366,7 @@ fn check_all(broker: Broker, is_cluster: bool) {
     let listener = json!({ "name": "a", "kind": "mqtt", "bind": [ip], "port": 8883, "allow_anonymous": true, "tls": tls });
     broker.write("listener.json", &listener.to_string());
     broker.write("secret", JWT_SECRET);
-    let fixture = Fixture { api: Api::first(&broker), broker, server, authority };
+    let fixture = Fixture { api: Api::bootstrap(&broker), broker, server, authority };
     let rows = table().into_iter().filter(|row| is_cluster || !row.route.0.starts_with("/cluster"));
     let failed = rows.filter(|row| catch_unwind(AssertUnwindSafe(|| row.check(&fixture))).is_err());
     assert_eq!(Vec::from_iter(failed.map(|row| row.name)), [""; 0]);
@@ -386,7 +386,8 @@ fn admin_updates_change_only_the_given_fields_in_a_cluster() {
 #[test]
 fn the_update_tests_cover_every_write_operation_in_the_openapi_document() {
     let broker = Broker::start();
-    let (document, mut documented) = (Api::first(&broker).get("/api/v1/openapi.json").ok(), BTreeSet::new());
+    let (document, mut documented) =
+        (Api::bootstrap(&broker).get("/api/v1/openapi.json").ok(), BTreeSet::new());
     for (path, item) in document["paths"].as_object().expect("paths") {
         let methods =
             ["PUT", "PATCH", "POST"].into_iter().filter(|method| item[method.to_lowercase()].is_object());

@@ -20,11 +20,11 @@ fn expire_backlogs(broker: &Broker) {
 fn expired_backlogs_are_counted_and_trimmed_from_the_log() {
     let mut broker = Broker::with("[store]\nmin_age = '0s'\ncheckpoint_interval = '100ms'");
     expire_backlogs(&broker);
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     broker.until("an empty log", || api.get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0);
     broker.client("writer").publish("t", "later", 1);
     broker.crash();
-    assert_eq!(Connect::v5("device").lasting().open(&broker).message().text(), "later");
+    assert_eq!(Connect::v5("device").persistent().open(&broker).message().text(), "later");
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn the_session_list_shows_each_sessions_backlog() {
         (0..30).for_each(|_| assert_eq!(writer.publish("t", "x", 1), 0));
         for (client, backlog) in [("busy", 30), ("idle", 0)] {
             broker.until("the backlog", || {
-                let list = Api::first(&broker)
+                let list = Api::bootstrap(&broker)
                     .get(&format!("/api/v1/tenants/default/sessions?client_prefix={client}"))
                     .ok();
                 list["items"][0]["queued"] == backlog && list["items"][0]["lag"] == backlog
@@ -55,6 +55,6 @@ fn a_backlog_right_after_the_start_raises_no_false_disk_alarm() {
     let broker = Broker::start();
     subscribe_and_leave(&broker, "device", "t");
     broker.client("writer").publish("t", "x", 1);
-    let alarms = Api::first(&broker).get("/api/v1/alarms").text;
+    let alarms = Api::bootstrap(&broker).get("/api/v1/alarms").text;
     assert!(!alarms.contains("has 0 MiB"), "{alarms}");
 }

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use mast_tests::nats::Servers;
-use mast_tests::{Api, Broker, Client, Connect, Property, Pub};
+use mast_tests::{Api, Broker, Client, Connect, Property, ReceivedPublish};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
@@ -54,12 +54,12 @@ fn back_up_under_load(broker: &Broker, round: &str) -> [(String, usize); 2] {
 }
 
 /// The messages before the one with the payload `end`.
-fn until_end(client: &mut Client) -> Vec<Pub> {
+fn until_end(client: &mut Client) -> Vec<ReceivedPublish> {
     std::iter::repeat_with(|| client.message()).take_while(|message| message.text() != "end").collect()
 }
 
 /// Checks that each topic counts up from 0, and returns the number of messages of each.
-fn counted(client: &str, messages: &[Pub]) -> BTreeMap<String, usize> {
+fn counted(client: &str, messages: &[ReceivedPublish]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for message in messages {
         let next: &mut usize = counts.entry(message.topic.clone()).or_default();
@@ -74,7 +74,7 @@ fn a_backup_taken_under_load_restores_from_a_node_to_a_cluster_and_back() {
     let node = Broker::start();
     let readers = [("all", "t/#", 2), ("lower", "t/+/+", 1), ("worker", "$share/g/t/#", 1)];
     for (client, filter, qos) in readers {
-        let mut client = Connect::v5(client).lasting().open(&node);
+        let mut client = Connect::v5(client).persistent().open(&node);
         assert_eq!(client.subscribe(filter, qos), qos);
         client.disconnect();
     }
@@ -91,7 +91,7 @@ fn a_backup_taken_under_load_restores_from_a_node_to_a_cluster_and_back() {
     back.restart();
     back.client("writer").publish("t/x/end", "end", 1);
     for (client, _, qos) in readers.into_iter().chain([("late", "", 1)]) {
-        let messages = until_end(&mut Connect::v5(client).lasting().open(&back));
+        let messages = until_end(&mut Connect::v5(client).persistent().open(&back));
         let counts = counted(client, &messages);
         let acknowledged =
             if client == "late" { second.to_vec() } else { [first.clone(), second.clone()].concat() };
@@ -115,7 +115,7 @@ fn sessions_resume_where_they_stopped_after_each_restore() {
     let configs = [0, 1].map(|ix| edge_config(&servers[ix], "trim_interval = '1s'"));
     let mut broker = Broker::start();
     let resume = |broker: &Broker, client: &str| {
-        Connect::v5(client).lasting().prop(Property::ReceiveMaximum(1)).open(broker)
+        Connect::v5(client).persistent().prop(Property::ReceiveMaximum(1)).open(broker)
     };
     let steps = [("fast", "t/#", 40), ("slow", "+/+", 3), ("worker", "$share/g/t/+", 10)];
     steps.iter().for_each(|(client, filter, _)| subscribe_and_leave(&broker, client, filter));
@@ -133,7 +133,7 @@ fn sessions_resume_where_they_stopped_after_each_restore() {
             client.disconnect();
         }
         if std::fs::read_to_string(broker.dir().join("mast.toml")).is_ok_and(|text| text.contains("edge")) {
-            broker.until("a trimmed log", || logged(&Api::first(&broker)) < 60);
+            broker.until("a trimmed log", || logged(&Api::bootstrap(&broker)) < 60);
         }
         // A clean shutdown stores every cursor.
         broker.restart();
@@ -165,7 +165,9 @@ fn sessions_resume_where_they_stopped_after_each_restore() {
 }
 
 fn tenant_client(broker: &Broker, port: u16, client: &str) -> Client {
-    Connect::v5(client).lasting().open_on(std::net::TcpStream::connect(broker.at(port)).expect("a listener"))
+    Connect::v5(client)
+        .persistent()
+        .open_on(std::net::TcpStream::connect(broker.at(port)).expect("a listener"))
 }
 
 /// Gives each tenant a user, a retained message and a queued one, all marked with `mark`.
@@ -273,7 +275,7 @@ fn a_stopped_node_can_be_backed_up_and_restoring_over_data_requires_force() {
     );
     sh(&broker, &format!("{RESTORE} backup --force"));
     broker.launch();
-    let mut device = Connect::v5("device").lasting().open(&broker);
+    let mut device = Connect::v5("device").persistent().open(&broker);
     assert_eq!(device.message().text(), "kept");
     device.subscribe("t", 1);
     device.assert_quiet();

@@ -35,7 +35,7 @@ fn fill_and_crash(site: &mut Broker) -> usize {
     };
     let (half, whole) = (fill(0, total / 2), fill(total / 2, total - total / 2));
     println!("resident memory with half of the backlog: {half} MiB; with all {total} messages: {whole} MiB");
-    let view = mast_tests::Api::first(site).get("/api/v1/tenants/default/connectors/link").ok();
+    let view = mast_tests::Api::bootstrap(site).get("/api/v1/tenants/default/connectors/link").ok();
     assert_eq!((&view["state"], &view["backlog"]), (&json!("retrying"), &json!(total)), "{view}");
     assert!(view["last_error"].is_string() && view["oldest"].is_u64(), "{view}");
     site.crash();
@@ -45,7 +45,7 @@ fn fill_and_crash(site: &mut Broker) -> usize {
 #[test]
 fn a_backlog_for_mosquitto_survives_an_outage_and_a_crash() {
     let mut hub = Mosquitto::with("allow_anonymous true\npersistence true\nmax_queued_messages 0");
-    let reader = Connect::v5("reader").lasting();
+    let reader = Connect::v5("reader").persistent();
     hub.open(&reader).subscribe("sites/4/up/#", 1);
     hub.stop();
     let mut site = site(&[format!("mqtt://{}", hub.ip())], "topics = ['up/# out 1 \"\" sites/4/']");
@@ -59,7 +59,7 @@ fn a_backlog_for_a_cluster_survives_an_outage_a_crash_and_a_failover() {
     let servers = Servers::start(1);
     let mut edges = ["a", "b", "c"]
         .map(|name| edge(&servers, name, 8, "lease = '5s'\n[offline]\napplication_clients = ['reader']"));
-    let mut reader = Connect::v5("reader").lasting().open(&edges[2]);
+    let mut reader = Connect::v5("reader").persistent().open(&edges[2]);
     reader.subscribe("up/#", 1);
     edges[..2].iter_mut().for_each(|edge| _ = edge.terminate());
     let mut site = site(&[0, 1].map(|n| format!("mqtt://{}", edges[n].address())), "topics = ['up/#']");

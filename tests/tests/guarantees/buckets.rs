@@ -27,7 +27,7 @@ fn a_standard_nats_client_can_read_the_buckets_and_sessions_need_no_consumers() 
     let edge = edge(&servers, "a", 8, "max_bytes = '64MiB'\ntrim_interval = '1s'");
     let _online: Vec<_> = (0..20)
         .map(|n| {
-            let mut client = Connect::v5(&format!("odd $%.*>é {n}")).lasting().open(&edge);
+            let mut client = Connect::v5(&format!("odd $%.*>é {n}")).persistent().open(&edge);
             client.subscribe(&format!("dev/{n}/+/#"), 1);
             client
         })
@@ -60,7 +60,7 @@ fn a_standard_nats_client_can_read_the_buckets_and_sessions_need_no_consumers() 
 fn telemetry_messages_are_batched_in_the_log_and_keep_their_order_when_the_setting_changes() {
     let config = |filters| format!("[cluster]\npartitions = 4\ntelemetry = [{filters}]");
     let mut broker = Broker::of_cluster(&config("'dev/+/telemetry'"));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     subscribe_and_leave(&broker, "offline", "dev/1/#");
     let (mut writer, mut live) = (broker.client("writer"), broker.client("live"));
     live.subscribe("dev/1/telemetry", 1);
@@ -79,7 +79,7 @@ fn telemetry_messages_are_batched_in_the_log_and_keep_their_order_when_the_setti
 
     (1..2000).step_by(2).for_each(|n| assert_eq!(live.message().text(), n.to_string()));
     broker.restart();
-    let mut resumed = Connect::v5("offline").lasting().open(&broker);
+    let mut resumed = Connect::v5("offline").persistent().open(&broker);
     (1..2000).step_by(2).for_each(|n| assert_eq!(resumed.message().text(), n.to_string()));
     resumed.subscribe("dev/+/telemetry", 1);
     assert_eq!(resumed.message().text(), "1901");

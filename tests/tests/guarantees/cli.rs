@@ -15,14 +15,14 @@ fn the_mast_tenant_variable_scopes_tokens_rules_and_bans() {
         assert_contains(&sh(&broker, &format!("MAST_TENANT=acme mast {command}")), &["tenant: acme"]);
     }
     sh(&broker, "MAST_TENANT=acme mast rule set rules");
-    let count = |path| Api::first(&broker).get(path).ok()["rules"].as_array().map(Vec::len);
+    let count = |path| Api::bootstrap(&broker).get(path).ok()["rules"].as_array().map(Vec::len);
     assert_eq!([count("/api/v1/rules"), count("/api/v1/tenants/acme/rules")], [Some(0), Some(1)]);
 }
 
 #[test]
 fn a_tenant_token_implies_its_tenant() {
     let broker = Broker::with("[tenant.acme]");
-    let acme = Api::first(&broker).of_tenant("acme");
+    let acme = Api::bootstrap(&broker).for_tenant("acme");
     assert!(acme.command(&["user", "create", "ann"], "pw").0 && acme.command(&["rule", "set", "-"], RULES).0);
     assert_eq!(acme.get("/api/v1/tenants/acme/users").items("name"), ["ann"]);
 }
@@ -52,7 +52,7 @@ fn urls_durations_and_token_ids_are_accepted_and_times_are_readable() {
         "{output}"
     );
     assert_contains(&try_sh(&broker, "mast token revoke -xAbCdEfGhIj").1, &["no such token"]);
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     (0..200).for_each(|_| drop(api.post("/api/v1/tokens", &json!({ "read_only": true })).ok()));
     assert!(api.get("/api/v1/tokens?limit=1000").items("id").iter().all(|id| !id.starts_with('-')));
 }

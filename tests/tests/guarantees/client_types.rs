@@ -14,13 +14,13 @@ fn an_application_client_gets_its_whole_backlog_and_a_device_the_last_10000_mess
         let readers =
             [("backend-1", "t", 0), ("backend-2", "$share/g/t", 0), ("sensor", "t", total - 10_000)];
         for (client, filter, _) in readers {
-            let mut client = Connect::v5(client).lasting().open(&broker);
+            let mut client = Connect::v5(client).persistent().open(&broker);
             client.subscribe(filter, 1);
             client.disconnect();
         }
         publish_many(&mut broker.client("writer"), total, |n, id| publish("t", id, &n.to_string()));
         for (client, _, first) in readers {
-            let mut reader = Connect::v5(client).lasting().open(&broker);
+            let mut reader = Connect::v5(client).persistent().open(&broker);
             (first..total).for_each(|n| assert_eq!(reader.message().text(), n.to_string(), "{client}"));
         }
         broker.until("the device's drops", || broker.dropped("offline_limit") == (total - 10_000) as f64);
@@ -45,12 +45,13 @@ fn a_credentials_client_type_overrides_the_client_id_pattern_and_survives_a_rest
         ("d", "ann", token("confidential"), "device"),
     ];
     for (client, user, password, _) in &clients {
-        Connect::v5(client).lasting().login(user, password).open(&broker).disconnect();
+        Connect::v5(client).persistent().login(user, password).open(&broker).disconnect();
     }
     broker.crash();
     for (client, .., expected) in clients {
-        let list =
-            Api::first(&broker).get(&format!("/api/v1/tenants/default/sessions?client_prefix={client}")).ok();
+        let list = Api::bootstrap(&broker)
+            .get(&format!("/api/v1/tenants/default/sessions?client_prefix={client}"))
+            .ok();
         assert_eq!(list["items"][0]["client_type"], expected, "{client}");
     }
 }

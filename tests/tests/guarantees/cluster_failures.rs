@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 fn acknowledged_bursts_survive_the_loss_of_the_leader_and_of_an_edge() {
     let servers = Servers::start(3);
     let mut edges = ["a", "b"].map(|name| edge(&servers, name, 8, "max_bytes = '64MiB'"));
-    let mut reader = Connect::v5("reader").lasting().open(&edges[0]);
+    let mut reader = Connect::v5("reader").persistent().open(&edges[0]);
     reader.subscribe("t", 1);
     reader.disconnect();
     let mut pending = BTreeSet::new();
@@ -45,7 +45,7 @@ fn acknowledged_bursts_survive_the_loss_of_the_leader_and_of_an_edge() {
             pending.extend(acks.iter().map(|ack| format!("{round}/{n}/{}", ack.id())));
         }
     }
-    let mut reader = Connect::v5("reader").lasting().open(&edges[1]);
+    let mut reader = Connect::v5("reader").persistent().open(&edges[1]);
     reader.publish("t", "end", 1);
     for message in std::iter::repeat_with(|| reader.message()).take_while(|m| m.text() != "end") {
         pending.remove(message.text());

@@ -31,7 +31,7 @@ fn the_partition_count_can_be_raised_under_load() {
             progress();
         }
         writer.publish("t", "last", 1);
-        let mut reader = Connect::v5("offline").lasting().open(&cluster.edges[1]);
+        let mut reader = Connect::v5("offline").persistent().open(&cluster.edges[1]);
         ["2", "4", "last"].into_iter().for_each(|text| assert_eq!(reader.message().text(), text));
         reader.subscribe("t", 1);
         assert_eq!(reader.message().text(), "4");
@@ -57,7 +57,7 @@ fn a_cluster_grows_from_one_core_to_three_under_load() {
         cluster.apis()[0].run(&["cluster", "rebalance"]);
         assert!(cluster.cores.remove(0).terminate().success());
         progress();
-        assert_eq!(Connect::v5("offline").lasting().open(&cluster.edges[1]).message().text(), "before");
+        assert_eq!(Connect::v5("offline").persistent().open(&cluster.edges[1]).message().text(), "before");
     });
     assert!(report.is_clean(), "{report:#?}");
 }

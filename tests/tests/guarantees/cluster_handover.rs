@@ -14,11 +14,11 @@ fn offline_sessions_are_listed_and_counted_once_a_restarted_edge_is_ready() {
     let servers = Servers::start(1);
     let config = format!("{NO_EXPIRY}[tenant_limits]\npersistent_sessions = 20");
     let mut first = edge(&servers, "first", 8, &config);
-    let api = Api::first(&first);
-    (0..20).for_each(|n| Connect::v5(&format!("d{n}")).lasting().open(&first).disconnect());
+    let api = Api::bootstrap(&first);
+    (0..20).for_each(|n| Connect::v5(&format!("d{n}")).persistent().open(&first).disconnect());
     let check = |edge: &Broker| {
         assert_eq!(api.get("/api/v1/tenants/default/sessions").items("client").len(), 20);
-        Connect::v5("extra").lasting().expect_refusal(edge, 0x97);
+        Connect::v5("extra").persistent().expect_refusal(edge, 0x97);
     };
     first.restart();
     check(&first);
@@ -35,7 +35,7 @@ fn a_shared_group_moves_when_its_leader_stops_and_every_member_gets_a_share() {
     let servers = Servers::start(3);
     let mut edges = ["a", "b", "c"].map(|name| edge(&servers, name, 8, NO_EXPIRY));
     let mut members: Vec<_> =
-        (0..6).map(|n| Connect::v5(&format!("m{n}")).lasting().open(&edges[n / 2])).collect();
+        (0..6).map(|n| Connect::v5(&format!("m{n}")).persistent().open(&edges[n / 2])).collect();
     // The first subscriber's edge leads the group.
     members.iter_mut().for_each(|member| assert_eq!(member.subscribe("$share/g/jobs", 1), 1));
     let mut members = members.split_off(2);
@@ -51,7 +51,7 @@ fn a_shared_group_moves_when_its_leader_stops_and_every_member_gets_a_share() {
         }
         for (n, member) in members.iter_mut().enumerate() {
             member.ping();
-            for job in member.waiting() {
+            for job in member.take_publishes() {
                 member.acknowledge(&job);
                 pending.remove(job.text());
                 served.insert(n);
@@ -65,7 +65,7 @@ fn a_shared_group_moves_when_its_leader_stops_and_every_member_gets_a_share() {
 #[test]
 fn jetstream_consumers_move_off_a_core_before_it_stops() {
     let mut cluster = Cluster::start();
-    let mut reader = Connect::v5("reader").lasting().open(&cluster.edges[0]);
+    let mut reader = Connect::v5("reader").persistent().open(&cluster.edges[0]);
     reader.subscribe("t", 1);
     for core in &mut cluster.cores {
         core.restart();

@@ -15,7 +15,7 @@ fn new_shared_groups_get_what_is_published_after_their_leader_dies() {
     let [mut leader, survivor] =
         ["a", "b"].map(|name| edge(&servers, name, 8, "lease = '5s'\nmax_bytes = '64MiB'"));
     let connect = |edge: &Broker, name: &str| -> Vec<Client> {
-        (0..8).map(|group| Connect::v5(&format!("{name}{group}")).lasting().open(edge)).collect()
+        (0..8).map(|group| Connect::v5(&format!("{name}{group}")).persistent().open(edge)).collect()
     };
     let join = |members: &mut [Client]| {
         for (group, member) in members.iter_mut().enumerate() {
@@ -36,7 +36,7 @@ fn new_shared_groups_get_what_is_published_after_their_leader_dies() {
         survivor.until(&format!("the acknowledged message in group {group}"), || {
             [&mut *second, &mut *late].into_iter().any(|member| {
                 member.ping();
-                member.waiting().iter().any(|message| message.text() == "owed")
+                member.take_publishes().iter().any(|message| message.text() == "owed")
             })
         });
     }
@@ -52,7 +52,7 @@ fn an_edge_whose_pending_writes_all_conflict_recovers_without_further_traffic() 
     edges.iter_mut().for_each(Broker::spawn);
     edges.iter_mut().for_each(Broker::wait_ready);
     let [isolated, other] = &edges;
-    let connect = |n, edge| Connect::v5(&format!("device{n}")).lasting().open(edge);
+    let connect = |n, edge| Connect::v5(&format!("device{n}")).persistent().open(edge);
     let mut clients: Vec<Client> = (0..8).map(|n| connect(n, isolated)).collect();
 
     // The edge's requests wait in its stopped leaf server.

@@ -69,7 +69,7 @@ fn large_properties_and_packets_of_the_announced_size_are_delivered() {
 fn the_cluster_uses_the_highest_edge_size_limit_and_does_not_set_it_on_the_stream() {
     let servers = Servers::start(1);
     let first = edge(&servers, "a", 1, "max_bytes = '128MiB'");
-    let limit = || Api::first(&first).get("/api/v1/cluster").ok()["stream"]["max_bytes"].clone();
+    let limit = || Api::bootstrap(&first).get("/api/v1/cluster").ok()["stream"]["max_bytes"].clone();
     for (name, config, mib) in
         [("lower", "max_bytes = '64MiB'", 128), ("default", "", 128), ("higher", "max_bytes = '1GiB'", 1024)]
     {

@@ -1,7 +1,7 @@
 //! Data and names of the releases e80f533 and 97677fd. See `tests/fixtures/README.md`.
 
 use crate::support::{Browser, assert_contains, sh, start_after, try_sh};
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::{Api, Broker, Connect, nats};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ fn unpack(release: &str, kind: &str) -> String {
 }
 
 fn check_tenant(broker: &Broker, tenant: &str) {
-    let connect = |id| Connect::v5(id).lasting().login(&format!("{tenant}-user"), "secret");
+    let connect = |id| Connect::v5(id).persistent().login(&format!("{tenant}-user"), "secret");
     let (mut device, mut worker) = (connect("device").open(broker), connect("worker").open(broker));
     assert!(device.connack().session_present() && worker.connack().session_present());
     for n in [1, 2] {
@@ -30,11 +30,11 @@ fn check_tenant(broker: &Broker, tenant: &str) {
     assert_eq!([device.subscribe("denied", 1), device.subscribe("state", 1)], [0x87, 1]);
     assert_eq!(device.message().text(), format!("{tenant} state 2"));
     connect("banned").expect_refusal(broker, 0x8A);
-    assert_contains(&Api::first(broker).get(&format!("/api/v1/tenants/{tenant}/limits")).text, &[":50"]);
+    assert_contains(&Api::bootstrap(broker).get(&format!("/api/v1/tenants/{tenant}/limits")).text, &[":50"]);
 }
 
 fn check_console_and_connectors(broker: &Broker) {
-    let api = Api::first(broker);
+    let api = Api::bootstrap(broker);
     assert_eq!(api.get("/api/v1/console").ok()["branding"]["name"], "Fixture IoT");
     let log_in = |name: &str| Browser::log_in(broker, &json!({ "name": name, "password": "console-secret" }));
     assert_eq!(log_in("root").send("GET", "/operators", "").items("id").len(), 3);
@@ -43,7 +43,7 @@ fn check_console_and_connectors(broker: &Broker) {
         assert_eq!(viewer.send("GET", &format!("/tenants/{tenant}/users"), "").status, 200);
         assert_eq!(viewer.send("GET", &format!("/tenants/{other}/users"), "").status, 404);
 
-        let target = Server::start(|_| Answer::ok(""));
+        let target = Server::start(|_| Response::ok(""));
         api.run(&[
             "connector",
             "set",

@@ -35,8 +35,10 @@ fn a_console_login_survives_a_restart_and_reflects_changes_to_its_account() {
 fn a_console_login_ends_with_its_tenant_its_token_or_its_lifetime() {
     let broker = Broker::start();
     sh(&broker, "mast tenant create acme");
-    let (account, credentials) =
-        (Browser::with_role(&broker, Some("acme"), "admin"), json!({ "token": Api::first(&broker).token() }));
+    let (account, credentials) = (
+        Browser::with_role(&broker, Some("acme"), "admin"),
+        json!({ "token": Api::bootstrap(&broker).token() }),
+    );
     let bootstrap = Browser::log_in(&broker, &credentials);
     broker.configure("[admin]\nlogin_lifetime = '3s'");
     sh(&broker, "mast reload; mast tenant delete acme --wait; mast tenant create acme");

@@ -44,11 +44,11 @@ fn each_role_can_use_exactly_its_operations_and_sees_nothing_of_another_tenant()
     sh(&broker, "mast tenant create acme; mast tenant create zebra; export MAST_TENANT=zebra; mast limit set connections 1
          echo password | mast user create zebra; echo password | mast operator create zebra --role admin
          mast ban add --client-id zebra2; mast token create --description zebra");
-    let mut zebra = Connect::v5("zebra").login("zebra", "password").lasting().open(&broker);
+    let mut zebra = Connect::v5("zebra").login("zebra", "password").persistent().open(&broker);
     zebra.subscribe("$share/zebra/zebra/1", 1);
     zebra.retain("zebra", "zebra", 1);
     let (document, mut ids, mut wrong) =
-        (Api::first(&broker).get("/api/v1/openapi.json").ok(), BTreeSet::new(), Vec::new());
+        (Api::bootstrap(&broker).get("/api/v1/openapi.json").ok(), BTreeSet::new(), Vec::new());
     let browsers =
         [Some("acme"), None].map(|tenant| ROLES.map(|role| Browser::with_role(&broker, tenant, role)));
     for (path, item) in document["paths"].as_object().expect("paths") {
@@ -70,7 +70,7 @@ fn each_role_can_use_exactly_its_operations_and_sees_nothing_of_another_tenant()
                 parts.join("/") + if path.ends_with("/message") { "?topic=zebra" } else { "" }
             };
             let mut check =
-                |who: &str, answer: mast_tests::api::Answer, holds: &dyn Fn(u16, &str) -> bool| {
+                |who: &str, answer: mast_tests::api::Response, holds: &dyn Fn(u16, &str) -> bool| {
                     if !holds(answer.status, &answer.text) || answer.status == 400 || answer.status >= 500 {
                         wrong.push(format!("{who}: {method} {path}: {} {:.150}", answer.status, answer.text));
                     }
@@ -138,7 +138,7 @@ fn websocket(broker: &Broker, browser: &Browser, tenant: &str) -> Option<Ws<TcpS
 #[test]
 fn the_consoles_mqtt_websocket_is_confined_to_its_tenant_role_and_login() {
     let broker = Broker::start();
-    let (api, mut device) = (Api::first(&broker), broker.client("device"));
+    let (api, mut device) = (Api::bootstrap(&broker), broker.client("device"));
     sh(&broker, "mast tenant create other; mast publish -t other --retain t secret");
     for (tenant, role) in
         [Some("default"), None].into_iter().flat_map(|tenant| ROLES.map(|role| (tenant, role)))
@@ -147,7 +147,7 @@ fn the_consoles_mqtt_websocket_is_confined_to_its_tenant_role_and_login() {
         assert_eq!(websocket(&broker, &browser, "other").is_some(), tenant.is_none());
         let attempt = |password| {
             Connect::v5("device")
-                .lasting()
+                .persistent()
                 .will("t", "will", 1, false)
                 .login("", password)
                 .attempt_on(websocket(&broker, &browser, "default").expect("an upgrade"))

@@ -5,7 +5,7 @@ use mast_tests::{Api, Broker, Connect, Property};
 use serde_json::{Value, json};
 
 fn get(broker: &Broker, path: &str) -> Value {
-    Api::first(broker).get(&format!("/api/v1/tenants/default/{path}")).ok()
+    Api::bootstrap(broker).get(&format!("/api/v1/tenants/default/{path}")).ok()
 }
 
 /// One field of all items, read in pages of two.
@@ -48,7 +48,7 @@ fn clients_can_be_searched_and_sorted_and_their_queues_shown_and_purged() {
             column(&broker, "clients?sort=drops&min_drops=1", "dropped") == json!([300, 7])
         });
 
-        let mut stalled = Connect::v5("stalled").lasting().prop(Property::ReceiveMaximum(1)).open(&broker);
+        let mut stalled = Connect::v5("stalled").persistent().prop(Property::ReceiveMaximum(1)).open(&broker);
         stalled.subscribe("t", 1);
         publish_many(&mut writer, 3000, |n, id| publish("t", id, &n.to_string()));
         broker.until("its backlog", || get(&broker, "sessions/stalled")["queued"] == 2999);
@@ -62,7 +62,7 @@ fn clients_can_be_searched_and_sorted_and_their_queues_shown_and_purged() {
             &["Administrative action"],
         );
         broker.restart();
-        assert_eq!(Connect::v5("pump-b").lasting().open(&broker).message().text(), "later");
+        assert_eq!(Connect::v5("pump-b").persistent().open(&broker).message().text(), "later");
     }
 }
 
@@ -107,7 +107,7 @@ fn a_packet_trace_follows_its_client_across_reconnects_and_shows_no_password() {
         sh(&broker, "echo secret | mast user create ann");
         let connect = Connect::v5("device").login("ann", "secret");
         let (api, mut device, packet) =
-            (Api::first(&broker), connect.open(&broker), publish("t", 1, "hello"));
+            (Api::bootstrap(&broker), connect.open(&broker), publish("t", 1, "hello"));
         // The trace starts inside a packet.
         device.send_bytes(&packet[..5]);
         api.post("/api/v1/tenants/default/traces/device", &Value::Null).ok();

@@ -4,7 +4,7 @@ use crate::support::{JWT_SECRET, assert_contains, jwt, login, sh, start_after};
 use base64::Engine as _;
 use mast_core::codec::{Auth, Packet, PacketType};
 use mast_tests::client::props_buf;
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::{Broker, Connect, Property, Reason};
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ fn an_acl_from_the_auth_server_is_enforced() {
     let server = Server::start(|request| {
         let request: Value = serde_json::from_str(&request.body).expect("JSON");
         let acl: Value = serde_json::from_str(request["password"].as_str().expect("text")).expect("JSON");
-        Answer::ok(
+        Response::ok(
             json!({ "result": "allow", "client_attrs": { "tenant": "default", "site": "x" }, "acl": acl }),
         )
     });

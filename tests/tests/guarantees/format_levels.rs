@@ -7,7 +7,7 @@ use mast_tests::{Api, Broker, Connect};
 const OLD: &str = "max_format_level = 2";
 
 fn level(edge: &Broker) -> Option<u64> {
-    Api::first(edge).get("/api/v1/cluster").ok()["format_level"].as_u64()
+    Api::bootstrap(edge).get("/api/v1/cluster").ok()["format_level"].as_u64()
 }
 
 fn replace_in_config(edge: &Broker, old: &str, new: &str) {
@@ -19,7 +19,7 @@ fn replace_in_config(edge: &Broker, old: &str, new: &str) {
 fn the_format_level_rises_only_when_every_edge_supports_it() {
     let servers = Servers::start(1);
     let mut edges = ["first", "second"].map(|name| edge(&servers, name, 8, OLD));
-    let api = Api::first(&edges[0]);
+    let api = Api::bootstrap(&edges[0]);
     subscribe_and_leave(&edges[1], "device", "t");
     let mut sent = Vec::new();
     let mut exchange = |edges: &[Broker; 2]| {
@@ -55,7 +55,7 @@ fn the_format_level_rises_only_when_every_edge_supports_it() {
     edges[1].spawn();
     assert!(!edges[1].wait_exit().success());
     assert_contains(&edges[1].log(), &["format level 3"]);
-    let messages = Connect::v5("device").lasting().open(&edges[0]).messages(sent.len());
+    let messages = Connect::v5("device").persistent().open(&edges[0]).messages(sent.len());
     assert_eq!(Vec::from_iter(messages.iter().map(|message| message.text())), sent);
 }
 

@@ -17,7 +17,7 @@ fn one_subscribe_packet_with_1500_filters_is_granted_and_gets_all_retained_messa
     for broker in node_and_cluster("") {
         let mut devices = broker.client("devices");
         publish_many(&mut devices, ENTITIES, |n, id| retain(names[n], id, "online"));
-        for connect in [Connect::v311("clean"), Connect::v5("persistent").lasting()] {
+        for connect in [Connect::v311("clean"), Connect::v5("persistent").persistent()] {
             let mut hub = connect.open(&broker);
             hub.send_subscribe(&filters, &[]);
             let granted = hub.expect(PacketType::SubAck).codes().iter().filter(|code| **code == 1).count();
@@ -28,7 +28,7 @@ fn one_subscribe_packet_with_1500_filters_is_granted_and_gets_all_retained_messa
             hub.disconnect();
         }
         devices.publish(names[ENTITIES - 1], "offline", 1);
-        let mut hub = Connect::v5("persistent").lasting().open(&broker);
+        let mut hub = Connect::v5("persistent").persistent().open(&broker);
         while hub.message().text() != "offline" {}
         assert_eq!(hub.unsubscribe(&names).codes(), [0; ENTITIES]);
     }

@@ -2,7 +2,7 @@
 
 use crate::support::{JWT_SECRET, assert_contains, jwt, login, sh, start_after};
 use mast_tests::Broker;
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -72,7 +72,7 @@ fn a_download_survives_a_connection_that_closes_after_a_redirect() {
 
 #[test]
 fn the_cli_retries_a_read_once_and_never_retries_a_write() {
-    let server = Server::start(|_| Answer { status: None, ..Answer::ok("") });
+    let server = Server::start(|_| Response { status: None, ..Response::ok("") });
     let script = format!(
         "export MAST_TOKEN=t MAST_ADMIN={}; mast tenant list || mast tenant create acme || true",
         server.url("")
@@ -85,7 +85,7 @@ fn the_cli_retries_a_read_once_and_never_retries_a_write() {
 
 #[test]
 fn a_token_whose_key_cannot_be_fetched_gets_server_unavailable() {
-    let server = Server::start(|_| Answer { status: None, ..Answer::ok("") });
+    let server = Server::start(|_| Response { status: None, ..Response::ok("") });
     let config = format!("[jwt]\nalgorithms = ['HS256']\njwks_url = '{}'\n", server.url("/keys"));
     let unknown = jwt(&[7; 32], &json!({}));
     assert_eq!(login(&Broker::with(&config), "ann", &unknown), 0x88);

@@ -184,7 +184,7 @@ fn a_bridge_is_imported_as_a_connector() {
     assert_contains(&sh(&broker, "cat mast.toml"), &["max_messages = 200000"]);
     broker.until("the bridge", || sh(&broker, "mast connector list").contains("connected"));
 
-    let far = || user("site4", "far").lasting();
+    let far = || user("site4", "far").persistent();
     let (mut near, mut there) = (at(&broker, 25101, anonymous()), listening(remote.open(&far())));
     expect(&mut near, "up/t", &mut there, Some("sites/4/up/t"));
     expect(&mut near, "down/go", &mut there, None);

@@ -29,7 +29,7 @@ fn imported_sessions_keep_their_queues_properties_and_unfinished_exchanges() {
     let mut original = Mosquitto::with(&format!(
         "allow_anonymous true\npersistence true\nmax_queued_messages 2000\n{bridge}"
     ));
-    let [reader, exact, sender] = ["reader", "exact", "sender"].map(|id| Connect::v5(id).lasting());
+    let [reader, exact, sender] = ["reader", "exact", "sender"].map(|id| Connect::v5(id).persistent());
     let mut client = original.open(&reader);
     client.subscribe_all(
         &[("bulk/#", SubOptions::new(mast_tests::client::qos(2)))],
@@ -138,7 +138,7 @@ fn the_sqlite_database_of_mosquitto_2_1_is_imported() {
     );
     broker.restart();
     broker.client("").publish("jobs/1", "job", 1);
-    let mut client = Connect::v5("kept").lasting().open(&broker);
+    let mut client = Connect::v5("kept").persistent().open(&broker);
     let mut messages = client.messages(2);
     messages.sort_by_key(|message| message.topic.clone());
     assert_eq!(messages.pop().expect("two").text(), "job");

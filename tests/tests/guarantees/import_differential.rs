@@ -109,7 +109,7 @@ fn exchange(connect: impl Fn() -> TcpStream, subscriptions: &[(&str, String)]) -
 
 fn received(client: &mut Client) -> BTreeSet<(String, String)> {
     client.ping();
-    client.waiting().into_iter().map(|message| (message.text().to_owned(), message.topic)).collect()
+    client.take_publishes().into_iter().map(|message| (message.text().to_owned(), message.topic)).collect()
 }
 
 fn compare(options: &str, file: fn(&mut Draw) -> String) {

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use base64::Engine;
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::kafka::{self, Kafka};
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Connect, Property, client::Out};
@@ -75,7 +75,7 @@ fn a_webhook_connector_survives_an_outage_and_the_loss_of_its_edge() {
         store.lock().expect("a lock").extend(
             envelopes(&request.body).iter().map(|envelope| (text(envelope, "id"), text(envelope, "payload"))),
         );
-        Answer::with(if is_down.load(Ordering::SeqCst) { 503 } else { 204 }, "")
+        Response::with(if is_down.load(Ordering::SeqCst) { 503 } else { 204 }, "")
     });
     survives(
         json!({ "url": [server.url("/hook")] }),
@@ -160,8 +160,8 @@ fn a_nats_connector_forwards_both_ways_and_escapes_topics_and_properties() {
     ];
     let mut readers = Vec::new();
     for (broker, settings) in brokers.iter().zip(settings) {
-        create(&Api::first(broker), settings);
-        broker.until("the connection", || Api::first(broker).get(PATH).ok()["state"] == "connected");
+        create(&Api::bootstrap(broker), settings);
+        broker.until("the connection", || Api::bootstrap(broker).get(PATH).ok()["state"] == "connected");
         readers.push_mut(broker.client("")).subscribe("#", 1);
     }
     let props = [Property::UserProperty("x: 1 Nats-Rollup", "all")];
@@ -185,7 +185,7 @@ fn a_nats_connector_forwards_both_ways_and_escapes_topics_and_properties() {
         "{subject} {headers}"
     );
 
-    Api::first(&brokers[2]).patch(PATH, &json!({ "settings": { "enabled": false } })).ok();
+    Api::bootstrap(&brokers[2]).patch(PATH, &json!({ "settings": { "enabled": false } })).ok();
     publish_many(&mut brokers[0].client(""), 100, |n, id| publish("a/n", id, &n.to_string()));
     sh(&brokers[2], "mast connector enable c");
     crate::bridges::expect_numbers(&mut readers[2], 100);
@@ -194,7 +194,7 @@ fn a_nats_connector_forwards_both_ways_and_escapes_topics_and_properties() {
 #[test]
 fn a_webhook_is_signed_and_a_rejected_message_becomes_a_dead_letter() {
     let server =
-        Server::start(|request| Answer::with(if request.body.contains("poison") { 422 } else { 200 }, ""));
+        Server::start(|request| Response::with(if request.body.contains("poison") { 422 } else { 200 }, ""));
     let broker = Broker::start();
     let url = server.url("/hook");
     sh(
@@ -209,7 +209,7 @@ fn a_webhook_is_signed_and_a_rejected_message_becomes_a_dead_letter() {
     sh(&broker, "mast connector test c; mast connector enable c");
     assert_eq!(client.message().text(), "poison");
     broker.until("the counts", || {
-        let view = Api::first(&broker).get(PATH).ok();
+        let view = Api::bootstrap(&broker).get(PATH).ok();
         [&view["delivered"], &view["dead_lettered"], &view["backlog"]] == [8, 1, 0]
     });
     let first = &server.seen()[0];
@@ -226,8 +226,8 @@ fn a_webhook_is_signed_and_a_rejected_message_becomes_a_dead_letter() {
 #[test]
 fn client_events_reach_a_webhook_in_order() {
     for broker in node_and_cluster("") {
-        let server = Server::start(|_| Answer::ok(""));
-        let api = Api::first(&broker);
+        let server = Server::start(|_| Response::ok(""));
+        let api = Api::bootstrap(&broker);
         create(&api, json!({ "url": [server.url("/")], "events": ["connect", "subscribe", "disconnect"] }));
         let events = |client: &str| {
             server
@@ -268,11 +268,11 @@ fn client_events_reach_a_webhook_in_order() {
 
 #[test]
 fn a_tenant_connector_reaches_only_allowed_destinations_and_never_exposes_secrets() {
-    let (allowed, other) = (Server::start(|_| Answer::ok("")), Server::start(|_| Answer::ok("")));
+    let (allowed, other) = (Server::start(|_| Response::ok("")), Server::start(|_| Response::ok("")));
     let port = allowed.url("").rsplit(':').next().expect("a port").to_owned();
     // A host name allows only public addresses, so `localhost` grants nothing.
     let broker = Broker::with(&format!("[connectors]\nallow = ['localhost', '127.0.0.1:{port}']"));
-    let api = Api::first(&broker).of_tenant("default");
+    let api = Api::bootstrap(&broker).for_tenant("default");
     let put = |settings: Value| api.put(PATH, &json!({ "settings": settings }));
     let works = || api.post(&format!("{PATH}/test"), &json!({})).ok()["ok"] == true;
     if put(json!({ "url": [other.url("/")], "topics": ["t"] })).status < 300 {
@@ -310,7 +310,7 @@ fn a_tenant_connector_reaches_only_allowed_destinations_and_never_exposes_secret
 fn no_connector_reaches_the_clusters_own_subjects() {
     let servers = Servers::start(1);
     let broker = edge(&servers, "a", 2, "[connectors]\nallow = ['127.0.0.0/8']");
-    let api = Api::first(&broker).of_tenant("default");
+    let api = Api::bootstrap(&broker).for_tenant("default");
     create(
         &api,
         json!({ "url": servers.urls(), "topics": ["# both 1 bus/ \"\""], "dead_letter_topic": "dead" }),
@@ -318,7 +318,7 @@ fn no_connector_reaches_the_clusters_own_subjects() {
     broker.until("the connection", || api.get(PATH).ok()["state"] == "connected");
     let mut spy = broker.client("");
     spy.subscribe("bus/#", 1);
-    Connect::v5("stored").lasting().open(&broker).retain("traffic", "x", 1);
+    Connect::v5("stored").persistent().open(&broker).retain("traffic", "x", 1);
     spy.assert_quiet();
     spy.unsubscribe(&["bus/#"]);
     spy.subscribe("dead", 1);

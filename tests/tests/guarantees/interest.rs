@@ -47,7 +47,7 @@ fn a_new_filter_is_active_at_suback_and_after_the_session_moves_to_another_edge(
     let cluster = Cluster::start();
     for round in 0..rounds("MAST_NEW_FILTERS", 20) {
         let topic = format!("a{round}/b{round}");
-        let connect = Connect::v5(&topic).lasting();
+        let connect = Connect::v5(&topic).persistent();
         let (mut near, mut far) = (cluster.edges[0].client("near"), cluster.edges[1].client("far"));
         for payload in [b"old", b"new"] {
             far.publish_out(&Out { topic: &topic, payload, qos: 1, retain: true, ..Out::default() });

@@ -8,7 +8,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 fn create_tenant_with_sensor(broker: &Broker, tenant: &str) {
-    let api = Api::first(broker);
+    let api = Api::bootstrap(broker);
     api.post("/api/v1/tenants", &json!({ "name": tenant })).ok();
     let user = json!({ "name": "sensor", "password": format!("{tenant}-password") });
     api.post(&format!("/api/v1/tenants/{tenant}/users"), &user).ok();
@@ -46,12 +46,12 @@ fn restoring_a_tenant_merges_its_audit_records_without_duplicates() {
     sh(&source, "mast backup --tenant acme backup");
     assert_eq!(sh(&source, "grep -c other/sensor backup || true"), "0\n");
     let audit = |api: &Api| api.get("/api/v1/audit").items("object");
-    let expected = [vec!["user/acme/ann".to_owned()], audit(&Api::first(&target))].concat();
+    let expected = [vec!["user/acme/ann".to_owned()], audit(&Api::bootstrap(&target))].concat();
     for _ in 0..2 {
         restore(&mut target, &source.dir().join("backup"));
-        assert_eq!(audit(&Api::first(&target)), expected);
+        assert_eq!(audit(&Api::bootstrap(&target)), expected);
     }
-    assert!(audit(&Api::first(&target).of_tenant("acme")).contains(&expected[0]));
+    assert!(audit(&Api::bootstrap(&target).for_tenant("acme")).contains(&expected[0]));
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn start() -> Broker {
 
 /// Creates the listener `s`, which accepts only `bob`.
 fn create_mutual(broker: &Broker) -> Api {
-    let (api, file) = (Api::first(broker), |name| broker.dir().join(name));
+    let (api, file) = (Api::bootstrap(broker), |name| broker.dir().join(name));
     let tls = json!({
         "cert": file("server.pem"), "key": file("server.key"),
         "client_ca": file("ca.pem"), "crl": file("crl.pem"), "require_client_cert": true,
@@ -34,7 +34,7 @@ fn create_mutual(broker: &Broker) -> Api {
 /// The user name of a new connection with the certificate `bob`.
 fn user_of_bob(broker: &Broker) -> Value {
     let _client = connect(broker, "bob");
-    Api::first(broker).get("/api/v1/tenants/default/sessions/bob").ok()["user"].clone()
+    Api::bootstrap(broker).get("/api/v1/tenants/default/sessions/bob").ok()["user"].clone()
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn renewing_a_certificate_keeps_the_other_settings() {
 fn every_tls_configuration_key_can_be_set_shown_and_cleared_on_a_stored_listener() {
     let mut broker = start();
     sh(&broker, &format!("{CREATE} {PAIR}"));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let defaults = api.get(LISTENER).ok()["tls"].clone();
     for key in mast::config::keys::Tls::KEYS {
         assert!(defaults.get(key.name).is_some(), "{} is not shown", key.name);
@@ -155,7 +155,7 @@ fn a_private_key_in_the_uploaded_chain_is_never_shown() {
         &broker,
         &format!("cat server.key server.pem > both; {CREATE} --cert both --key both --send --json"),
     );
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let key = read(&broker, "server.key");
     for text in [api.get("/api/v1/audit").text, api.get("/api/v1/listeners").text, output] {
         assert!(!text.contains(key.lines().nth(1).expect("a key")) && !text.contains("PRIVATE"), "{text}");
@@ -243,7 +243,7 @@ fn a_listener_in_the_file_can_verify_clients_with_the_shared_certificate() {
                   [listener.s.tls]\nclient_ca = '{dir}/ca.pem'\ncrl = '{dir}/crl.pem'\nusername_from = 'cn'\n";
     let broker = pki::start("crl ca 01 2020 0A > crl.pem", config);
     assert_eq!((&*accepted(&broker, EVERYONE), user_of_bob(&broker)), ("bob", json!("bob")));
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     assert_eq!(api.get(LISTENER).ok()["tls"]["crl"], json!(broker.dir().join("crl.pem")));
     api.patch(LISTENER, &json!({ "tls": { "crl": null } })).is(409, "owned_by_file");
 }

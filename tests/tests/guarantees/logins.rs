@@ -1,7 +1,7 @@
 //! Password logins of fleets, and of tenants that share a node.
 
 use crate::support::{assert_contains, login, sh, start_after};
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::{Api, Broker, Connect};
 use serde_json::json;
 use std::time::Duration;
@@ -47,7 +47,8 @@ fn waiting_for_a_slow_hash_does_not_count_against_the_connect_timeout() {
 #[test]
 fn logins_wait_for_a_busy_authentication_server() {
     let allow = json!({ "result": "allow", "tenant": "default" });
-    let server = Server::start(move |_| Answer { after: Duration::from_millis(50), ..Answer::ok(&allow) });
+    let server =
+        Server::start(move |_| Response { after: Duration::from_millis(50), ..Response::ok(&allow) });
     let config = format!("[http_auth]\nurl = '{}'\nmax_requests = 1\ntimeout = '3s'", server.url("/"));
     connect_together(&Broker::with(&config), 80);
 }
@@ -81,7 +82,7 @@ fn an_unqualified_user_name_stays_with_its_first_tenant_and_qualified_names_reac
         }
         assert_eq!([login(&broker, "ann", "acme-pw"), login(&broker, "zeta:ann", "acme-pw")], [0x86; 2]);
         let _client = Connect::v5("c").login("acme:ann", "acme-pw").open(&broker);
-        assert_eq!(Api::first(&broker).get("/api/v1/tenants/acme/sessions/c").ok()["user"], "ann");
+        assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants/acme/sessions/c").ok()["user"], "ann");
         broker.restart();
     }
     sh(&broker, "mast user disable -t zeta ann");
@@ -105,7 +106,7 @@ fn one_tenants_users_and_guesses_do_not_affect_anothers_listener() {
 
 #[test]
 fn a_stored_user_does_not_shadow_another_tenants_user_on_the_auth_server() {
-    let server = Server::start(|_| Answer::ok(json!({ "result": "allow", "tenant": "acme" })));
+    let server = Server::start(|_| Response::ok(json!({ "result": "allow", "tenant": "acme" })));
     let broker =
         Broker::with(&format!("[tenant.acme]\n[tenant.zeta]\n[http_auth]\nurl = '{}'", server.url("/")));
     create_user(&broker, "zeta", "ann");

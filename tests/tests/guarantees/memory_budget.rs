@@ -67,7 +67,7 @@ fn a_backlog_larger_than_the_cache_is_delivered_in_order_after_a_crash() {
         publish(&format!("t/{}", n % 7), id, &format!("{n:400}"))
     });
     broker.crash();
-    let mut app = Connect::v5("app").lasting().open(&broker);
+    let mut app = Connect::v5("app").persistent().open(&broker);
     (0..30_000).for_each(|n| assert_eq!(app.message().text().trim(), n.to_string()));
     assert_eq!(broker.metric_sum("mast_dropped_total"), 0.0);
 }

@@ -12,10 +12,10 @@ fn unauthenticated_metrics_raise_an_alarm_while_a_tenant_has_a_token_or_an_accou
     assert!(!raised(&broker));
     sh(&broker, "echo password | mast operator create ann --role viewer -t acme");
     assert_contains(&sh(&broker, "mast status"), &["/metrics needs no token", "set admin.token"]);
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     api.delete("/api/v1/operators/acme:ann").ok();
     assert!(!raised(&broker));
-    let tenant = api.of_tenant("acme");
+    let tenant = api.for_tenant("acme");
     assert!(raised(&broker));
     assert_eq!(tenant.get("/api/v1/alarms").items("kind"), [""; 0]);
 

@@ -73,7 +73,7 @@ fn a_retained_update_at_qos_0_does_not_overtake_the_queued_value() {
 #[test]
 fn packets_in_one_write_take_effect_in_order() {
     for broker in node_and_cluster("") {
-        let mut client = Connect::v5("c").lasting().open(&broker);
+        let mut client = Connect::v5("c").persistent().open(&broker);
         let mut exchange = |packets: &[Vec<u8>]| {
             client.send_bytes(&packets.concat());
             let message = client.message();
@@ -122,7 +122,7 @@ fn everything_sent_before_a_half_close_is_answered() {
         {
             let socket = broker.tcp();
             let mut client =
-                Connect::v5(&format!("c{n}")).lasting().start_on(socket.try_clone().expect("clone"));
+                Connect::v5(&format!("c{n}")).persistent().start_on(socket.try_clone().expect("clone"));
             client.send_bytes(bytes);
             socket.shutdown(Shutdown::Write).expect("shutdown");
             assert_eq!(
@@ -175,7 +175,7 @@ fn messages_pipelined_after_a_superseded_connect_are_delivered_or_counted_as_dro
         let mut delivered = 0;
         broker.until("every message to be accounted for", || {
             reader.ping();
-            delivered += reader.waiting().len();
+            delivered += reader.take_publishes().len();
             delivered as f64 + broker.dropped("connection_closed") == 100.0
         });
     }

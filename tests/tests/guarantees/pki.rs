@@ -87,6 +87,6 @@ pub fn accepted(broker: &Broker, names: &str) -> String {
 }
 
 pub fn alarms(broker: &Broker, kind: &str) -> Vec<Value> {
-    let all = Api::first(broker).get("/api/v1/alarms").ok();
+    let all = Api::bootstrap(broker).get("/api/v1/alarms").ok();
     all["items"].as_array().expect("alarms").iter().filter(|alarm| alarm["kind"] == kind).cloned().collect()
 }

@@ -64,7 +64,7 @@ fn a_wrong_protocol_name_at_level_5_gets_an_mqtt_5_connack() {
 #[test]
 fn unreleased_qos_2_ids_are_bounded_across_reconnects() {
     let broker = Broker::with("[mqtt]\nreceive_maximum = 4");
-    let connect = || Connect::v5("c").lasting().open(&broker);
+    let connect = || Connect::v5("c").persistent().open(&broker);
     let send =
         |client: &mut Client, id| client.send_publish(&Out { topic: "t", qos: 2, id, ..Out::default() });
     for ids in [1..=4, 5..=8] {
@@ -125,7 +125,7 @@ fn the_sys_tree_has_mosquittos_topics_for_each_tenant() {
         let mut tree = BTreeMap::new();
         broker.until("the whole tree", || {
             client.ping();
-            for message in client.waiting() {
+            for message in client.take_publishes() {
                 let number = message.text().trim_end_matches(" seconds").parse::<f64>().ok();
                 tree.insert(message.topic.replace("$SYS/broker/", ""), number);
             }
@@ -148,7 +148,8 @@ fn the_sys_tree_has_mosquittos_topics_for_each_tenant() {
 fn the_in_flight_window_of_clean_sessions_is_raised_only_by_max_inflight_clean() {
     for (key, clean) in [("max_inflight = 64", 64), ("max_inflight_clean = 100", 100)] {
         let broker = Broker::with(&format!("[mqtt]\n{key}"));
-        for (connect, window) in [(Connect::v5("clean"), clean), (Connect::v5("persistent").lasting(), 64)] {
+        for (connect, window) in [(Connect::v5("clean"), clean), (Connect::v5("persistent").persistent(), 64)]
+        {
             let mut reader = connect.open(&broker);
             reader.subscribe("t", 1);
             crate::support::publish_many(&mut broker.client("writer"), 120, |_, id| {

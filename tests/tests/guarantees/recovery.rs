@@ -56,13 +56,13 @@ fn set_rules(api: &Api, path: &str) {
 /// in `intact`.
 fn stored() -> Broker {
     let mut broker = Broker::with(CONFIG);
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     api.post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
     add_user(&api, "default", "ann");
     add_user(&api, "acme", "bob");
     set_rules(&api, "/api/v1/tenants/default/rules");
     api.post("/api/v1/bans", &json!({ "tenant": "default", "client_id": "thief" })).ok();
-    let mut device = ann("device").lasting().open(&broker);
+    let mut device = ann("device").persistent().open(&broker);
     device.subscribe("queue", 1);
     device.disconnect();
     publish_many(&mut ann("writer").open(&broker), RETAINED, |n, id| {
@@ -123,8 +123,8 @@ fn a_flipped_bit_in_the_checkpoint_loses_at_most_its_record() {
     let mut reader = restricted_client(&broker);
     reader.subscribe("r/#", 0);
     assert!(reader.messages(RETAINED - 1).iter().all(|message| message.topic != "r/7"));
-    assert!(ann("device").lasting().open(&broker).connack().session_present());
-    assert_eq!(Api::first(&broker).get("/api/v1/tenants/acme/users").items("name"), ["bob"]);
+    assert!(ann("device").persistent().open(&broker).connack().session_present());
+    assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants/acme/users").items("name"), ["bob"]);
 
     reset(&mut broker);
     flip(&checkpoint(&broker), "defaultdevice\0queue", 7);
@@ -167,7 +167,7 @@ fn salvage_bans_a_tenant_that_lost_its_rules_a_ban_or_its_record() {
         assert_contains(&report, &["mast ban remove salvage-default"]);
         assert_eq!((login(&broker, "ann", "password"), login(&broker, "bob", "password")), (BANNED, 0));
         sh(&broker, "mast ban remove salvage-default");
-        assert!(ann("device").lasting().open(&broker).connack().session_present());
+        assert!(ann("device").persistent().open(&broker).connack().session_present());
     }
     reset(&mut broker);
     flip(&checkpoint(&broker), "\x01{\"name\":\"acme\"", 20);
@@ -181,7 +181,9 @@ fn salvage_replaces_a_lost_user_with_a_locked_one_of_the_same_name() {
     flip(&checkpoint(&broker), "\"name\":\"ann\",\"hash\"", 40);
     assert_eq!(losses(&salvage(&mut broker, 4)), ["user: \"default/ann\""]);
     assert_eq!((login(&broker, "ann", "password"), login(&broker, "bob", "password")), (0x86, 0));
-    Api::first(&broker).patch("/api/v1/tenants/default/users/ann", &json!({ "password": "password" })).ok();
+    Api::bootstrap(&broker)
+        .patch("/api/v1/tenants/default/users/ann", &json!({ "password": "password" }))
+        .ok();
     restricted_client(&broker);
 }
 
@@ -238,7 +240,7 @@ fn startup_logs_what_it_discards_at_the_end_of_the_journal() {
         );
         assert_contains(&store_lines(&mut broker), &["WARN", "truncated", "after sequence", "are lost"]);
     }
-    let mut device = Connect::v5("device").lasting().open(&broker);
+    let mut device = Connect::v5("device").persistent().open(&broker);
     assert_eq!(device.messages(100)[99].text(), "<payload 99>");
 
     reset(&mut broker);
@@ -281,7 +283,7 @@ fn losing_a_ban_at_the_end_of_the_journal_fails_startup_and_salvage_bans_all_cli
     assert_contains(&refused_start(&mut broker), &["admin change", "mast salvage"]);
     assert_contains(&salvage(&mut broker, 4), &["lost: admin changes", "mast token reset"]);
     assert_eq!(Connect::v5("thief").attempt(&broker).1.reason(), BANNED);
-    assert_eq!(Api::first(&broker).get("/api/v1/bans").status, 401);
+    assert_eq!(Api::bootstrap(&broker).get("/api/v1/bans").status, 401);
     sh(
         &broker,
         "MAST_TOKEN=$(mast token reset --data-dir data | grep -o 'mast_[^ ]*') mast ban remove salvage",
@@ -301,7 +303,7 @@ fn a_damaged_restore_target_or_an_unfinished_salvage_is_reported_with_a_fix() {
     assert_contains(&refused_start(&mut broker), &["repeat `mast salvage`"]);
     assert_contains(&sh(&broker, "mast salvage --data-dir intact --to data"), &["nothing was lost"]);
     broker.launch();
-    Connect::v5("device").lasting().open(&broker).messages(200);
+    Connect::v5("device").persistent().open(&broker).messages(200);
 }
 
 #[test]
@@ -325,7 +327,7 @@ fn every_lost_part_of_the_journal_is_reported() {
             matches!(losses(&report)[..], [only] if only.starts_with("queued message: any in")),
             "{report}"
         );
-        assert!(Connect::v5("device").lasting().open(&broker).connack().session_present());
+        assert!(Connect::v5("device").persistent().open(&broker).connack().session_present());
     }
     reset(&mut broker);
     flip(&first, "<payload 7>", 1);

@@ -23,7 +23,7 @@ struct Case {
 }
 
 fn api(node: &Broker, first: &Broker) -> Api {
-    Api::at(node, Api::first(first).token())
+    Api::at(node, Api::bootstrap(first).token())
 }
 
 fn case(kind: &str) -> Case {

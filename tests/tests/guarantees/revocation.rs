@@ -128,7 +128,7 @@ fn revocation_closes_open_connections_and_prevents_tls_session_resumption() {
 #[test]
 fn a_crl_set_through_the_api_closes_connections_even_after_the_listener_is_deleted() {
     let broker = pki::start("crl ca 01 2020 0A > crl.pem", "");
-    let (api, file) = (Api::first(&broker), |name| broker.dir().join(name));
+    let (api, file) = (Api::bootstrap(&broker), |name| broker.dir().join(name));
     let mut tls =
         json!({ "cert": file("server.pem"), "key": file("server.key"), "client_ca": file("ca.pem") });
     let ip = broker.address().ip();

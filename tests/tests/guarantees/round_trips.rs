@@ -1,7 +1,7 @@
 //! Admin commands change only what they name, and their exports can be applied again.
 
 use crate::support::*;
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use mast_tests::{Api, Broker};
 use serde_json::json;
 
@@ -33,7 +33,10 @@ fn setting_one_attribute_keeps_the_others() {
         ("--replace-attributes --attribute d=5", json!({ "d": "5" })),
     ] {
         sh(&broker, &format!("mast user set ann {flags}"));
-        assert_eq!(Api::first(&broker).get("/api/v1/tenants/default/users/ann").ok()["attributes"], expected);
+        assert_eq!(
+            Api::bootstrap(&broker).get("/api/v1/tenants/default/users/ann").ok()["attributes"],
+            expected
+        );
     }
     assert_contains(&sh(&broker, "! mast user set ann --remove-attribute typo"), &["no attribute typo"]);
 }
@@ -49,7 +52,7 @@ fn changing_the_value_of_an_observe_only_limit_does_not_enforce_it() {
         ("6", 6, false),
     ] {
         sh(&broker, &format!("mast limit set connections {arguments}"));
-        let limit = Api::first(&broker).get("/api/v1/tenants/default/limits/connections").ok();
+        let limit = Api::bootstrap(&broker).get("/api/v1/tenants/default/limits/connections").ok();
         assert_eq!((&limit["value"], &limit["observe"]), (&json!(value), &json!(observe)), "{arguments}");
     }
     assert_contains(&sh(&broker, "! mast limit set subscriptions --observe"), &["has no value"]);
@@ -70,16 +73,16 @@ fn setting_one_authenticator_setting_keeps_the_others() {
         sh(&broker, &script);
         assert_eq!(login(&broker, "ann", &foreign) == 0, accepted, "{script}");
     }
-    let keys = Server::start(|_| Answer::ok(json!({ "keys": [] })));
+    let keys = Server::start(|_| Response::ok(json!({ "keys": [] })));
     let output = sh(&broker, &format!("mast authenticator set jwt jwks_url={}", keys.url("/")));
     assert_contains(&output, &["secret_file is still set"]);
 }
 
 #[test]
 fn a_redaction_placeholder_is_refused_as_a_secret_and_removed_settings_are_reported() {
-    let (server, broker) = (Server::start(|_| Answer::ok("")), Broker::start());
+    let (server, broker) = (Server::start(|_| Response::ok("")), Broker::start());
     let (api, url, connector) =
-        (Api::first(&broker), server.url("/"), "/api/v1/tenants/default/connectors/c");
+        (Api::bootstrap(&broker), server.url("/"), "/api/v1/tenants/default/connectors/c");
     let settings = json!({ "settings": { "url": url, "topics": ["t"], "token": "********" } });
     api.put(connector, &settings).is(422, "invalid");
     let settings = json!({ "settings": { "url": url, "headers": ["x-key: ..."] } });
@@ -93,7 +96,7 @@ fn a_redaction_placeholder_is_refused_as_a_secret_and_removed_settings_are_repor
 #[test]
 fn changing_a_read_only_field_is_refused() {
     let broker = Broker::with("[tenant.acme]");
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     sh(&broker, "echo pw | mast user create 'a b'; echo password | mast operator create bob --role admin");
     let (user, account) = ("/api/v1/tenants/default/users/a%20b", "/api/v1/operators/bob");
     api.patch(user, &json!({ "revision": 1, "name": "a b" })).ok();

@@ -2,8 +2,8 @@
 
 use crate::support::*;
 use mast_core::codec::PacketType;
-use mast_tests::http::{Answer, Server};
-use mast_tests::{Broker, Client, Connect, Got, Property, raw};
+use mast_tests::http::{Response, Server};
+use mast_tests::{Broker, Client, Connect, Property, ReceivedPacket, raw};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
@@ -16,7 +16,7 @@ fn auth(reason: u8, data: &str) -> Vec<u8> {
 }
 
 /// Runs an exchange that `start` begins with the client's first message, and returns the broker's last packet.
-fn exchange(user: &str, password: &str, start: impl FnOnce(&str) -> Client) -> (Client, Got) {
+fn exchange(user: &str, password: &str, start: impl FnOnce(&str) -> Client) -> (Client, ReceivedPacket) {
     let mut scramp = Command::new(mast_tests::broker::target_dir().join("real-clients/venv/bin/python"))
         .arg(mast_tests::broker::workspace().join("tests/clients/scram_login.py"))
         .args([user, password])
@@ -28,7 +28,7 @@ fn exchange(user: &str, password: &str, start: impl FnOnce(&str) -> Client) -> (
     let (mut input, mut lines) =
         (scramp.stdin.take().expect("a pipe"), BufReader::new(scramp.stdout.take().expect("a pipe")).lines());
     let mut next = || lines.next().expect("a message").expect("text");
-    let mut pass_on = |got: &Got| {
+    let mut pass_on = |got: &ReceivedPacket| {
         input.write_all(&[got.props().auth_data().unwrap_or_default(), b"\n"].concat()).expect("a pipe")
     };
     let mut client = start(&next());
@@ -44,7 +44,7 @@ fn exchange(user: &str, password: &str, start: impl FnOnce(&str) -> Client) -> (
     (client, last)
 }
 
-fn log_in(broker: &Broker, user: &str, password: &str) -> (Client, Got) {
+fn log_in(broker: &Broker, user: &str, password: &str) -> (Client, ReceivedPacket) {
     exchange(user, password, |first| {
         Connect::v5("").prop(METHOD).prop(Property::AuthData(first.as_bytes())).start_on(broker.tcp())
     })
@@ -93,7 +93,7 @@ fn scram_admits_only_the_right_password_and_can_be_repeated() {
 #[test]
 fn auth_request_templates_are_expanded_with_escaped_values() {
     let server = Server::start(|request| {
-        Answer::with(if format!("{request:?}").contains("right") { 200 } else { 403 }, "")
+        Response::with(if format!("{request:?}").contains("right") { 200 } else { 403 }, "")
     });
     let cases = [
         ("", "POST /u/a%2F..%3Fb HTTP/1.1", r#"{"pw":"right\"&x=1"}"#),

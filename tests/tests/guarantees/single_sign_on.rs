@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use mast_tests::Broker;
-use mast_tests::http::{Answer, Server};
+use mast_tests::http::{Response, Server};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 
@@ -30,7 +30,7 @@ impl Provider {
         let server = Server::start(move |request| {
             let host = request.head.lines().find_map(|line| line.strip_prefix("host: ")).expect("a host");
             let url = |path| format!("http://{host}{path}");
-            Answer::ok(match request.line.split(' ').nth(1) {
+            Response::ok(match request.line.split(' ').nth(1) {
                 Some("/keys") => json!({ "keys": [{ "kty": "EC", "crv": "P-256", "x": x, "y": y }] }),
                 Some("/token") => response.lock().expect("the response").clone(),
                 Some("/userinfo") => json!({ "sub": "1", "name": "Ann" }),

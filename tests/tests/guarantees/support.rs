@@ -1,7 +1,7 @@
 //! Setup shared by the modules of this test binary.
 
 use mast_tests::Client;
-use mast_tests::api::Answer;
+use mast_tests::api::Response;
 use mast_tests::nats::Servers;
 use mast_tests::{Broker, Connect, raw};
 use serde_json::Value;
@@ -101,7 +101,7 @@ pub fn start_after(script: &str, config: &str) -> Broker {
 
 /// Creates an offline session with one QoS 1 subscription.
 pub fn subscribe_and_leave(broker: &Broker, client: &str, filter: &str) {
-    let mut client = Connect::v5(client).lasting().open(broker);
+    let mut client = Connect::v5(client).persistent().open(broker);
     client.subscribe(filter, 1);
     client.disconnect();
 }
@@ -133,7 +133,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    pub fn attempt(broker: &Broker, credentials: &Value) -> Answer {
+    pub fn attempt(broker: &Broker, credentials: &Value) -> Response {
         mast_tests::Api::at(broker, "").send(
             "POST",
             "/api/v1/login",
@@ -152,7 +152,7 @@ impl Browser {
     pub fn with_role(broker: &Broker, tenant: Option<&str>, role: &str) -> Browser {
         let account =
             serde_json::json!({ "name": role, "role": role, "tenant": tenant, "password": "password" });
-        let id = &mast_tests::Api::first(broker).post("/api/v1/operators", &account).ok()["id"];
+        let id = &mast_tests::Api::bootstrap(broker).post("/api/v1/operators", &account).ok()["id"];
         Browser::log_in(broker, &serde_json::json!({ "name": id, "password": "password" }))
     }
 
@@ -160,7 +160,7 @@ impl Browser {
         format!("Cookie: other=1; {}\r\nX-CSRF-Token: {}\r\n", self.cookie, self.csrf)
     }
 
-    pub fn send(&self, method: &str, path: &str, body: &str) -> Answer {
+    pub fn send(&self, method: &str, path: &str, body: &str) -> Response {
         self.api.send(method, &format!("/api/v1{path}"), &self.headers(), body.as_bytes())
     }
 }

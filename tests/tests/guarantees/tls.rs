@@ -144,7 +144,10 @@ fn only_a_certificate_that_the_proxy_verified_identifies_a_client() {
         let broker = Broker::with(&format!("{PROXIED}client_identity = {enabled}"));
         let ssl = [&[0x20, 0, 11, client, 0, 0, 0, verify][..], b"\x22\0\x03ann"].concat();
         let _client = Connect::v5("c").open_on(behind_proxy(&broker, &ssl));
-        assert_eq!(Api::first(&broker).get("/api/v1/tenants/default/sessions/c").ok()["user"].as_str(), user);
+        assert_eq!(
+            Api::bootstrap(&broker).get("/api/v1/tenants/default/sessions/c").ok()["user"].as_str(),
+            user
+        );
     }
 }
 

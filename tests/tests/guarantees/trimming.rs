@@ -10,7 +10,7 @@ fn cluster(config: &str) -> Broker {
 }
 
 fn wait_until_trimmed(broker: &Broker) {
-    broker.until("a trimmed log", || logged(&Api::first(broker)) < 60);
+    broker.until("a trimmed log", || logged(&Api::bootstrap(broker)) < 60);
 }
 
 /// Receives `count` messages of five topics, each topic in order.
@@ -31,7 +31,7 @@ fn offline_unacknowledged_and_slow_subscribers_get_everything_after_a_trim() {
     {
         subscribe_and_leave(&broker, client, filter);
     }
-    let [mut slow, mut stalled] = [Connect::v5("slow"), Connect::v5("stalled").lasting()]
+    let [mut slow, mut stalled] = [Connect::v5("slow"), Connect::v5("stalled").persistent()]
         .map(|connect| connect.prop(Property::ReceiveMaximum(20)).open(&broker));
     assert_eq!([slow.subscribe("+/+", 1), stalled.subscribe("+/#", 1)], [1, 1]);
     let mut writer = broker.client("writer");
@@ -44,13 +44,13 @@ fn offline_unacknowledged_and_slow_subscribers_get_everything_after_a_trim() {
     expect_all(&mut slow, 3000);
     broker.restart();
     let _online = ["device", "app", "worker", "stalled"].map(|client| {
-        let mut client = Connect::v5(client).lasting().open(&broker);
+        let mut client = Connect::v5(client).persistent().open(&broker);
         expect_all(&mut client, 3000);
         client
     });
     assert_eq!(broker.metric_sum("mast_dropped_total"), 0.0);
     broker.until("empty queues", || {
-        Api::first(&broker).get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0
+        Api::bootstrap(&broker).get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0
     });
 }
 
@@ -65,7 +65,7 @@ fn device_and_application_backlogs_do_not_evict_each_other_and_every_drop_is_cou
         }
         wait_until_trimmed(&broker);
         let first_received = |client, count| {
-            let mut reader = Connect::v5(client).lasting().open(&broker);
+            let mut reader = Connect::v5(client).persistent().open(&broker);
             let mut next = || reader.message().text().parse::<u32>().expect("a number");
             let first = next();
             (first + 1..count).for_each(|n| assert_eq!(next(), n));
@@ -101,6 +101,6 @@ fn a_bridges_own_messages_are_not_queued_for_it() {
     (0..100).for_each(|_| assert_eq!(bridge.publish("t", "x", 1), 0));
     wait_until_trimmed(&broker);
     broker.until("empty queues", || {
-        Api::first(&broker).get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0
+        Api::bootstrap(&broker).get("/api/v1/tenants/default/usage").ok()["log_messages"] == 0
     });
 }

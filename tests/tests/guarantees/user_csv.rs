@@ -8,7 +8,7 @@ use serde_json::json;
 #[test]
 fn a_user_csv_reads_the_same_in_every_encoding_and_dialect() {
     let broker = Broker::start();
-    let api = Api::first(&broker);
+    let api = Api::bootstrap(&broker);
     let forms: [&[u8]; 6] = [
         "NAME,PASSWORD,GROUPS,ATTRIBUTE.SITE\nzoë#,p€,\"a,b\",Köln\n".as_bytes(),
         "User Name,Password,Groups,Attribute.Site\nzoë#,p€,\"a,b\",Köln\n".as_bytes(),
@@ -59,7 +59,8 @@ fn a_large_user_csv_is_imported_in_one_command_and_can_be_resumed() {
     let count = rounds("MAST_IMPORT_ROWS", 9000);
     let rows = |count| (0..count).map(|n| format!("device-{n},{HASH}\n")).collect::<String>();
     for broker in node_and_cluster("") {
-        let total = || Api::first(&broker).get("/api/v1/tenants/default/users?limit=1").ok()["total"].clone();
+        let total =
+            || Api::bootstrap(&broker).get("/api/v1/tenants/default/users?limit=1").ok()["total"].clone();
         broker.write("users.csv", &format!("name,hash\n{}last,plain\n", rows(count)));
         assert_contains(&sh(&broker, "! mast user import users.csv"), &[&format!("row {}: ", count + 2)]);
         assert_eq!(total(), 0);

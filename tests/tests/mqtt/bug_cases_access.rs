@@ -50,8 +50,8 @@ fn bo_20_a_lost_group_members_messages_are_redelivered_to_it_or_to_other_members
         let mut owner: BTreeMap<String, usize> = BTreeMap::new();
         // Member 0 acknowledges nothing; the others acknowledge everything.
         for (n, m) in members.iter_mut().enumerate() {
-            m.assert_quiet_but_publishes();
-            for message in m.waiting() {
+            m.collect_publishes();
+            for message in m.take_publishes() {
                 if n > 0 {
                     m.acknowledge(&message);
                     assert!(owner.insert(message.text().to_owned(), n).is_none(), "{message:?} twice");
@@ -67,8 +67,8 @@ fn bo_20_a_lost_group_members_messages_are_redelivered_to_it_or_to_other_members
         let end = Instant::now() + DEADLINE;
         while owner.len() < 30 {
             for m in &mut members {
-                m.assert_quiet_but_publishes();
-                for message in m.waiting() {
+                m.collect_publishes();
+                for message in m.take_publishes() {
                     m.acknowledge(&message);
                     assert!(owner.insert(message.text().to_owned(), 9).is_none(), "{message:?} twice");
                 }
@@ -87,7 +87,7 @@ fn bo_20_a_lost_group_members_messages_are_redelivered_to_it_or_to_other_members
 #[test]
 fn bo_21_messages_for_an_offline_shared_group_wait_until_a_member_connects() {
     let broker = Broker::start();
-    let connect = |n: usize| Connect::v5(&format!("m{n}")).lasting();
+    let connect = |n: usize| Connect::v5(&format!("m{n}")).persistent();
     let mut one = connect(1).open(&broker);
     let mut two = connect(2).open(&broker);
     one.subscribe("$share/g/t", 1);
@@ -111,8 +111,8 @@ fn bo_21_messages_for_an_offline_shared_group_wait_until_a_member_connects() {
     let end = Instant::now() + DEADLINE;
     while second.len() < 100 {
         for c in [&mut two, &mut three] {
-            c.assert_quiet_but_publishes();
-            for m in c.waiting() {
+            c.collect_publishes();
+            for m in c.take_publishes() {
                 c.acknowledge(&m);
                 second.push(m.text().parse::<u32>().expect("a number"));
             }
@@ -174,7 +174,7 @@ fn bo_34_a_stalled_qos0_subscriber_uses_bounded_memory_and_does_not_block_others
 fn bo_35_offline_queue_limits_apply_and_payloads_are_stored_once() {
     let broker = Broker::with("[offline]\nmax_messages = 100\nmax_bytes = \"1MiB\"\n");
     let sessions = 300;
-    let connect = |n: usize| Connect::v5(&format!("s{n}")).lasting();
+    let connect = |n: usize| Connect::v5(&format!("s{n}")).persistent();
     for n in 0..sessions {
         let mut s = connect(n).open(&broker);
         s.subscribe("t", 1);
@@ -192,16 +192,16 @@ fn bo_35_offline_queue_limits_apply_and_payloads_are_stored_once() {
     assert!(after < before + 128 * MIB, "{before} -> {after}");
     for n in [0, sessions - 1] {
         let mut s = connect(n).open(&broker);
-        s.assert_quiet_but_publishes();
+        s.collect_publishes();
         let mut count = 0;
         loop {
-            let batch = s.waiting();
+            let batch = s.take_publishes();
             if batch.is_empty() {
                 break;
             }
             count += batch.len();
             batch.iter().for_each(|m| s.acknowledge(m));
-            s.assert_quiet_but_publishes();
+            s.collect_publishes();
         }
         assert!((10..=16).contains(&count), "{count} messages of 64 KiB under a limit of 1 MiB");
     }
@@ -280,8 +280,8 @@ fn bo_46_a_will_is_authorized_at_connect_and_again_when_it_is_published() {
     let mut other = Connect::v5("y").login("a", "pa").open(&broker);
     broker.until("the new rules", || other.publish("a/x", "no", 1) == 0x87);
     client.reset();
-    watcher.assert_quiet_but_publishes();
-    assert!(watcher.waiting().iter().all(|m| m.text() != "gone"));
+    watcher.collect_publishes();
+    assert!(watcher.take_publishes().iter().all(|m| m.text() != "gone"));
 }
 
 #[test]
@@ -292,15 +292,15 @@ fn bo_47_wildcard_subscriptions_deliver_only_topics_that_the_acl_allows() {
     for topic in ["a/1", "b/1"] {
         p.retain(topic, "kept", 1);
     }
-    let connect = Connect::v5("r").login("b", "pb").lasting();
+    let connect = Connect::v5("r").login("b", "pb").persistent();
     let mut reader = connect.open(&broker);
     for filter in ["#", "+/+", "+/1", "b/1"] {
         reader.subscribe(filter, 1);
     }
     p.publish("a/1", "live", 1);
     p.publish("b/1", "live", 1);
-    reader.assert_quiet_but_publishes();
-    let got = reader.waiting();
+    reader.collect_publishes();
+    let got = reader.take_publishes();
     assert!(!got.is_empty() && got.iter().all(|m| m.topic == "a/1"), "{got:?}");
     got.iter().for_each(|m| reader.acknowledge(m));
     reader.ping();
@@ -320,7 +320,7 @@ fn bo_48_a_qos2_exchange_completes_if_permission_is_revoked_before_pubrel() {
     let broker = with_users(Some(open), "");
     let mut s = Connect::v5("s").login("b", "pb").open(&broker);
     s.subscribe("t", 2);
-    let connect = Connect::v5("p").login("a", "pa").lasting();
+    let connect = Connect::v5("p").login("a", "pa").persistent();
     let mut p = connect.open(&broker);
     p.send_publish(&Out { topic: "t", payload: b"x", qos: 2, id: 5, ..Out::default() });
     p.expect_ack(PacketType::PubRec, 5, 0);
@@ -415,14 +415,14 @@ fn bo_51_a_session_cannot_be_taken_by_another_user() {
     let broker = with_users(None, "");
     let mut watcher = Connect::v5("watcher").login("b", "pb").open(&broker);
     watcher.subscribe("w", 0);
-    let owner = Connect::v5("x").login("a", "pa").lasting();
+    let owner = Connect::v5("x").login("a", "pa").persistent();
     let mut s = owner.open(&broker);
     s.subscribe("t", 1);
     s.disconnect();
     watcher.publish("t", "queued", 1);
     for online in [false, true] {
         let held = online.then(|| owner.clone().will("w", "gone", 0, false).open(&broker));
-        for thief in [Connect::v5("x"), Connect::v5("x").lasting()] {
+        for thief in [Connect::v5("x"), Connect::v5("x").persistent()] {
             let (_, connack) = thief.login("b", "pb").attempt(&broker);
             assert!([0x85, 0x87].contains(&connack.reason()), "{connack:?}");
         }
@@ -449,7 +449,7 @@ fn bo_52_tenants_do_not_see_each_other() {
     let filters =
         ["w", "r", "t", "#", "+/#", "$share/g/#", "t1/#", "+/t1/#", "/t1/#", "0/#", "$tenant/t1/#", "$t1/#"];
     for (n, filter) in filters.iter().enumerate() {
-        let mut spy = two(Connect::v5(&format!("spy{n}")).lasting());
+        let mut spy = two(Connect::v5(&format!("spy{n}")).persistent());
         spy.subscribe(filter, 1);
         spies.push(spy);
     }
@@ -470,7 +470,7 @@ fn bo_52_tenants_do_not_see_each_other() {
     }
     // In the other tenant, the same client ID names a different session. Retained messages and `$SYS` are also per
     // tenant.
-    let mut same_id_client = two(Connect::v5("reader").lasting());
+    let mut same_id_client = two(Connect::v5("reader").persistent());
     assert!(!same_id_client.connack().session_present());
     same_id_client.subscribe("#", 1);
     same_id_client.assert_quiet();

@@ -42,8 +42,8 @@ fn bo_02_retain_handling_applies_to_each_repeated_subscribe() {
             continue;
         }
         s.subscribe_opt("t", SubOptions { retain_handling: handling, ..options(1) });
-        s.assert_quiet_but_publishes();
-        let got = s.waiting();
+        s.collect_publishes();
+        let got = s.take_publishes();
         for m in &got {
             s.acknowledge(m);
         }
@@ -110,7 +110,7 @@ fn bo_06_a_takeover_publishes_only_the_old_connections_will() {
     for version in BOTH {
         let mut watcher = broker.client("watcher");
         watcher.subscribe("w/#", 1);
-        let connect = Connect::new(version, "x").lasting();
+        let connect = Connect::new(version, "x").persistent();
         let mut old = connect.clone().will("w/old", "gone", 1, false).open(&broker);
         let mut new = connect.clone().will("w/new", "gone", 1, false).open(&broker);
         assert!(new.connack().session_present());
@@ -132,7 +132,7 @@ fn bo_07_a_delayed_will_is_cancelled_by_resuming_and_sent_by_a_clean_start() {
     let will = Connect::v5("x").resume().prop(Property::SessionExpiry(300));
     let will = will.will_with("w", "gone", 1, false, &[Property::WillDelay(4)]);
     will.open(&broker).reset();
-    let resumed = Connect::v5("x").lasting().open(&broker);
+    let resumed = Connect::v5("x").persistent().open(&broker);
     assert!(resumed.connack().session_present());
     std::thread::sleep(Duration::from_secs(6));
     watcher.assert_quiet();
@@ -177,7 +177,7 @@ fn bo_10_a_reconnect_during_backlog_delivery_loses_nothing_and_clean_start_clear
     let broker = Broker::start();
     let mut p = broker.client("p");
     for version in BOTH {
-        let connect = Connect::new(version, "s").lasting();
+        let connect = Connect::new(version, "s").persistent();
         let mut s = connect.open(&broker);
         s.subscribe("q1", 1);
         s.subscribe("q2", 2);
@@ -249,7 +249,7 @@ fn bo_12_a_session_resumed_after_pubrec_receives_pubrel_first() {
     let broker = Broker::start();
     let mut p = broker.client("p");
     for version in BOTH {
-        let connect = Connect::new(version, "s").lasting();
+        let connect = Connect::new(version, "s").persistent();
         let mut s = connect.open(&broker);
         s.subscribe("t", 2);
         p.publish("t", "x", 2);
@@ -272,7 +272,7 @@ fn bo_13_nothing_is_resent_while_the_connection_stays_open() {
     let broker = Broker::start();
     let mut p = broker.client("p");
     for q in [1, 2] {
-        let connect = Connect::v5("s").lasting();
+        let connect = Connect::v5("s").persistent();
         let mut s = connect.open(&broker);
         s.subscribe("t", 2);
         let props = [Property::ContentType("a/b"), Property::UserProperty("k", "v")];
@@ -293,7 +293,7 @@ fn bo_13_nothing_is_resent_while_the_connection_stays_open() {
 #[test]
 fn bo_14_order_is_kept_when_a_backlog_is_delivered_during_publishing() {
     let broker = Broker::start();
-    let connect = Connect::v5("s").lasting().prop(Property::ReceiveMaximum(20));
+    let connect = Connect::v5("s").persistent().prop(Property::ReceiveMaximum(20));
     let mut s = connect.open(&broker);
     s.subscribe("t", 1);
     s.disconnect();
@@ -321,7 +321,7 @@ fn bo_15_pubrel_as_the_first_packet_after_a_resume_releases_the_message() {
     let broker = Broker::start();
     let mut s = broker.client("s");
     s.subscribe("t", 2);
-    let connect = Connect::v5("p").lasting();
+    let connect = Connect::v5("p").persistent();
     let mut p = connect.open(&broker);
     let props = [Property::UserProperty("k", "v")];
     let out = Out { topic: "t", payload: b"x", qos: 2, retain: true, id: 3, props: &props, ..Out::default() };
@@ -345,7 +345,7 @@ fn bo_16_the_packet_ids_of_both_directions_are_independent() {
     let broker = Broker::start();
     let mut p = broker.client("p");
     for reconnect in [false, true] {
-        let connect = Connect::v5("c").lasting();
+        let connect = Connect::v5("c").persistent();
         let mut c = connect.open(&broker);
         c.subscribe("t", 1);
         p.publish("t", "theirs", 1);
@@ -388,7 +388,7 @@ fn bo_19_alias_mappings_end_with_the_connection_and_can_be_changed() {
     let broker = Broker::start();
     let mut s = broker.client("s");
     s.subscribe("#", 0);
-    let connect = Connect::v5("p").lasting();
+    let connect = Connect::v5("p").persistent();
     let send = |p: &mut mast_tests::Client, topic: &str, payload: &[u8]| {
         let props = [Property::TopicAlias(1)];
         p.send_publish(&Out { topic, payload, props: &props, ..Out::default() });
@@ -412,7 +412,7 @@ fn bo_19_alias_mappings_end_with_the_connection_and_can_be_changed() {
 fn bo_38_expiry_of_retained_and_queued_messages_counts_down_across_a_restart() {
     let mut broker = Broker::start();
     for restart in [false, true] {
-        let connect = Connect::v5("s").lasting();
+        let connect = Connect::v5("s").persistent();
         let mut s = connect.open(&broker);
         s.subscribe("q", 1);
         s.disconnect();
@@ -443,13 +443,13 @@ fn bo_38_expiry_of_retained_and_queued_messages_counts_down_across_a_restart() {
 fn bo_39_a_wills_message_expiry_begins_when_it_is_published() {
     let broker = Broker::start();
     for wait in [3u64, 8] {
-        let watch = Connect::v5("watcher").lasting();
+        let watch = Connect::v5("watcher").persistent();
         let topic = format!("w/{wait}");
         let mut watcher = watch.open(&broker);
         watcher.subscribe(&topic, 1);
         watcher.disconnect();
         let props = [Property::WillDelay(2), Property::MessageExpiry(3)];
-        let with_will = Connect::v5("dies").lasting().will_with(&topic, "gone", 1, true, &props);
+        let with_will = Connect::v5("dies").persistent().will_with(&topic, "gone", 1, true, &props);
         with_will.open(&broker).reset();
         std::thread::sleep(Duration::from_secs(wait));
         let mut watcher = watch.open(&broker);
@@ -458,8 +458,8 @@ fn bo_39_a_wills_message_expiry_begins_when_it_is_published() {
         if wait == 3 {
             // The will is published after 2 s and expires at about 5 s. On a slow machine it may already have expired.
             for c in [&mut watcher, &mut late] {
-                c.assert_quiet_but_publishes();
-                for m in c.waiting() {
+                c.collect_publishes();
+                for m in c.take_publishes() {
                     assert!(m.props.expiry.is_some_and(|e| e <= 3), "{m:?}");
                     c.acknowledge(&m);
                 }

@@ -415,7 +415,7 @@ fn bo_53_topics_with_nats_and_url_special_characters_are_delivered_unchanged() {
     for version in BOTH {
         let mut clients: Vec<Client> = Vec::new();
         for (n, topic) in topics.iter().enumerate() {
-            let mut c = Connect::new(version, &format!("c{n}")).lasting().open(&broker);
+            let mut c = Connect::new(version, &format!("c{n}")).persistent().open(&broker);
             assert_eq!(c.subscribe(topic, 1), 1, "{topic}");
             clients.push(c);
         }

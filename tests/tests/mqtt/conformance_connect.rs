@@ -235,7 +235,7 @@ fn client_ids_of_1_to_23_letters_and_digits_are_accepted_and_longer_ones_too() {
 fn an_empty_client_id_is_replaced_by_a_unique_one_that_the_mqtt5_connack_returns() {
     covers!["MQTT-3.1.3-6", "MQTT-3.1.3-7", "MQTT-3.2.2-16", "v311:MQTT-3.1.3-6"];
     let broker = Broker::start();
-    let first = Connect::v5("").lasting().open(&broker);
+    let first = Connect::v5("").persistent().open(&broker);
     let second = Connect::v5("").open(&broker);
     let id = |c: &Client| c.connack().props().assigned_client_id().expect("an assigned id").to_owned();
     let (a, b) = (id(&first), id(&second));
@@ -412,7 +412,7 @@ fn the_clients_keep_alive_applies_unless_the_broker_overrides_it() {
     assert!(wills.contains(&"w/own".to_owned()) && wills.contains(&"w/old".to_owned()), "{wills:?}");
     broker.until("the will", || {
         watcher.ping();
-        watcher.waiting().iter().any(|will| will.topic == "w/server")
+        watcher.take_publishes().iter().any(|will| will.topic == "w/server")
     });
     server.expect_end(0x8D);
     long.expect_end(0);

@@ -35,8 +35,10 @@ fn a_packet_above_the_clients_maximum_is_not_sent_and_counts_as_delivered() {
 fn the_clients_maximum_packet_size_also_applies_to_queued_messages() {
     covers!["MQTT-3.1.2-24", "MQTT-3.1.2-25"];
     let broker = Broker::start();
-    let connect =
-        Connect::v5("c").lasting().prop(Property::MaximumPacketSize(100)).prop(Property::ReceiveMaximum(1));
+    let connect = Connect::v5("c")
+        .persistent()
+        .prop(Property::MaximumPacketSize(100))
+        .prop(Property::ReceiveMaximum(1));
     let mut client = connect.open(&broker);
     client.subscribe("t", 1);
     client.disconnect();
@@ -306,7 +308,7 @@ fn the_broker_stays_within_the_clients_topic_alias_maximum() {
 fn the_brokers_disconnect_has_no_session_expiry_and_a_defined_reason() {
     covers!["MQTT-3.14.2-2", "MQTT-3.14.2-1"];
     let broker = Broker::start();
-    let mut client = Connect::v5("c").lasting().open(&broker);
+    let mut client = Connect::v5("c").persistent().open(&broker);
     client.send_bytes(&raw::packet(0x30, &[]));
     let last = client.expect_closed().pop().expect("a DISCONNECT");
     assert!(reason_is_defined(last.ty(), last.reason()) && !last.props().has(prop_id::SESSION_EXPIRY));

@@ -310,7 +310,7 @@ fn forwarded_properties_are_unchanged_and_in_order() {
     covers!["MQTT-3.3.2-19", "MQTT-3.3.2-20", "MQTT-1.5.7-1"];
     let broker = Broker::start();
     let mut reader = broker.client("reader");
-    let mut persistent = Connect::v5("lasting").lasting().open(&broker);
+    let mut persistent = Connect::v5("lasting").persistent().open(&broker);
     let mut publisher = broker.client("publisher");
     let props = [
         Property::UserProperty("z", "1"),
@@ -375,7 +375,7 @@ fn properties_do_not_reach_clients_of_older_versions() {
 fn a_message_expires_while_it_waits_and_its_interval_counts_down() {
     covers!["MQTT-3.3.2-5", "MQTT-3.3.2-6"];
     let broker = Broker::start();
-    let connect = Connect::v5("s").lasting();
+    let connect = Connect::v5("s").persistent();
     let mut session = connect.open(&broker);
     session.subscribe("t/#", 1);
     session.disconnect();
@@ -413,7 +413,7 @@ fn a_message_expires_while_it_waits_and_its_interval_counts_down() {
 fn a_started_qos2_exchange_completes_even_if_the_message_expires() {
     covers!["MQTT-4.3.3-7", "MQTT-4.3.3-13"];
     let broker = Broker::start();
-    let connect = Connect::v5("s").lasting();
+    let connect = Connect::v5("s").persistent();
     let mut session = connect.open(&broker);
     session.subscribe("t", 2);
     let props = [Property::MessageExpiry(1)];
@@ -519,7 +519,7 @@ fn resent_messages_come_in_their_original_order_before_newer_ones() {
     covers!["MQTT-4.6.0-5", "v311:MQTT-4.6.0-6", "MQTT-4.4.0-1"];
     let broker = Broker::start();
     for version in BOTH {
-        let connect = Connect::new(version, "s").lasting();
+        let connect = Connect::new(version, "s").persistent();
         let mut session = connect.open(&broker);
         session.subscribe("t", 2);
         let mut publisher = broker.client("publisher");

@@ -20,7 +20,7 @@ fn a_clean_start_discards_the_old_session_and_its_state() {
     let broker = Broker::start();
     let mut publisher = broker.client("publisher");
     for version in Version::ALL {
-        let persistent = Connect::new(version, "s").lasting();
+        let persistent = Connect::new(version, "s").persistent();
         let mut session = persistent.open(&broker);
         session.subscribe("t", 1);
         session.disconnect();
@@ -52,7 +52,7 @@ fn without_clean_start_a_session_is_created_and_resumed_with_its_subscriptions_a
     let broker = Broker::start();
     let mut publisher = broker.client("publisher");
     for version in BOTH {
-        let persistent = Connect::new(version, "s").lasting();
+        let persistent = Connect::new(version, "s").persistent();
         let mut session = persistent.open(&broker);
         assert!(!session.connack().session_present());
         session.subscribe("one", 1);
@@ -81,7 +81,7 @@ fn a_session_without_expiry_ends_with_its_connection() {
     let mut session = Connect::v5("s").resume().open(&broker);
     session.subscribe("t", 1);
     session.disconnect();
-    let mut again = Connect::v5("s").lasting().open(&broker);
+    let mut again = Connect::v5("s").persistent().open(&broker);
     assert!(!again.connack().session_present());
     broker.client("publisher").publish("t", "x", 1);
     again.assert_quiet();
@@ -107,8 +107,8 @@ fn a_session_expires_only_while_its_client_is_offline() {
 fn disconnect_may_change_the_session_expiry_but_not_raise_it_from_zero() {
     covers!["MQTT-3.1.2-23", "MQTT-4.1.0-2", "MQTT-4.13.1-1"];
     let broker = Broker::start();
-    Connect::v5("s").lasting().open(&broker).disconnect_with(0, &[Property::SessionExpiry(0)]);
-    assert!(!Connect::v5("s").lasting().open(&broker).connack().session_present());
+    Connect::v5("s").persistent().open(&broker).disconnect_with(0, &[Property::SessionExpiry(0)]);
+    assert!(!Connect::v5("s").persistent().open(&broker).connack().session_present());
 
     let mut clean = Connect::v5("z").open(&broker);
     clean.send_bytes(&raw::packet(0xE0, &[0, 5, 0x11, 0, 0, 0, 60]));
@@ -120,7 +120,7 @@ fn session_state_survives_a_connection_reset() {
     covers!["MQTT-3.1.2-23", "v311:MQTT-3.1.2-4", "MQTT-4.1.0-1"];
     let broker = Broker::start();
     for version in BOTH {
-        let connect = Connect::new(version, "s").lasting();
+        let connect = Connect::new(version, "s").persistent();
         let mut session = connect.open(&broker);
         session.subscribe("t", 1);
         session.reset();
@@ -252,7 +252,7 @@ fn a_will_is_published_once_only() {
     let mut watcher = broker.client("watcher");
     watcher.subscribe("w", 0);
     for version in BOTH {
-        let connect = Connect::new(version, "c").lasting();
+        let connect = Connect::new(version, "c").persistent();
         connect.clone().will("w", "gone", 0, false).open(&broker).reset();
         assert_eq!(watcher.message().text(), "gone");
         // The new connection has no will, so resetting it publishes nothing.
@@ -267,7 +267,7 @@ fn a_reconnect_within_the_will_delay_cancels_the_will() {
     let broker = Broker::start();
     let mut watcher = broker.client("watcher");
     watcher.subscribe("w", 0);
-    let connect = Connect::v5("c").lasting();
+    let connect = Connect::v5("c").persistent();
     let will = connect.clone().will_with("w", "gone", 0, false, &[Property::WillDelay(3)]);
     will.open(&broker).reset();
     let back = connect.open(&broker);
@@ -333,7 +333,7 @@ fn unacknowledged_messages_are_resent_only_on_resume_with_dup_and_the_same_id() 
     let mut publisher = broker.client("publisher");
     for version in BOTH {
         for qos in [1, 2] {
-            let connect = Connect::new(version, "s").lasting();
+            let connect = Connect::new(version, "s").persistent();
             let mut session = connect.open(&broker);
             session.subscribe("t", 2);
             publisher.publish("t", "x", qos);
@@ -362,7 +362,7 @@ fn after_pubrec_only_pubrel_is_sent_again() {
     let broker = Broker::start();
     let mut publisher = broker.client("publisher");
     for version in BOTH {
-        let connect = Connect::new(version, "s").lasting();
+        let connect = Connect::new(version, "s").persistent();
         let mut session = connect.open(&broker);
         session.subscribe("t", 2);
         publisher.publish("t", "x", 2);
@@ -385,7 +385,7 @@ fn a_message_acknowledged_with_an_error_code_is_not_resent() {
     covers!["MQTT-4.4.0-2", "MQTT-4.3.3-9"];
     let broker = Broker::start();
     let mut publisher = broker.client("publisher");
-    let connect = Connect::v5("s").lasting().prop(Property::ReceiveMaximum(2));
+    let connect = Connect::v5("s").persistent().prop(Property::ReceiveMaximum(2));
     let mut session = connect.open(&broker);
     session.subscribe("t", 2);
     publisher.publish("t", "one", 1);
@@ -412,7 +412,7 @@ fn a_publishers_qos2_exchange_continues_after_it_reconnects() {
     for version in BOTH {
         let mut reader = broker.client_of(version, "reader");
         reader.subscribe("t", 2);
-        let connect = Connect::new(version, "p").lasting();
+        let connect = Connect::new(version, "p").persistent();
         let mut publisher = connect.open(&broker);
         publisher.send_publish(&Out { topic: "t", payload: b"x", qos: 2, id: 9, ..Out::default() });
         publisher.expect_ack(PacketType::PubRec, 9, 0);
@@ -446,7 +446,7 @@ fn a_publishers_qos2_exchange_continues_after_it_reconnects() {
 fn sessions_and_their_messages_survive_kill_9_and_a_restart() {
     covers!["MQTT-4.1.0-1", "v311:MQTT-4.1.0-1", "MQTT-4.5.0-1", "MQTT-4.3.2-4", "MQTT-4.3.3-8"];
     let mut broker = Broker::start();
-    let connect = Connect::v5("s").lasting();
+    let connect = Connect::v5("s").persistent();
     let mut session = connect.open(&broker);
     session.subscribe("t/#", 2);
     session.disconnect();

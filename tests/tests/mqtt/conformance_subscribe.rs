@@ -105,7 +105,7 @@ fn in_flight_deliveries_complete_after_unsubscribe() {
     let broker = Broker::start();
     let mut publisher = broker.client("p");
     for version in BOTH {
-        let connect = Connect::new(version, "s").lasting();
+        let connect = Connect::new(version, "s").persistent();
         let mut client = connect.open(&broker);
         client.subscribe("t", 2);
         publisher.publish("t", "one", 1);
@@ -347,11 +347,11 @@ fn each_message_goes_to_one_group_member_at_that_members_qos() {
         publisher.publish("t", n.to_string(), 2);
     }
     let all: Vec<String> = plain.messages(40).iter().map(|m| m.text().to_owned()).collect();
-    one.assert_quiet_but_publishes();
-    two.assert_quiet_but_publishes();
+    one.collect_publishes();
+    two.collect_publishes();
     let mut seen = BTreeSet::new();
     for (client, q) in [(&mut one, 0), (&mut two, 1)] {
-        for m in client.waiting() {
+        for m in client.take_publishes() {
             assert_eq!(m.qos, q);
             client.acknowledge(&m);
             assert!(seen.insert(m.text().to_owned()), "{m:?} twice");
@@ -365,7 +365,7 @@ fn an_in_flight_shared_qos2_message_completes_after_the_member_reconnects() {
     covers!["MQTT-4.8.2-4"];
     let broker = Broker::start();
     let mut publisher = broker.client("p");
-    let connect = Connect::v5("one").lasting();
+    let connect = Connect::v5("one").persistent();
     let mut one = connect.open(&broker);
     one.subscribe("$share/g/t", 2);
     publisher.publish("t", "x", 2);
@@ -440,7 +440,7 @@ fn disabled_subscription_features_are_refused_at_subscribe() {
     let mut old = broker.client_of(Version::V311, "old");
     assert_eq!(old.subscribe("a/#", 1), 0x80);
     client.send_subscribe(&[("b", options(1))], &[Property::SubscriptionId(1)]);
-    client.expect_end_or_codes(0xA1);
+    client.expect_subscribe_refused(0xA1);
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn h07_filters_are_limited_per_packet_per_session_and_in_wildcard_count() {
 fn h07_a_publish_that_exceeds_the_match_budget_is_refused_before_it_is_stored() {
     runs_once("it reads broker-wide metrics");
     let broker = Broker::with("[node]\nshards = 1\n[limits]\nmax_match_nodes = 200\n");
-    let connect = Connect::v5("s").lasting();
+    let connect = Connect::v5("s").persistent();
     let mut s = connect.open(&broker);
     let filters: Vec<String> = (0..1u32 << 8)
         .map(|mask| {
@@ -144,14 +144,14 @@ fn h09_in_flight_messages_are_limited_in_both_directions() {
     for n in 0..80 {
         p.publish("t", n.to_string(), 1);
     }
-    c.assert_quiet_but_publishes();
-    assert_eq!(c.waiting().len(), 64);
+    c.collect_publishes();
+    assert_eq!(c.take_publishes().len(), 64);
 }
 
 #[test]
 fn h10_a_full_offline_queue_drops_its_oldest_messages() {
     let broker = Broker::with("[offline]\nmax_messages = 10\n");
-    let connect = Connect::v5("s").lasting();
+    let connect = Connect::v5("s").persistent();
     let mut s = connect.open(&broker);
     s.subscribe("t", 1);
     s.disconnect();
@@ -170,7 +170,7 @@ fn h10_a_full_offline_queue_drops_its_oldest_messages() {
 fn h10_a_full_offline_queue_set_to_refuse_new_rejects_publishes_and_loses_nothing() {
     runs_once("it reads broker-wide metrics");
     let mut broker = Broker::with("[offline]\nmax_messages = 10\nwhen_full = \"refuse-new\"\n");
-    let connect = Connect::v5("s").lasting();
+    let connect = Connect::v5("s").persistent();
     let mut s = connect.open(&broker);
     s.subscribe("t/#", 1);
     s.disconnect();
@@ -222,7 +222,7 @@ fn h11_a_stalled_clean_session_is_disconnected_but_a_persistent_one_is_not() {
     runs_once("it reads broker-wide metrics");
     let broker = Broker::with("[limits]\nstall_timeout = \"2s\"\n");
     let mut clean = Connect::v5("clean").keep_alive(3600).open(&broker);
-    let mut persistent = Connect::v5("lasting").lasting().keep_alive(3600).open(&broker);
+    let mut persistent = Connect::v5("lasting").persistent().keep_alive(3600).open(&broker);
     clean.subscribe("t", 0);
     persistent.subscribe("t", 1);
     let mut p = broker.client("p");

@@ -266,17 +266,17 @@ fn assert_bridge_forwards_once(version: &str, more: &str) {
     loop {
         near.publish("b/ready", "?", 1);
         near.message();
-        far.assert_quiet_but_publishes();
-        if !far.waiting().is_empty() {
+        far.collect_publishes();
+        if !far.take_publishes().is_empty() {
             break;
         }
         assert!(Instant::now() < end, "the bridge does not connect:\n{}", broker.log());
     }
     std::thread::sleep(Duration::from_millis(500));
-    far.assert_quiet_but_publishes();
-    far.waiting();
-    near.assert_quiet_but_publishes();
-    near.waiting();
+    far.collect_publishes();
+    far.take_publishes();
+    near.collect_publishes();
+    near.take_publishes();
     for qos in 0..3u8 {
         for n in 0..20 {
             near.publish("b/near", format!("{qos} {n}"), qos);

@@ -54,7 +54,7 @@ fn connect_ping_and_disconnect_match_the_snapshot() {
         disconnect(a);
         disconnect(open(broker, t, &Connect::new(version, ""), version, "nameless"));
         disconnect(open(broker, t, &Connect::new(version, "b").keep_alive(0), version, "b"));
-        let session = Connect::new(version, "s").lasting();
+        let session = Connect::new(version, "s").persistent();
         disconnect(open(broker, t, &session, version, "s"));
         disconnect(open(broker, t, &session, version, "s"));
         disconnect(open(broker, t, &Connect::new(version, "s"), version, "s"));
@@ -79,7 +79,7 @@ fn refused_connects_match_the_snapshot() {
         for (what, connect) in [
             ("a will to a wildcard", Connect::new(version, "c").will("a/#", "x", 0, false)),
             ("a will to $SYS", Connect::new(version, "c").will("$SYS/x", "x", 0, false)),
-            ("an empty client id for a lasting session", Connect::new(version, "").lasting()),
+            ("an empty client id for a lasting session", Connect::new(version, "").persistent()),
         ] {
             t.note(what);
             let mut c = Client::on(broker.tcp(), version);
@@ -190,7 +190,7 @@ fn retained_messages_match_the_snapshot() {
 #[test]
 fn session_resumption_matches_the_snapshot() {
     snapshot_both_versions("session", |broker, version, t| {
-        let connect = Connect::new(version, "s").lasting();
+        let connect = Connect::new(version, "s").persistent();
         let mut s = open(broker, t, &connect, version, "s");
         s.subscribe("t", 2);
         disconnect(s);
