@@ -1,10 +1,9 @@
-//! Keys of durable state. Every key begins with its space and its tenant's name: no key can be made
-//! without a tenant, so none can be shared by accident.
+//! Keys of durable state. Every key starts with its space and its tenant's name, so tenants cannot share a key by accident.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What a key holds.
+/// The kind of record that a key identifies. "Rest" is the part of the key after the tenant's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Space {
@@ -21,11 +20,11 @@ pub enum Space {
     Inbound = 5,
     /// Shared group: members, cursor (rest = group, NUL, filter).
     Group = 6,
-    /// How far the idle live sessions of a shard have come (rest = shard, big-endian).
+    /// The log position that a shard's idle, connected sessions have reached (rest = shard, big-endian).
     Watermark = 7,
-    /// Records of administration, under mast's own name instead of a tenant's (rest = kind, NUL, parts of its name).
+    /// Admin records, under mast's reserved tenant name (rest = kind, NUL, parts of the record's name).
     Admin = 8,
-    /// The nodes that share a store, under mast's own name (rest = the node's number, big-endian).
+    /// The leases of the nodes that share a store, under mast's reserved tenant name (rest = node number, big-endian).
     Node = 9,
     /// A message that was committed with keys and has yet to reach its partition (rest = client id, NUL, a unique name).
     Outbox = 10,
@@ -34,13 +33,13 @@ pub enum Space {
 }
 
 impl Space {
-    /// True if every node that shares the store is told of each write ([`super::port::Committed::records`]).
+    /// Whether each write is announced to every node that shares the store ([`super::port::Committed::records`]).
     #[must_use]
     pub const fn is_shared(self) -> bool {
         matches!(self, Space::Session | Space::Group | Space::Watermark | Space::Admin | Space::Node)
     }
 
-    /// The space for its first byte.
+    /// The space that a key's first byte encodes.
     #[must_use]
     pub const fn from_byte(byte: u8) -> Option<Space> {
         match byte {
@@ -60,8 +59,8 @@ impl Space {
     }
 }
 
-/// An encoded key: space byte, length of the tenant's name, the name, the rest. Order of keys is byte
-/// order, so all keys of a tenant and space are neighbours.
+/// An encoded key: the space byte, the length of the tenant's name, the name, and the rest. Keys sort by bytes, so those of
+/// one space and tenant are contiguous.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Bytes);
 
@@ -84,7 +83,7 @@ impl Key {
         Key(Bytes::from(out))
     }
 
-    /// Reads a key back from storage; `None` if it is not one.
+    /// Validates a stored key; `None` if it is malformed.
     #[must_use]
     pub fn from_bytes(raw: Bytes) -> Option<Key> {
         let key = Key(raw);
@@ -101,7 +100,7 @@ impl Key {
         Some((Space::from_byte(space)?, core::str::from_utf8(tenant).ok()?, &tail[len as usize..]))
     }
 
-    /// What kind of record it is of.
+    /// The key's space.
     #[must_use]
     pub fn space(&self) -> Option<Space> {
         self.0.first().and_then(|byte| Space::from_byte(*byte))

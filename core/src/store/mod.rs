@@ -1,8 +1,8 @@
-//! The store port: what the core asks of durable storage, and how it is answered.
+//! The store port: the requests that the core sends to durable storage, and their responses.
 //!
-//! One write, [`Commit`](port::Write), all or nothing; reads by filter from a position, by sequence, by key. The embedded
-//! journal, the JetStream adapter and the simulator's model answer the same requests and pass the same
-//! contract suite.
+//! A commit applies a list of [writes](port::Write) atomically. Reads select by filter and position, by sequence, or by
+//! key. The embedded journal, the JetStream store and the simulator's model all implement this port and share a contract
+//! test suite.
 
 pub mod key;
 #[doc(hidden)]

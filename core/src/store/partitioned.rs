@@ -33,7 +33,7 @@ pub fn parse_owner_key(key: &Key) -> Option<(&str, NodeId, &str)> {
     Some((tenant, NodeId(u64::from_str_radix(node, 16).ok()?), client))
 }
 
-/// Positions by tenant and filter, which may be [`ALL_TOPICS`].
+/// Low-water marks by tenant and filter, which may be [`ALL_TOPICS`].
 pub type Floors = Vec<((TenantId, Box<str>), Position)>;
 
 /// A request. The `partition` and `after` fields of a [`LogRead`] are not used.

@@ -1,5 +1,5 @@
-//! Requests to the store and their answers. The core emits the former as effects and receives the
-//! latter as inputs; it never sees a file or a stream.
+//! Store requests and responses. The core emits requests as effects and receives responses as inputs; it never accesses a
+//! file or a stream.
 
 use super::key::Key;
 use super::position::{Partition, Position, Seq};
@@ -11,43 +11,43 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// When a commit counts as done, and so when its acknowledgement may leave.
+/// How durable a commit must be before it is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Durability {
     /// In the memory of the store: lost when the process ends.
     Memory,
-    /// Written: survives the process, not the power.
+    /// Written but not synced: survives a process crash, but not a power failure.
     Stored,
     /// Written and synced to stable storage.
     #[default]
     Synced,
 }
 
-/// One part of a commit. A commit is all or nothing, and its parts apply in order.
+/// One part of a commit. A commit is atomic, and its parts apply in order.
 #[derive(Clone, Debug)]
 pub enum Write {
     /// Append a message.
     Append(Append),
     /// Set a key. Its new revision is the sequence of the commit's record.
     Put {
-        /// Which key.
+        /// The key.
         key: Key,
         /// New value.
         value: Bytes,
         /// Condition; a failed one refuses the whole commit.
         expect: Expect,
     },
-    /// Remove a key; removing an absent one is done.
+    /// Delete a key. Deleting an absent key succeeds.
     Delete {
-        /// Which key.
+        /// The key.
         key: Key,
         /// Condition; a failed one refuses the whole commit.
         expect: Expect,
     },
-    /// Change nothing, but refuse the whole commit unless the condition holds. This is how every write
-    /// of a session hangs on the session's owner.
+    /// Change nothing, but refuse the whole commit unless the condition holds. This makes a session's writes conditional on
+    /// its ownership.
     Check {
-        /// Which key.
+        /// The key.
         key: Key,
         /// Condition.
         expect: Expect,
@@ -57,16 +57,16 @@ pub enum Write {
 /// A message to append.
 #[derive(Clone, Debug)]
 pub struct Append {
-    /// The message; its tenant and topic are in it.
+    /// The message, including its tenant and topic.
     pub message: Arc<Message>,
-    /// Partition of the tenant's set that its topic belongs to.
+    /// The partition that the topic belongs to.
     pub partition: Partition,
-    /// Keep it in the log, for cursors.
+    /// Store it in the log, where sessions read it by cursor.
     pub log: bool,
     /// Make it the topic's retained message; an empty payload removes it [MQTT-3.3.1-6].
     pub retain: bool,
-    /// Appended only for these sessions (a slow consumer's overflow): nobody else ever reads it. The embedded store
-    /// keeps it across a restart only if `log` is off, which is how imported queues are written.
+    /// If set, only these sessions can read it (a slow consumer's overflow). The embedded store keeps it across a restart
+    /// only if `log` is off, which is how imported queues are written.
     pub spill: Option<Arc<[SessionUid]>>,
 }
 
@@ -81,17 +81,17 @@ pub enum Expect {
     Revision(Seq),
 }
 
-/// How a commit ended. *Unknown* is not *refused*: it may have been applied.
+/// The outcome of a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommitResult {
-    /// Applied, and the durability class holds.
+    /// Applied with the requested durability.
     Done {
         /// Sequence of the commit's last part; parts are numbered consecutively up to it (checks take no number).
         last: Seq,
     },
     /// Not applied, and never will be.
     Refused(Refusal),
-    /// No answer within the deadline.
+    /// No response arrived before the deadline. The commit may have been applied.
     Unknown,
 }
 
@@ -102,51 +102,51 @@ pub enum Refusal {
     Conflict {
         /// Index of the failed part in the commit.
         part: u32,
-        /// The key's revision now; `None` if absent.
+        /// The key's current revision; `None` if it is absent.
         current: Option<Seq>,
     },
     /// No space, or a quota of the store is used up: MQTT 0x97.
     Full,
     /// The store cannot write at present (read-only, failed sync, no leader): MQTT 0x80.
     Unavailable,
-    /// Larger than the store takes.
+    /// The commit exceeds the store's maximum size.
     TooLarge,
 }
 
-/// A read. `partition` names one entry of the reader's vector position; a reader of several partitions asks for each.
+/// A read request. A reader of several partitions sends one request for each.
 #[derive(Clone, Debug)]
 pub enum Read {
     /// The next messages after a position that match any of the filters.
     Log(LogRead),
-    /// Exactly these sequences; expired or trimmed ones are missing from the answer.
+    /// The messages with these sequences. Expired or trimmed ones are omitted from the response.
     At {
         /// Partition of the sequences.
         partition: Partition,
-        /// Ascending.
+        /// The sequences, in ascending order.
         seqs: Vec<Seq>,
     },
-    /// How far a session's start must move forward so that what matches after it keeps the limits.
+    /// How many of a session's oldest messages must be dropped for its backlog to fit the limits.
     Bound {
-        /// What the session would read.
+        /// The read that selects the session's backlog.
         read: LogRead,
         /// At most this many messages may remain.
         max_count: u64,
         /// At most this many bytes (topic + properties + payload) may remain.
         max_bytes: u64,
     },
-    /// All that is kept of a client: its records in the spaces Session, Filter, Cursor and Inbound, all as of one
-    /// moment, which is not before the question nor before `at_least`. Of a store that several nodes share; the
-    /// embedded one, whose shards know all of it from the start, refuses it.
+    /// A consistent snapshot of a client's Session, Filter, Cursor and Inbound records, no older than the request or
+    /// `at_least`. Only a cluster store supports it. The embedded store refuses it, because its shards load all records at
+    /// startup.
     Client {
-        /// Whose client.
+        /// The client's tenant.
         tenant: TenantId,
-        /// Its client id.
+        /// The client ID.
         client: Box<str>,
-        /// The answer covers this sequence.
+        /// The snapshot includes at least this sequence.
         at_least: Seq,
     },
-    /// Answered once the asking shard has been told ([`Committed`]) of everything that any node's commit was reported
-    /// as done for before this was asked. Of a store that several nodes share, like [`Read::Client`].
+    /// Completes once every commit that any node acknowledged before the request has been announced ([`Committed`]) to the
+    /// requesting shard. Only a cluster store supports it.
     Barrier,
     /// A request that only a partitioned store receives.
     #[doc(hidden)]
@@ -156,21 +156,21 @@ pub enum Read {
 /// A read of the log by filters.
 #[derive(Clone, Debug)]
 pub struct LogRead {
-    /// The tenant whose messages are read; others are never looked at.
+    /// The tenant whose messages are read.
     pub tenant: TenantId,
-    /// Filters with their own starts; a message counts if it matches a filter whose start does not cover it.
+    /// A message is returned if it matches one of these filters and is after that filter's start.
     pub filters: Arc<[LogFilter]>,
-    /// Also deliver what was spilled for this session.
+    /// Also return the messages that were spilled for this session.
     pub spill_of: Option<SessionUid>,
-    /// Where to read.
+    /// The partition to read.
     pub partition: Partition,
-    /// Read what lies above this sequence.
+    /// Read the messages after this sequence.
     pub after: Seq,
     /// Stop after this many messages (at least 1).
     pub max_entries: u32,
     /// Stop once this many bytes are exceeded; at least one message is returned.
     pub max_bytes: u32,
-    /// Messages that have expired at this time are passed over.
+    /// Messages that have expired by this time are skipped.
     pub now: Wall,
 }
 
@@ -190,12 +190,12 @@ pub struct LogFilter {
     pub start: Position,
 }
 
-/// The answer to a read.
+/// The response to a read.
 #[derive(Clone, Debug)]
 pub enum ReadResult {
-    /// Answer to [`Read::Log`] and [`Read::At`], in ascending order.
+    /// The response to [`Read::Log`] and [`Read::At`], in ascending order.
     Page(LogPage),
-    /// Answer to [`Read::Bound`].
+    /// The response to [`Read::Bound`].
     Bound {
         /// Skip everything up to here (0 = nothing to skip).
         floor: Seq,
@@ -207,18 +207,18 @@ pub enum ReadResult {
         kept: u64,
         /// Their bytes.
         kept_bytes: u64,
-        /// What was looked at: all up to here.
+        /// The last sequence examined.
         upto: Seq,
     },
-    /// Answer to [`Read::Client`], in the order of the keys.
+    /// The response to [`Read::Client`], in key order.
     Client {
         /// Key, value and revision.
         records: Vec<(Key, Bytes, Seq)>,
     },
-    /// Answer to [`Read::Barrier`].
+    /// The response to [`Read::Barrier`].
     Barrier {
-        /// A place in the order of the partition: all that was told is below it, and a barrier that was asked for after
-        /// this one was answered has a higher one.
+        /// A sequence above everything that was announced before the barrier. A barrier requested after this response has a
+        /// higher one.
         at: Seq,
     },
     /// The store could not read.
@@ -235,44 +235,45 @@ pub struct LogPage {
     pub entries: Vec<LogEntry>,
     /// Sequences of matching messages that the store holds but can never read again, ascending.
     pub lost: Vec<Seq>,
-    /// Everything up to here was looked at: the next read starts after it. Never above what is committed.
+    /// The last sequence examined; the next read starts after it. It never exceeds the last committed sequence.
     pub upto: Seq,
-    /// Lowest sequence that was still in the log: if the reader's `after` + 1 is below it, the session may have lost its tail by age.
+    /// The lowest sequence still in the log. If the reader's `after` + 1 is below it, the session may have lost messages to
+    /// the age limit.
     pub first: Seq,
 }
 
 /// One message of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its sequence.
+    /// The log sequence.
     pub seq: Seq,
     /// The message.
     pub message: Arc<Message>,
-    /// It was spilled for the asking session: no filter start applies.
+    /// It was spilled for the reading session, so filter starts do not apply.
     pub spilled: bool,
 }
 
-/// What every shard of a node is told of each commit that contains appends or shared records, in sequence order, once the
-/// durability class of the commit holds. This event, and not the publish, starts delivery.
+/// Announces commits that contain appends or shared records to every shard of a node, in sequence order, once they are
+/// durable. Delivery to subscribers starts from this event, not from the PUBLISH.
 #[derive(Clone, Debug)]
 pub struct Committed {
     /// Partition of all entries.
     pub partition: Partition,
-    /// Ascending.
+    /// The appended messages, in ascending order.
     pub entries: Vec<CommittedEntry>,
-    /// Keys that were set or removed and concern all nodes ([`super::key::Space::is_shared`]), ascending. The embedded store has
-    /// one node, and leaves it empty.
+    /// Changes to shared keys ([`super::key::Space::is_shared`]), in ascending order. Always empty for the embedded store,
+    /// which has one node.
     pub records: Vec<CommittedRecord>,
-    /// Everything up to here has been announced, so a reader at this sequence is at the live edge.
+    /// Everything up to this sequence has been announced, so a reader at it has caught up.
     pub upto: Seq,
 }
 
 /// One appended message.
 #[derive(Clone, Debug)]
 pub struct CommittedEntry {
-    /// Its sequence.
+    /// The log sequence.
     pub seq: Seq,
-    /// As it was appended.
+    /// The message and how it was stored.
     pub append: Append,
 }
 
@@ -281,19 +282,19 @@ pub struct CommittedEntry {
 pub struct CommittedRecord {
     /// Sequence of the write: the key's revision.
     pub seq: Seq,
-    /// Which key.
+    /// The key.
     pub key: Key,
     /// Its value; `None` = removed.
     pub value: Option<Bytes>,
 }
 
-/// One record that the store held when it was opened. A store that several nodes share tells the retained messages and the
-/// keys that concern all nodes ([`super::key::Space::is_shared`]).
+/// A record that the store held when it was opened. A cluster store restores only the shared keys
+/// ([`super::key::Space::is_shared`]) and, in format 1, the retained messages.
 #[derive(Clone, Debug)]
 pub enum Restored {
     /// A key.
     Key {
-        /// Which.
+        /// The key.
         key: Key,
         /// Its value.
         value: Bytes,
@@ -306,12 +307,12 @@ pub enum Restored {
         partition: Partition,
         /// Sequence.
         seq: Seq,
-        /// The message, payload not empty.
+        /// The message. Its payload is never empty.
         message: Arc<Message>,
     },
-    /// All has been told; the log stands here.
+    /// The last record: everything has been restored.
     End {
-        /// Last committed sequences.
+        /// The last committed sequence of each partition.
         head: Position,
     },
 }

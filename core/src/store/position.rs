@@ -1,13 +1,13 @@
-//! Positions in the log: a vector of one sequence per partition, also where there is one partition.
+//! Log positions. A position holds one sequence per partition, even if the log has only one partition.
 
 use smallvec::SmallVec;
 
-/// A partition of the log. The embedded store has partition 0 alone.
+/// A partition of the log. The embedded store has only partition 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition(pub u16);
 
-/// A sequence number in one partition: 1 is the first record, 0 lies before everything.
-/// Sequences grow by commit order; numbers may be skipped.
+/// A sequence number in one partition. The first record has 1, and 0 precedes all records. Sequences increase in commit
+/// order and may have gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seq(pub u64);
 
@@ -67,8 +67,7 @@ impl FromIterator<Seq> for Position {
     }
 }
 
-/// A vector position: for each partition the last sequence that it covers. A partition that is not
-/// listed stands at 0.
+/// A log position: the last covered sequence of each partition. An unlisted partition is at 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Position {
     /// Sorted by partition, no zero entries.
@@ -76,13 +75,13 @@ pub struct Position {
 }
 
 impl Position {
-    /// Before everything.
+    /// The position before all records.
     #[must_use]
     pub fn start() -> Position {
         Position::default()
     }
 
-    /// At `seq` of `partition`, at the start elsewhere.
+    /// The position at `seq` in `partition`, and at the start of all other partitions.
     #[must_use]
     pub fn at(partition: Partition, seq: Seq) -> Position {
         let mut position = Position::start();
@@ -130,7 +129,7 @@ impl Position {
         other.parts.iter().all(|(p, s)| self.covers(*p, *s))
     }
 
-    /// Lowers this position to the smaller of both in every partition: what two readers still need.
+    /// Lowers each partition to the minimum of both positions, which is where the slower of two readers is.
     pub fn lower_to(&mut self, other: &Position) {
         for (partition, seq) in &mut self.parts {
             *seq = (*seq).min(other.get(*partition));
@@ -138,7 +137,7 @@ impl Position {
         self.parts.retain(|(_, seq)| *seq > Seq(0));
     }
 
-    /// Raises this position to the larger of both in every partition.
+    /// Raises each partition to the maximum of both positions.
     pub fn raise_to(&mut self, other: &Position) {
         other.iter().for_each(|(partition, seq)| self.raise(partition, seq));
     }
