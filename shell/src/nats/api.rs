@@ -1,7 +1,7 @@
-//! JetStream's API as far as the store uses it: requests to the stream's leader, and direct gets from any replica.
+//! The part of the JetStream API that the store uses: requests to a stream's leader, and direct gets from any replica.
 
 use super::connection::{Connection, Transport};
-use super::patience::Patience;
+use super::patience::AdaptiveTimeout;
 use super::wire::{HEAD, OFFSET, Stored};
 use async_nats::{Client, HeaderMap, Message, StatusCode};
 use base64::Engine as _;
@@ -14,33 +14,36 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Why a request has no answer that can be used.
+// Released path.
+pub use self::{Backoff as Pause, check_response as judge, parse_response as answer_of};
+
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
-    /// None came: the request may have been carried out.
+    /// The request timed out. It may have been executed.
     #[error("no response")]
     Silence,
-    /// There is nobody to answer, because the stream has no leader at present: nothing was carried out.
+    /// No responders, because the stream has no leader at present. The request was not executed.
     #[error("no leader at present")]
     Nobody,
-    /// The server has too much to do: nothing was carried out.
+    /// The server is overloaded. The request was not executed.
     #[error("the server is busy: {0}")]
     Busy(String),
     /// More subjects match than one direct get may return.
     #[error("too many subjects")]
     TooMany,
-    /// JetStream refused.
+    /// JetStream rejected the request.
     #[error("{text}{}", if *code == 0 { String::new() } else { format!(" ({code})") })]
     Refused {
-        /// Its error code; 0 if mast itself found the fault.
+        /// The JetStream error code; 0 if mast itself detected the error.
         code: u64,
-        /// Its words.
+        /// The error description.
         text: String,
     },
 }
 
 impl ApiError {
-    /// A fault that mast itself has found, and that a retry will not fix.
+    /// An error that mast itself detected, and that a retry will not fix.
     pub(crate) fn local(text: impl ToString) -> ApiError {
         ApiError::Refused { code: 0, text: text.to_string() }
     }
@@ -63,49 +66,49 @@ impl ApiError {
     }
 }
 
-/// The answer to a direct get of several messages.
+/// The response to a direct get of several messages.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// In ascending order.
+    /// The messages, in ascending sequence order.
     pub messages: Vec<Stored>,
-    /// How many more match, as far as the replica that answered knows.
+    /// The number of further matching messages, according to the responding replica.
     pub pending: u64,
-    /// The replica that answered stood here; 0 = it did not say.
+    /// The last sequence that the responding replica has applied; 0 if it did not report one.
     pub upto: u64,
 }
 
-/// Requests about one stream.
+/// A JetStream API client for one stream.
 #[derive(Clone, Debug)]
 pub struct Api {
-    /// The connection.
+    /// The NATS connection.
     pub client: Client,
-    /// Messages that the connection dropped because they were not taken from it as fast as they came, at least.
+    /// A lower bound on the messages that the connection dropped because a subscriber was too slow.
     pub missed: Arc<AtomicU64>,
     /// Replaces `client` in the simulator.
     transport: Option<Arc<dyn Transport>>,
     prefix: String,
     stream: String,
-    patience: Patience,
+    timeout: AdaptiveTimeout,
 }
 
-/// Text of a header.
+/// The value of a header.
 #[must_use]
 pub fn header<'a>(headers: Option<&'a HeaderMap>, name: &str) -> Option<&'a str> {
     headers?.get(name).map(|value| value.as_str())
 }
 
-/// Number in a header, 0 if there is none.
+/// The numeric value of a header; 0 if it is missing or not a number.
 #[must_use]
 pub fn number(headers: Option<&HeaderMap>, name: &str) -> u64 {
     header(headers, name).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// The error in an answer, if it is one.
+/// Checks a JetStream response for an error.
 ///
 /// # Errors
-/// The error.
-pub fn judge(answer: &Value) -> Result<(), ApiError> {
-    let Some(error) = answer.get("error") else { return Ok(()) };
+/// The response contains an `error` object.
+pub fn check_response(response: &Value) -> Result<(), ApiError> {
+    let Some(error) = response.get("error") else { return Ok(()) };
     let text = error["description"].as_str().unwrap_or("refused").to_owned();
     if error["code"] == 429 {
         return Err(ApiError::Busy(text));
@@ -114,17 +117,18 @@ pub fn judge(answer: &Value) -> Result<(), ApiError> {
     Err(ApiError::Refused { code, text })
 }
 
-/// Reads the answer to a publish or an API request.
+/// Parses the response to a publish or an API request.
 ///
 /// # Errors
-/// It is an error, or nobody was there to answer.
-pub fn answer_of(message: &Message) -> Result<Value, ApiError> {
+/// The response is an error or malformed, or there were no responders.
+pub fn parse_response(message: &Message) -> Result<Value, ApiError> {
     if message.status == Some(StatusCode::NO_RESPONDERS) {
         return Err(ApiError::Nobody);
     }
-    let answer = serde_json::from_slice::<Value>(&message.payload);
-    let answer = answer.map_err(|e| ApiError::Refused { code: 0, text: format!("invalid response: {e}") })?;
-    judge(&answer).map(|()| answer)
+    let response = serde_json::from_slice::<Value>(&message.payload);
+    let response =
+        response.map_err(|e| ApiError::Refused { code: 0, text: format!("invalid response: {e}") })?;
+    check_response(&response).map(|()| response)
 }
 
 fn stored(message: Message) -> Stored {
@@ -138,8 +142,8 @@ fn stored(message: Message) -> Stored {
     }
 }
 
-/// The message in a leader's answer.
-fn told(message: &Value) -> Option<Stored> {
+/// Parses the message in a `STREAM.MSG.GET` response.
+fn parse_leader_message(message: &Value) -> Option<Stored> {
     let decoded = |name: &str| STANDARD.decode(message[name].as_str().unwrap_or_default()).ok();
     let headers = decoded("hdrs")?;
     let headers = String::from_utf8(headers).ok()?;
@@ -157,15 +161,15 @@ fn told(message: &Value) -> Option<Stored> {
 }
 
 impl Api {
-    /// For `stream`, in the JetStream domain `domain`, over `client`.
+    /// Creates a client for `stream` in the JetStream domain `domain`.
     #[must_use]
-    pub fn new(client: Client, domain: Option<&str>, stream: &str, patience: Patience) -> Api {
+    pub fn new(client: Client, domain: Option<&str>, stream: &str, timeout: AdaptiveTimeout) -> Api {
         let prefix = domain.map_or_else(|| "$JS.API".to_owned(), |domain| format!("$JS.{domain}.API"));
-        Api { client, missed: Arc::default(), transport: None, prefix, stream: stream.to_owned(), patience }
+        Api { client, missed: Arc::default(), transport: None, prefix, stream: stream.to_owned(), timeout }
     }
 
-    pub(super) fn in_memory(transport: Arc<dyn Transport>, stream: &str, patience: Patience) -> Api {
-        let api = Api::new(transport.closed_client(), None, stream, patience);
+    pub(super) fn in_memory(transport: Arc<dyn Transport>, stream: &str, timeout: AdaptiveTimeout) -> Api {
+        let api = Api::new(transport.closed_client(), None, stream, timeout);
         Api { transport: Some(transport), ..api }
     }
 
@@ -193,63 +197,63 @@ impl Api {
         &self.stream
     }
 
-    /// How long an answer is waited for.
+    /// The request timeout.
     #[must_use]
-    pub fn patience(&self) -> &Patience {
-        &self.patience
+    pub fn timeout(&self) -> &AdaptiveTimeout {
+        &self.timeout
     }
 
-    /// Asks with headers, once.
+    /// Publishes a message once and waits for JetStream's response.
     ///
     /// # Errors
     /// See [`ApiError`].
     pub async fn publish(&self, subject: String, headers: HeaderMap, body: Bytes) -> Result<Value, ApiError> {
-        let (timeout, sent) = (self.patience.now(), Instant::now());
+        let (timeout, sent) = (self.timeout.current(), Instant::now());
         let response = self.connection().request(self.address(subject), headers, body, timeout).await?;
-        self.patience.answered(sent.elapsed());
-        answer_of(&response)
+        self.timeout.record_response(sent.elapsed());
+        parse_response(&response)
     }
 
-    /// Whether a server that has the stream answers.
-    pub async fn is_there(&self) -> bool {
+    /// Whether a server that hosts the stream responds.
+    pub async fn is_reachable(&self) -> bool {
         let request = Bytes::from_static(br#"{"seq":1}"#);
         let subject = format!("{}.DIRECT.GET.{}", self.prefix, self.stream);
-        self.connection().request(subject, HeaderMap::new(), request, self.patience.now()).await.is_ok()
+        self.connection().request(subject, HeaderMap::new(), request, self.timeout.current()).await.is_ok()
     }
 
-    /// Asks `$JS.API.<verb>`, once.
+    /// Sends one request to `$JS.API.<verb>`.
     ///
     /// # Errors
     /// See [`ApiError`].
-    pub async fn ask(&self, verb: &str, body: &Value) -> Result<Value, ApiError> {
+    pub async fn request(&self, verb: &str, body: &Value) -> Result<Value, ApiError> {
         let body = if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) };
         self.publish(format!("{}.{verb}", self.prefix), HeaderMap::new(), body).await
     }
 
-    /// Asks `$JS.API.<verb>.<stream>`, once.
+    /// Sends one request to `$JS.API.<verb>.<stream>`.
     ///
     /// # Errors
     /// See [`ApiError`].
-    pub async fn ask_stream(&self, verb: &str, body: &Value) -> Result<Value, ApiError> {
-        self.ask(&format!("{verb}.{}", self.stream), body).await
+    pub async fn stream_request(&self, verb: &str, body: &Value) -> Result<Value, ApiError> {
+        self.request(&format!("{verb}.{}", self.stream), body).await
     }
 
     /// The first message at or above `seq` that matches `filter`, from the stream's leader.
     ///
     /// # Errors
     /// See [`ApiError`].
-    pub async fn next_of_leader(&self, seq: u64, filter: &str) -> Result<Option<Stored>, ApiError> {
-        self.one_of_leader(&json!({ "seq": seq, "next_by_subj": filter })).await
+    pub async fn next_from_leader(&self, seq: u64, filter: &str) -> Result<Option<Stored>, ApiError> {
+        self.get_from_leader(&json!({ "seq": seq, "next_by_subj": filter })).await
     }
 
-    /// One message, from the stream's leader.
+    /// Gets the message that `selector` describes from the stream's leader.
     ///
     /// # Errors
     /// See [`ApiError`].
-    pub async fn one_of_leader(&self, which: &Value) -> Result<Option<Stored>, ApiError> {
+    pub async fn get_from_leader(&self, selector: &Value) -> Result<Option<Stored>, ApiError> {
         const NO_MESSAGE: u64 = 10037;
-        match self.ask_stream("STREAM.MSG.GET", which).await {
-            Ok(answer) => told(&answer["message"])
+        match self.stream_request("STREAM.MSG.GET", selector).await {
+            Ok(response) => parse_leader_message(&response["message"])
                 .map(Some)
                 .ok_or_else(|| ApiError::Refused { code: 0, text: "unreadable message".to_owned() }),
             Err(ApiError::Refused { code: NO_MESSAGE, .. }) => Ok(None),
@@ -257,47 +261,49 @@ impl Api {
         }
     }
 
-    /// A direct get of several messages. Any replica answers, from what it has applied.
+    /// Gets several messages with a direct get. Any replica may respond, so the result may lag behind the leader.
     ///
     /// # Errors
-    /// See [`ApiError`]. A page of which something was lost on the way counts as silence.
-    pub async fn direct(&self, which: &Value) -> Result<Batch, ApiError> {
+    /// See [`ApiError`]. A page with a missing message is reported as [`ApiError::Silence`].
+    pub async fn direct(&self, selector: &Value) -> Result<Batch, ApiError> {
         let inbox = self.connection().new_inbox();
-        let mut answers = self.connection().subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
+        let mut responses =
+            self.connection().subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
         let subject = format!("{}.DIRECT.GET.{}", self.prefix, self.stream);
-        let asked =
-            self.connection().send(subject, Some(inbox), HeaderMap::new(), which.to_string().into()).await;
-        asked.map_err(|_| ApiError::Silence)?;
+        let sent =
+            self.connection().send(subject, Some(inbox), HeaderMap::new(), selector.to_string().into()).await;
+        sent.map_err(|_| ApiError::Silence)?;
         let mut batch = Batch::default();
-        let mut last = 0;
-        let asked = Instant::now();
+        let mut last_seq = 0;
+        let started = Instant::now();
         loop {
-            let next = tokio::time::timeout(self.patience.now(), answers.next()).await;
+            let next = tokio::time::timeout(self.timeout.current(), responses.next()).await;
             let message = next.ok().flatten().ok_or(ApiError::Silence)?;
             if batch.messages.is_empty() {
-                // The others of a page follow at once, and say nothing of how busy the server is.
-                self.patience.answered(asked.elapsed());
+                // Only the first message measures the server's response time; the rest follow immediately.
+                self.timeout.record_response(started.elapsed());
             }
             let headers = message.headers.as_ref();
-            let before = number(headers, "Nats-Last-Sequence");
+            // Each message names the sequence of the previous one, which reveals a gap.
+            let previous_seq = number(headers, "Nats-Last-Sequence");
             match message.status.map(|status| status.as_u16()) {
                 None | Some(200) => {
-                    if before != last {
+                    if previous_seq != last_seq {
                         return Err(ApiError::Silence);
                     }
                     let message = stored(message);
-                    last = message.seq;
+                    last_seq = message.seq;
                     batch.messages.push(message);
                 }
                 Some(204) => {
-                    if before != last {
+                    if previous_seq != last_seq {
                         return Err(ApiError::Silence);
                     }
                     batch.pending = number(headers, "Nats-Num-Pending");
                     batch.upto = number(headers, "Nats-UpTo-Sequence");
                     return Ok(batch);
                 }
-                // In the middle of a page it means that a message went while it was being read.
+                // In the middle of a page, 404 means that a message was deleted during the read.
                 Some(404) if batch.messages.is_empty() => return Ok(batch),
                 Some(404) => return Err(ApiError::Silence),
                 Some(413) => return Err(ApiError::TooMany),
@@ -311,18 +317,18 @@ impl Api {
     }
 }
 
-/// Grows from one try to the next, up to half a second.
+/// Exponential backoff between attempts, from 2 ms to 500 ms. The field is the next delay in milliseconds.
 #[derive(Debug)]
-pub struct Pause(u64);
+pub struct Backoff(u64);
 
-impl Default for Pause {
-    fn default() -> Pause {
-        Pause(2)
+impl Default for Backoff {
+    fn default() -> Backoff {
+        Backoff(2)
     }
 }
 
-impl Pause {
-    /// Waits, longer each time.
+impl Backoff {
+    /// Sleeps for the current delay, then doubles it.
     pub async fn wait(&mut self) {
         tokio::time::sleep(Duration::from_millis(self.0)).await;
         self.0 = (self.0 * 2).min(500);

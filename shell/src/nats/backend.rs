@@ -2,7 +2,7 @@
 
 use super::api::ApiError;
 use super::log::Log;
-use super::shared::Asker;
+use super::shared::CommitOrigin;
 use crate::store::LogUse;
 use futures_util::future::BoxFuture;
 use mast_core::ids::{OpId, ShardIx, TenantId};
@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 
 /// Chosen when the store is opened. [`super::NatsClient`] documents the methods that it forwards.
 pub(super) trait Backend: Send + Sync {
-    fn commit(&self, asker: Asker, writes: Vec<Write>) -> Result<(), Refusal>;
+    fn commit(&self, asker: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal>;
 
     fn start_read(self: Arc<Self>, runtime: &Handle, shard: ShardIx, op: OpId, read: Read);
 
@@ -38,6 +38,6 @@ pub(super) trait Backend: Send + Sync {
     /// Tells the other edges that this one is stopping.
     fn leave(&self) -> BoxFuture<'_, ()>;
 
-    /// For partitions, format levels and backups.
+    /// The partitioned log, for managing partitions, format levels and backups. `None` for format 1.
     fn log(&self) -> Option<&Log>;
 }

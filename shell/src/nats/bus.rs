@@ -1,5 +1,5 @@
-//! Mail between nodes over core NATS: at most once, to one node or to all. A shard that is behind misses messages of QoS 0,
-//! and nothing else.
+//! Inter-node messages over core NATS, delivered at most once to one node or to all. When a receiving shard is overloaded,
+//! only QoS 0 messages are dropped.
 
 use super::NatsClient;
 use super::connection::Subscription;
@@ -23,42 +23,42 @@ use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::Instant;
 
-/// Pieces of mail that may wait for the connection.
-const WAITING: usize = 65_536;
-/// ... above which publishers are read no further.
-const CROWD: usize = WAITING / 8;
-/// Bytes that are on their way to the cores, at most. More would wait in buffers of servers, and requests to the store behind it.
-const ON_THE_WAY: usize = 1 << 20;
-/// What a piece takes on its way beside its text, about.
-const PIECE_OVERHEAD: usize = 64;
-/// Pieces that are taken in before the shards are told.
-const TAKEN: usize = 256;
+/// The capacity of the outgoing queue, in messages.
+const QUEUE_CAPACITY: usize = 65_536;
+/// Above this queue length, the node stops reading from publishers.
+const CONGESTION_THRESHOLD: usize = QUEUE_CAPACITY / 8;
+/// The most bytes in transit to the core nodes. More would fill the servers' buffers and delay store requests.
+const MAX_IN_TRANSIT_BYTES: usize = 1 << 20;
+/// The approximate protocol overhead of one NATS message, in bytes.
+const MESSAGE_OVERHEAD: usize = 64;
+/// The most incoming messages that are collected before they are passed to the shards.
+const RECEIVE_BATCH: usize = 256;
 /// Outgoing messages that are routed and packed together.
-const ROUTED: usize = 1024;
+const SEND_BATCH: usize = 1024;
 /// The interval at which unacknowledged interest is repeated.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The way from this node's shards to other nodes.
+/// Carries messages between this node's shards and other nodes.
 pub struct Bus {
     node: NodeId,
     root: String,
     registry: Arc<ArcSwap<Registry>>,
     out: Sender<(Option<NodeId>, wire::Mail)>,
-    /// The cores do not answer: mail is lost, and holds nobody up.
+    /// The core nodes do not respond. Messages are then dropped instead of pausing publishers.
     is_cut_off: AtomicBool,
     shards: Vec<Arc<Mailbox>>,
     pressure: Arc<Pressure>,
-    /// Mail that was not sent, or that nobody here could take.
+    /// Messages that could not be sent, decoded or routed to a shard.
     lost: AtomicU64,
-    /// ... and that came faster than it was taken in.
+    /// Incoming messages that were dropped because of overload.
     missed: Arc<AtomicU64>,
 }
 
 impl Bus {
-    /// Connects the shards of this node with those of others. Blocks until the servers took the subscriptions.
+    /// Connects this node's shards to other nodes. Blocks until the subscriptions have been sent to the servers.
     ///
     /// # Errors
-    /// They do not take them.
+    /// Subscribing failed.
     pub fn open(
         client: &NatsClient,
         node: NodeId,
@@ -78,7 +78,7 @@ impl Bus {
         registry: Arc<ArcSwap<Registry>>,
         (shards, pressure): (Vec<Arc<Mailbox>>, Arc<Pressure>),
     ) -> Result<Arc<Bus>, String> {
-        let (out, waiting) = channel(WAITING);
+        let (out, queue) = channel(QUEUE_CAPACITY);
         let (connection, root) = (client.shared.api.connection(), client.root().to_owned());
         let bus = Arc::new(Bus {
             node,
@@ -95,16 +95,16 @@ impl Bus {
             let subscribed = connection.subscribe(subject).await;
             let subscription =
                 subscribed.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
-            tokio::spawn(hear(Arc::clone(&bus), Arc::clone(&client.shared), subscription));
+            tokio::spawn(receive_all(Arc::clone(&bus), Arc::clone(&client.shared), subscription));
         }
         let notices = connection.subscribe(notice_subject(&bus.root, node)).await;
         let notices = notices.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
-        // Whoever is told of this node from now on reaches it.
+        // After the flush, any node that learns of this one can reach it.
         connection.flush().await.map_err(|e| format!("cannot subscribe to inter-node messages: {e}"))?;
         lock(&client.shared.peers).start(node);
         client.shared.notices_due.notify_one();
         tokio::spawn(exchange_interest(Arc::clone(&client.shared), notices));
-        tokio::spawn(send_all(Arc::clone(&bus), client, waiting));
+        tokio::spawn(send_all(Arc::clone(&bus), client, queue));
         Ok(bus)
     }
 
@@ -118,34 +118,37 @@ impl Bus {
     /// Sends to one node, or to all others. A QoS 0 message goes only to the nodes that want its topic.
     pub fn send(&self, to: Option<NodeId>, mail: &wire::Mail) {
         if self.out.try_send((to, mail.clone())).is_err() {
-            self.lose();
+            self.count_lost();
         }
     }
 
-    /// True if publishers should be read no further for now: the link to the cores takes less than they send.
+    /// Whether to stop reading from publishers, because they send faster than the link to the core nodes can carry.
     pub fn is_congested(&self) -> bool {
-        self.out.capacity() < WAITING - CROWD && !self.is_cut_off.load(Ordering::Relaxed)
+        self.out.capacity() < QUEUE_CAPACITY - CONGESTION_THRESHOLD
+            && !self.is_cut_off.load(Ordering::Relaxed)
     }
 
-    fn lose(&self) {
+    fn count_lost(&self) {
         self.lost.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Mail that was not sent, that came too fast, or that nobody here could take.
+    /// The number of inter-node messages that were dropped for any reason.
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed) + self.missed.load(Ordering::Relaxed)
     }
 }
 
-async fn send_all(bus: Arc<Bus>, client: NatsClient, mut waiting: Receiver<(Option<NodeId>, wire::Mail)>) {
-    let (connection, mut on_the_way) = (client.shared.api.connection(), 0);
-    while let Some(first) = waiting.recv().await {
-        let outgoing = std::iter::once(first).chain(std::iter::from_fn(|| waiting.try_recv().ok()));
-        for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.take(ROUTED)) {
-            on_the_way += bytes.len() + PIECE_OVERHEAD;
-            if on_the_way > ON_THE_WAY {
+/// Packs and sends the outgoing queue.
+async fn send_all(bus: Arc<Bus>, client: NatsClient, mut queue: Receiver<(Option<NodeId>, wire::Mail)>) {
+    let (connection, mut in_transit_bytes) = (client.shared.api.connection(), 0);
+    while let Some(first) = queue.recv().await {
+        let outgoing = std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()));
+        for Pack { to, bytes, messages } in bus.pack(&client.shared, outgoing.take(SEND_BATCH)) {
+            in_transit_bytes += bytes.len() + MESSAGE_OVERHEAD;
+            if in_transit_bytes > MAX_IN_TRANSIT_BYTES {
+                // A round trip confirms that the earlier messages have reached the core nodes.
                 bus.is_cut_off.store(!client.has_crossed().await, Ordering::Relaxed);
-                on_the_way = 0;
+                in_transit_bytes = 0;
             }
             if let Err(error) = connection.publish(bus.subject(to), bytes.into()).await {
                 bus.lost.fetch_add(messages, Ordering::Relaxed);
@@ -197,29 +200,30 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: Subscription) {
     }
 }
 
-async fn hear(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subscription) {
-    let mut post: Vec<Vec<Mail>> = bus.shards.iter().map(|_| Vec::new()).collect();
+/// Passes a subscription's messages to the shards in batches.
+async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subscription) {
+    let mut per_shard: Vec<Vec<Mail>> = bus.shards.iter().map(|_| Vec::new()).collect();
     while let Some(message) = subscription.next().await {
-        bus.receive(&lock(&shared.deletions), &message.payload, &mut post);
-        for _ in 1..TAKEN {
-            if post.iter().any(|mail| mail.len() >= TAKEN) {
+        bus.receive(&lock(&shared.deletions), &message.payload, &mut per_shard);
+        for _ in 1..RECEIVE_BATCH {
+            if per_shard.iter().any(|mail| mail.len() >= RECEIVE_BATCH) {
                 break;
             }
 
-            // What is there already crosses to the shards with it.
+            // Add the messages that have already arrived to the same batch.
             let Some(Some(message)) = futures_util::FutureExt::now_or_never(subscription.next()) else {
                 break;
             };
-            bus.receive(&lock(&shared.deletions), &message.payload, &mut post);
+            bus.receive(&lock(&shared.deletions), &message.payload, &mut per_shard);
         }
-        for (mail, shard) in post.iter_mut().zip(&bus.shards).filter(|(mail, _)| !mail.is_empty()) {
+        for (mail, shard) in per_shard.iter_mut().zip(&bus.shards).filter(|(mail, _)| !mail.is_empty()) {
             shard.push_all(mail.drain(..));
         }
     }
 }
 
 impl Bus {
-    /// Takes messages until their copies fill [`ON_THE_WAY`], which bounds memory for large messages and many peers.
+    /// Takes messages until their copies fill [`MAX_IN_TRANSIT_BYTES`], which bounds memory for large messages and many peers.
     fn pack(
         &self,
         shared: &Shared,
@@ -227,7 +231,7 @@ impl Bus {
     ) -> Vec<Pack> {
         // The position is read first, so the registry is at least as new.
         let (mut packs, mut nodes) =
-            (Packs::new(shared.told(), shared.api.connection().max_payload()), Vec::new());
+            (Packs::new(shared.announced(), shared.api.connection().max_payload()), Vec::new());
         let (registry, mut peers) = (self.registry.load(), lock(&shared.peers));
         let mut copied = 0;
         for (to, mail) in outgoing {
@@ -240,7 +244,7 @@ impl Bus {
                 }
             }
             let Some(bytes) = encode(self.node, &mail, &registry) else {
-                self.lose();
+                self.count_lost();
                 continue;
             };
             if nodes.is_empty() {
@@ -254,14 +258,15 @@ impl Bus {
                 }
             }
             copied += bytes.len() * nodes.len().max(1);
-            if copied >= ON_THE_WAY {
+            if copied >= MAX_IN_TRANSIT_BYTES {
                 break;
             }
         }
         packs.finish()
     }
 
-    fn receive(&self, deletions: &Deletions, payload: &[u8], post: &mut [Vec<Mail>]) {
+    /// Decodes a NATS message into the shards' batches.
+    fn receive(&self, deletions: &Deletions, payload: &[u8], per_shard: &mut [Vec<Mail>]) {
         let ((position, messages), registry) = (unpack(payload), self.registry.load());
         let outdated = |mail: &wire::Mail| {
             let (tenant, position) = tenant_of(mail, position)?;
@@ -269,25 +274,26 @@ impl Bus {
         };
         for message in messages {
             match decode(message, &registry) {
-                Some((from, mail)) if outdated(&mail) != Some(true) => self.sort(from, mail, post),
+                Some((from, mail)) if outdated(&mail) != Some(true) => self.dispatch(from, mail, per_shard),
                 // Its tenant is unknown here or deleted, or it is from a later release.
-                _ => self.lose(),
+                _ => self.count_lost(),
             }
         }
     }
 
-    fn sort(&self, from: NodeId, mail: wire::Mail, post: &mut [Vec<Mail>]) {
+    /// Adds a broadcast to every shard's batch, or a sequenced message to its target's.
+    fn dispatch(&self, from: NodeId, mail: wire::Mail, per_shard: &mut [Vec<Mail>]) {
         if from == self.node {
             return;
         }
         match mail {
             wire::Mail::Cast(cast) => {
-                // Publishers of other nodes cannot be held back from here.
-                let may_miss = matches!(cast, Cast::Route(_));
-                let no_room = |shard: &Mailbox| shard.is_crowded() || self.pressure.pauses();
+                // Remote publishers cannot be paused from here, so QoS 0 messages are dropped under overload.
+                let droppable = matches!(cast, Cast::Route(_));
+                let is_overloaded = |shard: &Mailbox| shard.is_crowded() || self.pressure.pauses();
                 let mut missed = false;
-                for (mail, shard) in post.iter_mut().zip(&self.shards) {
-                    if may_miss && no_room(shard) {
+                for (mail, shard) in per_shard.iter_mut().zip(&self.shards) {
+                    if droppable && is_overloaded(shard) {
                         missed = true;
                     } else {
                         mail.push(Mail::Cast(from, cast.clone()));
@@ -295,9 +301,9 @@ impl Bus {
                 }
                 self.missed.fetch_add(u64::from(missed), Ordering::Relaxed);
             }
-            wire::Mail::Letter { from: shard, to, letter } => match post.get_mut(usize::from(to.0)) {
+            wire::Mail::Letter { from: shard, to, letter } => match per_shard.get_mut(usize::from(to.0)) {
                 Some(mail) => mail.push(Mail::Letter(from, shard, letter)),
-                None => self.lose(),
+                None => self.count_lost(),
             },
         }
     }
@@ -313,7 +319,7 @@ mod tests {
     use mast_core::store::position::Seq;
 
     #[test]
-    fn a_shard_that_is_behind_misses_what_nobody_promised_and_that_is_counted() {
+    fn an_overloaded_shard_drops_and_counts_only_qos_0_messages() {
         let registry = Registry::placed(&[("acme", true)]).unwrap_or_default();
         let shards: Vec<Arc<Mailbox>> = vec![Arc::default(), Arc::default()];
         let bus = Bus {
@@ -344,20 +350,20 @@ mod tests {
             wire::Mail::Cast(claim),
             wire::Mail::Letter { from: ShardIx(0), to: ShardIx(0), letter },
         ];
-        let hear = || {
-            let mut post = vec![Vec::new(), Vec::new()];
+        let receive_all = || {
+            let mut per_shard = vec![Vec::new(), Vec::new()];
             for mail in &mails {
-                let bytes = encode(NodeId(2), mail, &registry).expect("its tenant is known");
-                bus.receive(&Deletions::default(), &bytes, &mut post);
+                let bytes = encode(NodeId(2), mail, &registry).expect("the tenant is registered");
+                bus.receive(&Deletions::default(), &bytes, &mut per_shard);
             }
-            (post.iter().map(Vec::len).collect::<Vec<_>>(), bus.lost())
+            (per_shard.iter().map(Vec::len).collect::<Vec<_>>(), bus.lost())
         };
-        assert_eq!(hear(), (vec![3, 2], 0));
+        assert_eq!(receive_all(), (vec![3, 2], 0));
         while !shards[0].is_crowded() {
             shards[0].push(Mail::Relieve { cut: false });
         }
-        assert_eq!(hear(), (vec![2, 2], 1));
+        assert_eq!(receive_all(), (vec![2, 2], 1));
         bus.pressure.set(95, 80, 90, 99);
-        assert_eq!(hear(), (vec![2, 1], 2));
+        assert_eq!(receive_all(), (vec![2, 1], 2));
     }
 }

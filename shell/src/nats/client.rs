@@ -1,7 +1,7 @@
 //! The shards' handle to a store on JetStream.
 
 use super::api::ApiError;
-use super::shared::{Asker, Shared};
+use super::shared::{CommitOrigin, Shared};
 use super::{backend::Backend, records};
 use crate::store::{LogUse, StoreHealth};
 use mast_core::ids::{OpId, ShardIx, TenantId};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::runtime::Handle;
 
-/// What a request costs beside its bytes, about.
+/// The approximate bytes that a queued request needs in addition to its writes.
 const REQUEST_OVERHEAD: usize = 128;
 
 /// The shards' handle to a store on JetStream. No call waits for a server.
@@ -39,12 +39,12 @@ fn bytes_of(writes: &[Write]) -> usize {
 }
 
 impl NatsClient {
-    /// Asks for a commit; its end is told to the sink of `shard`, under `op`. Commits of a shard apply in the order in
-    /// which they were given. Every class is as durable as the stream: a majority of its replicas has it.
+    /// Queues a commit. Its result goes to the sink of `shard`, tagged with `op`. A shard's commits apply in submission
+    /// order. Every durability class means the same here: a majority of the stream's replicas has stored the commit.
     ///
     /// # Errors
-    /// Too much waits (callers heed [`NatsClient::is_congested`] long before) or the store is shut down: the commit is
-    /// refused, and no event will come.
+    /// The queue is full (callers should back off much earlier, at [`NatsClient::is_congested`]) or the store is shut down.
+    /// No event follows.
     pub fn commit(
         &self,
         shard: ShardIx,
@@ -53,14 +53,14 @@ impl NatsClient {
         _class: Durability,
     ) -> Result<(), Refusal> {
         let bytes = bytes_of(&writes);
-        let asker = Asker { shard, op, bytes, place: 0, more: false };
+        let asker = CommitOrigin { shard, op, bytes, place: 0, more: false };
         self.backend.commit(asker, writes)
     }
 
-    /// Asks for a read; the answer goes to the sink of `shard`, under `op`.
+    /// Starts a read. Its result goes to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors
-    /// The store is shut down: no event will come.
+    /// The store is shut down. No event follows.
     pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
         if *self.shared.closed.borrow() {
             return Err(Refusal::Unavailable);
@@ -87,65 +87,65 @@ impl NatsClient {
         }
     }
 
-    /// Takes in the node's tenants from now on. A commit with a message of a tenant that is not among them is refused,
-    /// and such messages of other nodes are passed over.
+    /// Replaces the set of tenants that this node serves. Commits with another tenant's message are refused, and such
+    /// messages from other nodes are skipped.
     pub fn set_tenants(&self, registry: &Registry) {
         self.backend.set_tenants(registry);
         self.shared.registry.store(Arc::new(registry.clone()));
         self.shared.registered.notify_waiters();
     }
 
-    /// True if publishers should be read no further for now: what waits is over half of a bound.
+    /// Whether to stop reading from publishers, because the commit queue is over half full.
     #[must_use]
     pub fn is_congested(&self) -> bool {
         self.shared.is_congested()
     }
 
-    /// True if nobody should be read any further for now.
+    /// Whether to stop reading from all clients, because the commit queue is over three quarters full.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.shared.is_crowded()
     }
 
-    /// How the store is.
+    /// The store's current health.
     #[must_use]
     pub fn health(&self) -> StoreHealth {
         self.shared.health()
     }
 
-    /// Bytes and messages that the log holds of a tenant, as far as this node was told.
+    /// A tenant's bytes and messages in the log, as far as this node knows.
     #[must_use]
     pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
         self.backend.amount_of(tenant)
     }
 
-    /// Bytes in the log, and how often a limit on them was met, by tenant; of those that have any of it.
+    /// The log usage and limit hits of each tenant that has messages or a limit.
     #[must_use]
     pub fn log_use(&self) -> BTreeMap<String, LogUse> {
         self.backend.usage()
     }
 
-    /// Puts tenants' own limits on the bytes of their messages in force.
+    /// Applies the per-tenant limits on log bytes.
     pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
         self.backend.set_limits(registry, limits);
     }
 
-    /// The connection to the servers, for what is not kept.
+    /// The NATS connection, for messages that are not stored.
     #[must_use]
     pub fn connection(&self) -> async_nats::Client {
         self.shared.api.client.clone()
     }
 
-    /// Counts what [`NatsClient::connection`] dropped because it came faster than it was taken.
+    /// The number of messages that [`NatsClient::connection`] dropped because a subscriber was too slow.
     #[must_use]
     pub fn missed(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.shared.api.missed)
     }
 
-    /// Waits until what was sent over [`NatsClient::connection`] has come to the servers that hold the stream. False if they do
-    /// not answer.
+    /// Waits until everything sent over [`NatsClient::connection`] has reached the servers that host the stream. Returns
+    /// false if they do not respond.
     pub async fn has_crossed(&self) -> bool {
-        self.shared.api.is_there().await
+        self.shared.api.is_reachable().await
     }
 
     /// First token of all subjects.
@@ -157,9 +157,9 @@ impl NatsClient {
     /// JetStream's description of the stream.
     ///
     /// # Errors
-    /// Why there is none now.
+    /// The request failed.
     pub async fn stream_info(&self) -> Result<Value, ApiError> {
-        self.shared.api.ask_stream("STREAM.INFO", &Value::Null).await
+        self.shared.api.stream_request("STREAM.INFO", &Value::Null).await
     }
 
     /// All keys that are stored under a tenant's name.
@@ -172,8 +172,8 @@ impl NatsClient {
         read.await.unwrap_or(None).ok_or(Refusal::Unavailable)
     }
 
-    /// Waits until all shards and administration were told of everything that any node had reported as done before this was
-    /// asked. Gives a place behind all that; `None` once the store is closed.
+    /// Waits until every commit that any node acknowledged before this call has been announced to all shards and to
+    /// administration. Returns a sequence after those commits, or `None` if the store is closed.
     pub async fn barrier(&self) -> Option<Seq> {
         self.shared.barrier().await.map(Seq)
     }
@@ -186,18 +186,19 @@ impl NatsClient {
         super::deletions::fence_lanes(&self.shared, confirmed).await
     }
 
-    /// Removes all that lies before a place under a tenant's name: messages, retained ones and keys. Nobody is told.
+    /// Deletes a tenant's messages, retained messages and keys below the sequence `before`. The deletions are not
+    /// announced.
     ///
     /// # Errors
-    /// The stream cannot take it now, and may have removed a part.
+    /// The stream is unavailable. Some of the data may have been deleted.
     pub async fn purge(&self, tenant: &str, before: Seq) -> Result<(), Refusal> {
         if let Err(error) = self.backend.purge_messages(tenant, before).await {
             tracing::warn!(%error, tenant, "store: cannot remove a tenant's messages");
             return Err(Refusal::Unavailable);
         }
         for filter in self.shared.subjects.keys_of(tenant) {
-            let what = json!({ "filter": filter, "seq": before.0 });
-            if let Err(error) = self.shared.api.ask_stream("STREAM.PURGE", &what).await {
+            let request = json!({ "filter": filter, "seq": before.0 });
+            if let Err(error) = self.shared.api.stream_request("STREAM.PURGE", &request).await {
                 tracing::warn!(%error, filter, "store: cannot remove a tenant's remaining data");
                 return Err(Refusal::Unavailable);
             }

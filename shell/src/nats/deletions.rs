@@ -40,7 +40,7 @@ impl Deletions {
         self.ids.contains(&tenant)
     }
 
-    /// Whether `name` means an earlier tenant to an edge that has read the stream up to `position`.
+    /// Whether an edge that has read the stream up to `position` still maps `name` to an earlier, deleted tenant.
     pub fn is_outdated(&self, name: &str, position: u64) -> bool {
         self.recreated.get(name).is_some_and(|recreated| Some(position) < *recreated)
     }
@@ -56,7 +56,7 @@ pub(super) fn replaced_by_fence(marker: &Stored) -> Option<(u64, &str)> {
 pub(super) async fn fence_lanes(shared: &Shared, confirmed: &BTreeSet<String>) -> Result<(), ApiError> {
     let info = shared
         .api
-        .ask_stream("STREAM.INFO", &json!({ "subjects_filter": shared.subjects.all_lanes() }))
+        .stream_request("STREAM.INFO", &json!({ "subjects_filter": shared.subjects.all_lanes() }))
         .await?;
     for subject in info["state"]["subjects"].as_object().into_iter().flat_map(|subjects| subjects.keys()) {
         if subject
@@ -66,7 +66,7 @@ pub(super) async fn fence_lanes(shared: &Shared, confirmed: &BTreeSet<String>) -
         {
             continue;
         }
-        let Some(marker) = shared.api.one_of_leader(&json!({ "last_by_subj": subject })).await? else {
+        let Some(marker) = shared.api.get_from_leader(&json!({ "last_by_subj": subject })).await? else {
             continue;
         };
         // The lane still needs its marker to learn whether its last batch was stored.

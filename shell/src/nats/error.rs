@@ -1,8 +1,8 @@
-//! Why a store on JetStream could not be opened.
+//! Errors from opening the cluster store.
 
 use std::io;
 
-/// Why a store on JetStream could not be opened. Each says what is wrong and the way out.
+/// Why a store on JetStream could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum NatsError {
     /// No server could be reached.
@@ -13,29 +13,29 @@ pub enum NatsError {
         "nats-server {found} is too old: {wanted} or newer is needed, or durable writes are slow or unsafe"
     )]
     Version {
-        /// What runs.
+        /// The server's version.
         found: String,
-        /// What is needed.
+        /// The oldest supported version.
         wanted: &'static str,
     },
-    /// JetStream does not answer.
+    /// JetStream does not respond.
     #[error(
         "JetStream is not responding: enable it on the servers and in the account, and check that a \
          majority is running ({0})"
     )]
     NoJetStream(String),
-    /// The stream could not be made, or has settings that cannot be changed.
+    /// The stream could not be created, or has incompatible settings that cannot be changed.
     #[error("stream {name}: {reason}")]
     Stream {
-        /// Its name.
+        /// The stream's name.
         name: String,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
     /// The options contradict each other.
     #[error("store options: {0}")]
     Options(&'static str),
-    /// The records of administration cannot be used.
+    /// The stored admin records are invalid.
     #[error("admin records: {0}")]
     Admin(String),
     /// The runtime could not be started.

@@ -1,6 +1,6 @@
 //! NATS servers that mast does not run: credentials, TLS, and a check of their limits.
 
-use super::api::{Api, ApiError, answer_of};
+use super::api::{Api, ApiError, parse_response};
 use super::error::NatsError;
 use super::plan::MAX_MESSAGES;
 use crate::config::Cluster;
@@ -105,7 +105,7 @@ pub(super) async fn check_limits(api: &Api, subject: &str) -> Result<(), NatsErr
             "the servers' max_payload is {max_payload} bytes; set it to at least {MIN_PAYLOAD}"
         ));
     }
-    match tokio::time::timeout(api.patience().now(), probe(api, subject)).await {
+    match tokio::time::timeout(api.timeout().current(), probe(api, subject)).await {
         Ok(Some(ApiError::Refused { code: BATCH_TOO_LARGE, text })) => unsuitable(format!(
             "{text}; set jetstream.limits.batch.max_msgs to at least {MAX_MESSAGES} on the servers"
         )),
@@ -142,7 +142,7 @@ async fn probe(api: &Api, subject: &str) -> Option<ApiError> {
     loop {
         let response = responses.next().await?;
         if !response.payload.is_empty() || response.status.is_some() {
-            return answer_of(&response).err();
+            return parse_response(&response).err();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A fault in the store's health that cannot outlive the work that reports it.
+//! A guard that reports a fault in the store's health, and clears it when the failing operation ends.
 
 use super::shared::Shared;
 use mast_core::planted::ClusterBug;
@@ -19,13 +19,13 @@ impl<'a> Fault<'a> {
     /// Marks the store as not writable.
     pub fn raise(&mut self, cause: impl ToString) {
         self.raised = true;
-        self.shared.trouble(self.part, Some(cause.to_string()));
+        self.shared.set_fault(self.part, Some(cause.to_string()));
     }
 
-    /// To be called before results are reported, so that their receiver sees a writable store.
+    /// Clears the fault. Call it before reporting results, so that their receiver sees a writable store.
     pub fn clear(&mut self) {
         if std::mem::take(&mut self.raised) || self.outlives_commit() {
-            self.shared.trouble(self.part, None);
+            self.shared.set_fault(self.part, None);
         }
     }
 

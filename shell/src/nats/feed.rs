@@ -1,10 +1,11 @@
-//! Follows the keys that concern all nodes, and announces them to the shards in stream order. Also writes this edge's fences.
+//! The feed: follows the keys that all nodes share, and announces them to the shards in stream order. Also writes this
+//! edge's fences, the markers that it reads back to know that it has caught up.
 
 use super::api::ApiError;
 use super::log::Log;
 use super::ordered::Ordered;
 use super::plan::LONG_TOMBSTONE;
-use super::shared::{Shared, lock, nothing_upto};
+use super::shared::{Shared, empty_announcement, lock};
 use super::subjects::Named;
 use super::wire::Stored;
 use crate::model::records::{TenantObject, decode, tenant_of};
@@ -19,42 +20,49 @@ use std::time::Duration;
 
 // Released path.
 pub use super::format1::feed::{followed, run};
+// Released path.
+pub use self::TenantCreationTimes as Births;
 
 /// The most stream messages in one announcement.
-const BATCH: usize = 500;
+const MAX_ANNOUNCEMENT: usize = 500;
 /// How long the feed waits for administration to apply a tenant's creation or deletion.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When tenants were made, by name: one that was made at another time is another one.
+/// Each tenant's creation time, by name. A different time means that the tenant was deleted and created again.
 #[derive(Debug, Default)]
-pub struct Births(BTreeMap<String, u64>);
+pub struct TenantCreationTimes(BTreeMap<String, u64>);
 
-impl Births {
-    /// Of the tenants among what was kept.
+impl TenantCreationTimes {
+    /// Reads the creation times from the startup records.
     #[must_use]
-    pub fn read(kept: &[Restored]) -> Births {
-        let mut births = Births::default();
-        for record in kept {
+    pub fn read(restored: &[Restored]) -> TenantCreationTimes {
+        let mut creation_times = TenantCreationTimes::default();
+        for record in restored {
             if let Restored::Key { key, value, .. } = record
                 && let Some(tenant) = tenant_of(key)
             {
-                births.is_another(&tenant, value);
+                creation_times.update(&tenant, value);
             }
         }
-        births
+        creation_times
     }
 
-    /// Takes in a tenant's record. True if it is of another tenant than the last one under this name.
-    fn is_another(&mut self, tenant: &str, record: &[u8]) -> bool {
-        // Whoever cannot read it says so where it is put in force.
+    /// Records a tenant's creation time. Returns true if it replaces an earlier tenant of the same name.
+    fn update(&mut self, tenant: &str, record: &[u8]) -> bool {
+        // An unreadable record is reported by the admin code that applies it.
         let Ok(TenantObject { created, .. }) = decode(record) else { return false };
         self.0.insert(tenant.to_owned(), created).is_some_and(|former| former != created)
     }
 }
 
 /// Announces the state bucket from revision `next` on, until the store closes.
-pub(super) async fn follow_state(shared: Arc<Shared>, log: Arc<Log>, next: u64, births: Births) {
-    let mut announcer = Announcer::new(&shared, births);
+pub(super) async fn follow_state(
+    shared: Arc<Shared>,
+    log: Arc<Log>,
+    next: u64,
+    creation_times: TenantCreationTimes,
+) {
+    let mut announcer = Announcer::new(&shared, creation_times);
     let kinds = ["sessions", "meta", "cluster"].map(|kind| shared.subjects.all_of(kind));
     let subjects = kinds.into_iter().chain([announcer.fence.clone()]).collect();
     let mut consumer = Ordered::new(shared.feed.clone(), subjects, next);
@@ -74,7 +82,7 @@ pub(super) async fn follow_state(shared: Arc<Shared>, log: Arc<Log>, next: u64, 
 /// Collects a batch of stream messages into announcements.
 pub(super) struct Announcer<'a> {
     shared: &'a Shared,
-    births: Births,
+    creation_times: TenantCreationTimes,
     /// The subject of this edge's fences.
     fence: String,
     /// The number and sequence of the latest own fence in the batch.
@@ -84,22 +92,22 @@ pub(super) struct Announcer<'a> {
 }
 
 impl<'a> Announcer<'a> {
-    pub fn new(shared: &'a Shared, births: Births) -> Announcer<'a> {
+    pub fn new(shared: &'a Shared, creation_times: TenantCreationTimes) -> Announcer<'a> {
         let fence = shared.subjects.fence(&shared.options.node);
-        Announcer { shared, births, fence, passed: None, pending: nothing_upto(0) }
+        Announcer { shared, creation_times, fence, passed: None, pending: empty_announcement(0) }
     }
 
     /// Waits for the next batch, and until the shards have room for it. An edge that was disconnected for longer than
     /// `retention` may have missed deletions.
     pub async fn receive(&mut self, consumer: &mut Ordered, retention: Duration) -> Vec<Stored> {
         let shared = self.shared;
-        let batch = consumer.next(BATCH, &|what| shared.trouble("feed", what)).await;
+        let batch = consumer.next(MAX_ANNOUNCEMENT, &|what| shared.trouble("feed", what)).await;
         if consumer.longest_silence() > retention {
             let what = "was disconnected for longer than the message retention period: restart this node";
             shared.trouble("feed, former messages", Some(what.to_owned()));
         }
         // Flow control pauses the consumer meanwhile.
-        shared.room().await;
+        shared.wait_for_sinks().await;
         self.pending.upto = batch.last().map_or(self.pending.upto, |last| Seq(last.seq));
         batch
     }
@@ -110,7 +118,7 @@ impl<'a> Announcer<'a> {
             return false;
         }
         let text = std::str::from_utf8(&stored.body).unwrap_or_default();
-        let number = text.split_once(' ').filter(|(life, _)| *life == self.shared.life);
+        let number = text.split_once(' ').filter(|(run_id, _)| *run_id == self.shared.life);
         let number = number.and_then(|(_, number)| number.parse().ok());
         self.passed = number.map(|number: u64| (number, stored.seq)).or(self.passed);
         true
@@ -124,7 +132,7 @@ impl<'a> Announcer<'a> {
             return self.pending.records.push(CommittedRecord { seq, key, value });
         };
         // An edge that was disconnected may see only the next tenant's record, and has to delete the previous one first.
-        let replaced = value.as_ref().is_some_and(|value| self.births.is_another(&tenant, value));
+        let replaced = value.as_ref().is_some_and(|value| self.creation_times.update(&tenant, value));
         let removed = replaced || value.is_none();
         note_deletion(self.shared, &tenant, stored, removed);
         if removed {
@@ -138,13 +146,13 @@ impl<'a> Announcer<'a> {
         }
         match value {
             Some(_) => self.pending.records.push(CommittedRecord { seq, key, value }),
-            None => drop(self.births.0.remove(&tenant)),
+            None => drop(self.creation_times.0.remove(&tenant)),
         }
     }
 
     /// Announces what has been collected, as everything up to `upto`.
     pub fn announce(&mut self, upto: Seq) {
-        let rest = nothing_upto(self.pending.upto.0);
+        let rest = empty_announcement(self.pending.upto.0);
         self.shared.announce(Committed { upto, ..std::mem::replace(&mut self.pending, rest) });
     }
 
@@ -158,7 +166,7 @@ impl<'a> Announcer<'a> {
 }
 
 /// Notes a tenant whose deletion is in progress at startup.
-pub(super) fn note_ending(shared: &Shared, key: &Key, value: &[u8]) {
+pub(super) fn note_pending_deletion(shared: &Shared, key: &Key, value: &[u8]) {
     if let Some(tenant) =
         tenant_of(key).filter(|_| decode(value).is_ok_and(|object: TenantObject| object.ending))
     {
@@ -178,7 +186,7 @@ fn note_deletion(shared: &Shared, tenant: &str, record: &Stored, removed: bool) 
     }
 }
 
-/// Waits until a name no longer stands for `former`. False if it still does after a while.
+/// Waits until `name` no longer maps to the tenant ID `former`. Returns false after [`REGISTRY_TIMEOUT`].
 pub(super) async fn wait_for_change(shared: &Shared, name: &str, former: Option<TenantId>) -> bool {
     let changed = async {
         loop {
@@ -192,7 +200,7 @@ pub(super) async fn wait_for_change(shared: &Shared, name: &str, former: Option<
     tokio::time::timeout(REGISTRY_TIMEOUT, changed).await.is_ok()
 }
 
-/// Writes a fence for all that wait, and lets them go once it has come back, for ever.
+/// Serves barrier requests: writes one fence for all waiting requests, and completes them once the feed has read it back.
 pub async fn fences(shared: Arc<Shared>) {
     let mut passed = shared.fence.subscribe();
     let mut number = passed.borrow().0;
@@ -204,17 +212,17 @@ pub async fn fences(shared: Arc<Shared>) {
             if let Err(error) = &written {
                 shared.trouble("fence", Some(error.to_string()));
             }
-            // Without an answer it may have been written all the same.
-            let back = passed.wait_for(|(last, _)| *last >= number);
-            match tokio::time::timeout(shared.api.patience().now(), back).await {
-                Ok(Ok(back)) => break back.1,
+            // The fence may have been stored even if the write timed out.
+            let read_back = passed.wait_for(|(last, _)| *last >= number);
+            match tokio::time::timeout(shared.api.timeout().current(), read_back).await {
+                Ok(Ok(read_back)) => break read_back.1,
                 Ok(Err(_)) => return,
                 Err(_) => {}
             }
         };
         shared.trouble("fence", None);
         for waiter in waiting {
-            // Whoever has gone needs no answer.
+            // The requester may have stopped waiting.
             let _gone: Result<(), u64> = waiter.send(seq);
         }
     }

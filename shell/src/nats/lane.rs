@@ -1,17 +1,18 @@
-//! A lane: commits in the order in which they came, as atomic batches of which one is unresolved at a time.
+//! A *lane* is an ordered commit queue. It sends commits in arrival order as atomic batches, with one batch in flight at a
+//! time.
 //!
-//! Each batch ends with the lane's marker, which is written on condition that the former marker is still the last one. So a batch that is
-//! sent again after a silence cannot be applied twice, and one that was given up cannot come late. If the condition
-//! fails, the marker's text tells whether an earlier try went through.
+//! Each batch ends with the lane's marker, which is conditional on the previous marker still being the last. A batch that
+//! is resent after a timeout therefore cannot apply twice, and an abandoned batch cannot apply late. If the condition
+//! fails, the stored marker's ID shows whether an earlier attempt succeeded.
 
-use super::api::{ApiError, Pause, answer_of};
+use super::api::{ApiError, Backoff, parse_response};
 use super::connection::Subscription;
 use super::fault::Fault;
 use super::plan::{BatchFormat, Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
 use super::records::last_of;
 use super::refusal::{classify, needs_space};
 use super::shared::lock;
-use super::shared::{Answer, Asker, Shared, unknown_of};
+use super::shared::{CommitOrigin, CommitResponse, Shared, unknown_outcome};
 use super::tombstones::Tombstones;
 use super::wire::Stored;
 use async_nats::client::PublishErrorKind;
@@ -23,136 +24,137 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A condition failed; it says with which sequence.
+/// JetStream error: a condition failed because the subject has a different last sequence.
 const WRONG_SEQUENCE: u64 = 10071;
-/// ... or that another write of the key is on its way.
+/// JetStream error: a condition failed because another write to the subject is in progress.
 const KEY_BUSY: u64 = 10164;
-/// The server lost the beginning of the batch, as when it has just become the leader: to be sent again.
+/// JetStream error: the server missed the start of the batch, for example after a leader change. The batch is resent.
 const INCOMPLETE: u64 = 10176;
-/// Times that this may happen to one batch before it is said, and before the batch is refused: the last of them are half a
-/// second apart.
-const INCOMPLETE_TIMES: [u32; 2] = [4, 40];
-/// What a message takes in the stream beside its own bytes, about.
+/// After this many incomplete attempts of one batch, the store reports a fault.
+const INCOMPLETE_BEFORE_FAULT: u32 = 4;
+/// After this many, the batch is refused. The later attempts are half a second apart.
+const INCOMPLETE_BEFORE_REFUSAL: u32 = 40;
+/// The approximate bytes that the stream adds to each message.
 pub(super) const MESSAGE_OVERHEAD: usize = 256;
 
-/// Lets answers leave in the order in which the commits came: a refusal is known before the commits around it are done.
+/// Puts responses back into commit order, because a refusal can be known before earlier commits complete.
 #[derive(Default)]
-struct InOrder {
-    /// Places given.
-    given: u64,
-    /// Answers passed on.
-    passed: u64,
-    held: BTreeMap<u64, Answer>,
-    /// What all shards have to be told before the latest of them may leave.
+struct ResponseOrder {
+    /// The position to assign to the next commit.
+    next_position: u64,
+    /// The position of the next response to release.
+    next_to_release: u64,
+    pending: BTreeMap<u64, CommitResponse>,
+    /// The highest [`CommitResponse::behind`] so far. Later responses inherit it, so that they cannot overtake earlier ones.
     behind: u64,
 }
 
-impl InOrder {
-    fn place(&mut self) -> u64 {
-        self.given += 1;
-        self.given - 1
+impl ResponseOrder {
+    fn assign_position(&mut self) -> u64 {
+        self.next_position += 1;
+        self.next_position - 1
     }
 
-    /// Those of `answers` and of the former ones that may go now.
-    fn pass(&mut self, answers: Vec<Answer>) -> Vec<Answer> {
-        self.held.extend(answers.into_iter().map(|a| (a.asker.place, a)));
-        let mut out = Vec::with_capacity(self.held.len());
-        while let Some(mut answer) = self.held.remove(&self.passed) {
-            self.passed += 1;
-            self.behind = self.behind.max(answer.behind);
-            answer.behind = self.behind;
-            out.push(answer);
+    /// Adds `responses`, and returns all responses that are now next in order.
+    fn release_ready(&mut self, responses: Vec<CommitResponse>) -> Vec<CommitResponse> {
+        self.pending.extend(responses.into_iter().map(|a| (a.asker.place, a)));
+        let mut out = Vec::with_capacity(self.pending.len());
+        while let Some(mut response) = self.pending.remove(&self.next_to_release) {
+            self.next_to_release += 1;
+            self.behind = self.behind.max(response.behind);
+            response.behind = self.behind;
+            out.push(response);
         }
         out
     }
 }
 
-/// How one try ended.
-enum Sent {
+/// The outcome of one attempt to send a batch.
+enum SendOutcome {
     /// Applied; the marker has this sequence.
     Done(u64),
     /// The server stored the marker at this sequence, but in a batch of a different length than the one sent.
     Miscounted(u64),
     /// A condition failed.
     Conflict,
-    /// Nobody answered: it may have been applied.
-    Silence,
+    /// No response arrived, so the batch may have been applied.
+    TimedOut,
     /// It was not applied, and may be sent again.
-    Again(String),
-    /// Its beginning was lost, and nothing applied.
+    Retry(String),
+    /// The server missed the start of the batch and applied nothing.
     Incomplete(String),
-    /// It is not taken as it is.
+    /// The server rejected the batch, and resending it would not help.
     Refused(Refusal, String),
 }
 
-/// The commit of a request, or its portions.
-fn commits_of(
+/// Builds a request's commit, or one commit per portion if it is too long for a batch.
+fn build_commits(
     format: &dyn BatchFormat,
-    asker: Asker,
+    asker: CommitOrigin,
     writes: Vec<Write>,
     context: &Context<'_>,
 ) -> Result<Vec<Commit>, Refusal> {
     let portions = portions(writes);
     let last = portions.len() - 1;
     let portion = |(n, writes): (usize, Vec<Write>)| {
-        let asker = if n < last { Asker { more: true, bytes: 0, ..asker } } else { asker };
+        let asker = if n < last { CommitOrigin { more: true, bytes: 0, ..asker } } else { asker };
         format.commit(asker, &writes, context)
     };
     portions.into_iter().enumerate().map(portion).collect()
 }
 
-/// A lane.
+/// An ordered commit queue, and the task that sends its batches.
 pub struct Lane {
     shared: Arc<Shared>,
     ix: usize,
     marker: Marker,
-    /// Names this life of the lane.
-    life: String,
-    tries: u64,
-    /// The tries of the batch under way: their numbers, and when each was sent.
+    /// A unique ID of this run of the store, which prefixes marker and batch IDs.
+    run_id: String,
+    attempt: u64,
+    /// The number and send time of each attempt of the current batch.
     sent: Vec<(u64, Instant)>,
     inbox: String,
-    answers: Subscription,
+    responses: Subscription,
     tombstones: Tombstones,
     ready: VecDeque<Commit>,
-    answers_due: InOrder,
-    /// Place of the latest commit of which a portion is stored, and not all.
-    begun: Option<u64>,
-    /// So many commits go alone: a group of theirs was refused, and one of them is to blame.
-    alone: usize,
+    response_order: ResponseOrder,
+    /// The position of the latest commit that has been stored only in part.
+    partly_stored: Option<u64>,
+    /// The number of commits still to send singly, to find out which one caused their group to be refused.
+    send_singly: usize,
     /// Another edge has fenced this lane, and the lane has not caught up since.
     fenced: bool,
 }
 
 impl Lane {
-    /// Begins lane `ix`, whose last marker has sequence `last`.
+    /// Opens lane `ix`, whose last marker has sequence `last`.
     ///
     /// # Errors
     /// The connection is closed.
     pub async fn open(shared: Arc<Shared>, ix: usize, last: u64) -> Result<Lane, ApiError> {
         let inbox = shared.api.connection().new_inbox();
-        let answers = shared.api.connection().subscribe(format!("{inbox}.>")).await;
+        let responses = shared.api.connection().subscribe(format!("{inbox}.>")).await;
         let subject = shared.subjects.lane(&shared.options.node, ix);
-        let life = shared.life.clone();
+        let run_id = shared.life.clone();
         Ok(Lane {
             marker: Marker { subject, last, id: String::new() },
-            life,
-            tries: 0,
+            run_id,
+            attempt: 0,
             sent: Vec::new(),
-            answers: answers.map_err(|_| ApiError::Silence)?,
+            responses: responses.map_err(|_| ApiError::Silence)?,
             inbox,
             tombstones: Tombstones::default(),
             ready: VecDeque::new(),
-            answers_due: InOrder::default(),
-            begun: None,
-            alone: 0,
+            response_order: ResponseOrder::default(),
+            partly_stored: None,
+            send_singly: 0,
             fenced: false,
             shared,
             ix,
         })
     }
 
-    /// Works until the store is closed.
+    /// Sends queued commits until the store is closed.
     pub async fn run(mut self) {
         let shared = self.shared.clone();
         let mut closed = shared.closed.subscribe();
@@ -161,47 +163,50 @@ impl Lane {
             let mut group = self.next_group();
             if group.commits.is_empty() {
                 tokio::select! {
-                    () = shared.lanes[self.ix].rung() => continue,
+                    () = shared.lanes[self.ix].notified() => continue,
                     _ = closed.wait_for(|closed| *closed) => break,
                 }
             }
             tokio::select! {
-                () = self.settle(&mut group) => {}
+                () = self.send_until_resolved(&mut group) => {}
                 _ = closed.wait_for(|closed| *closed) => {
-                    let left = group.commits.drain(..).chain(self.ready.drain(..));
-                    let left = left.map(|c| unknown_of(c.asker)).collect();
-                    self.report(left);
+                    let remaining = group.commits.drain(..).chain(self.ready.drain(..));
+                    let remaining = remaining.map(|c| unknown_outcome(c.asker)).collect();
+                    self.report(remaining);
                     break;
                 }
             }
         }
     }
 
-    fn report(&mut self, answers: Vec<Answer>) {
-        let mut due = Vec::with_capacity(answers.len());
-        for mut answer in answers {
-            if answer.asker.more {
-                if matches!(answer.result, CommitResult::Done { .. }) {
-                    self.answers_due.behind = self.answers_due.behind.max(answer.behind);
-                    self.begun = Some(answer.asker.place);
+    /// Reports results in commit order. A commit that was split into portions gets a single result.
+    fn report(&mut self, responses: Vec<CommitResponse>) {
+        let mut due = Vec::with_capacity(responses.len());
+        for mut response in responses {
+            if response.asker.more {
+                if matches!(response.result, CommitResult::Done { .. }) {
+                    self.response_order.behind = self.response_order.behind.max(response.behind);
+                    self.partly_stored = Some(response.asker.place);
                     continue;
                 }
-                // The portions behind it do not follow.
-                let place = answer.asker.place;
+                // This portion failed, so drop the later ones. The last one holds the queue space to release.
+                let place = response.asker.place;
                 let last = self.ready.iter().rfind(|commit| commit.asker.place == place);
-                answer.asker = last.map_or(answer.asker, |commit| commit.asker);
+                response.asker = last.map_or(response.asker, |commit| commit.asker);
                 self.ready.retain(|commit| commit.asker.place != place);
             }
-            if self.begun == Some(answer.asker.place) && matches!(answer.result, CommitResult::Refused(_)) {
-                // Some of it is stored, which a refusal would deny.
-                answer.result = CommitResult::Unknown;
+            if self.partly_stored == Some(response.asker.place)
+                && matches!(response.result, CommitResult::Refused(_))
+            {
+                // A refusal promises that nothing was stored, but an earlier portion was.
+                response.result = CommitResult::Unknown;
             }
-            due.push(answer);
+            due.push(response);
         }
-        self.shared.report(self.answers_due.pass(due));
+        self.shared.report(self.response_order.release_ready(due));
     }
 
-    /// Makes messages of what came in.
+    /// Converts newly queued requests to commits, and refuses those that are invalid or lack space.
     fn prepare(&mut self) {
         let shared = self.shared.clone();
         let requests = shared.lanes[self.ix].take();
@@ -220,106 +225,110 @@ impl Lane {
         let reserve_used = full && shared.health().free_bytes == 0;
         let mut refused = Vec::new();
         for mut r in requests {
-            r.asker.place = self.answers_due.place();
+            r.asker.place = self.response_order.assign_position();
             let commits = if full && r.writes.iter().any(|write| needs_space(write, reserve_used)) {
                 Err(Refusal::Full)
             } else {
-                commits_of(shared.format, r.asker, r.writes, &context)
+                build_commits(shared.format, r.asker, r.writes, &context)
             };
             match commits {
                 Ok(commits) => self.ready.extend(commits),
-                Err(refusal) => refused.push(refusal_of(r.asker, refusal)),
+                Err(refusal) => refused.push(refused_response(r.asker, refusal)),
             }
         }
         self.report(refused);
     }
 
+    /// Takes as many ready commits as can share a batch.
     fn next_group(&mut self) -> Group {
         let mut group = Group::default();
         while let Some(next) = self.ready.front() {
             let full = group.commits.len() >= MAX_MESSAGES
-                || (self.alone > 0 && !group.commits.is_empty())
-                // A portion may be refused, and then the next one must not be done.
+                || (self.send_singly > 0 && !group.commits.is_empty())
+                // The next portion must not be applied if this one is refused.
                 || group.commits.last().is_some_and(|commit| commit.asker.more);
             if full || !group.takes(next, self.shared.options.batch_bytes) {
                 break;
             }
-            group.push(self.ready.pop_front().unwrap_or_else(|| unreachable!("it was just seen")));
+            group.push(
+                self.ready.pop_front().unwrap_or_else(|| unreachable!("the queue has a front element")),
+            );
         }
-        self.alone = self.alone.saturating_sub(1);
+        self.send_singly = self.send_singly.saturating_sub(1);
         group
     }
 
-    /// Sends a group until it is known how each of its commits ended, and reports it.
-    async fn settle(&mut self, group: &mut Group) {
+    /// Sends a group until the outcome of each commit is known, and reports the outcomes.
+    async fn send_until_resolved(&mut self, group: &mut Group) {
         let (shared, part) = (Arc::clone(&self.shared), format!("lane {}", self.ix));
         let mut fault = Fault::of(&shared, &part);
-        let mut pause = Pause::default();
-        // A former try of this group may still be on its way.
-        let mut silent = false;
+        let mut backoff = Backoff::default();
+        // After a timeout, an earlier attempt may still be in transit.
+        let mut timed_out = false;
         let mut incomplete = 0;
-        self.name();
+        self.renew_marker_id();
         self.refuse_deleted(group).await;
         while !group.commits.is_empty() {
             if group.commits.iter().all(Commit::is_empty) {
-                // Nothing to write: done as soon as all before it.
-                return self.done(group, self.marker.last, 0);
+                // Nothing to write, so the commits complete as soon as the earlier ones have.
+                return self.report_stored(group, self.marker.last, 0);
             }
             let (batch, first) =
                 shared.format.compose(group, &self.marker, &|subject| self.tombstones.get(subject));
             let count = batch.len();
             let sent = Instant::now();
             match self.send(batch).await {
-                Sent::Done(last) => {
-                    // Not for cursors alone, which a replay itself moves.
+                SendOutcome::Done(last) => {
+                    // Batches of only cursors are not measured, because a replay causes them itself.
                     if group.commits.iter().any(|commit| commit.told.is_some()) {
                         self.shared.pace.stored(sent.elapsed());
                     }
                     fault.clear();
-                    return self.done(group, last, count - first);
+                    return self.report_stored(group, last, count - first);
                 }
-                Sent::Miscounted(last) => {
+                SendOutcome::Miscounted(last) => {
                     tracing::error!(
                         part,
                         count,
                         "store: batch stored with the wrong length; not acknowledging it"
                     );
                     self.marker.last = last;
-                    return self.report(group.commits.drain(..).map(|c| unknown_of(c.asker)).collect());
+                    return self.report(group.commits.drain(..).map(|c| unknown_outcome(c.asker)).collect());
                 }
-                Sent::Conflict => {
-                    if let Some(last) = self.resolve(group).await {
+                SendOutcome::Conflict => {
+                    if let Some(last) = self.resolve_conflict(group).await {
                         fault.clear();
-                        return self.done(group, last, count - first);
+                        return self.report_stored(group, last, count - first);
                     }
                     if self.fenced {
                         self.refuse_deleted(group).await;
                     }
-                    pause.wait().await;
+                    backoff.wait().await;
                 }
-                Sent::Silence => {
-                    silent = true;
+                SendOutcome::TimedOut => {
+                    timed_out = true;
                     fault.raise("the stream is not responding");
                 }
-                Sent::Again(why) => {
+                SendOutcome::Retry(why) => {
                     fault.raise(why);
-                    pause.wait().await;
+                    backoff.wait().await;
                 }
-                Sent::Incomplete(why) if incomplete < INCOMPLETE_TIMES[1] => {
+                SendOutcome::Incomplete(why) if incomplete < INCOMPLETE_BEFORE_REFUSAL => {
                     incomplete += 1;
-                    if incomplete > INCOMPLETE_TIMES[0] {
+                    if incomplete > INCOMPLETE_BEFORE_FAULT {
                         fault.raise(why);
                     }
-                    pause.wait().await;
+                    backoff.wait().await;
                 }
-                sent @ (Sent::Refused(..) | Sent::Incomplete(_)) => {
-                    if silent && let Some(last) = self.seal().await {
-                        return self.done(group, last, count - first);
+                sent @ (SendOutcome::Refused(..) | SendOutcome::Incomplete(_)) => {
+                    // A refusal is final only once no earlier attempt can still be applied.
+                    if timed_out && let Some(last) = self.seal().await {
+                        return self.report_stored(group, last, count - first);
                     }
                     let (refusal, why) = match sent {
-                        Sent::Refused(refusal, why) => (refusal, why),
-                        Sent::Incomplete(why) => (Refusal::Unavailable, why),
-                        _ => unreachable!("the pattern"),
+                        SendOutcome::Refused(refusal, why) => (refusal, why),
+                        SendOutcome::Incomplete(why) => (Refusal::Unavailable, why),
+                        _ => unreachable!("the outer match arm allows only these variants"),
                     };
                     fault.clear();
                     tracing::warn!(part, why, commits = group.commits.len(), "store: a batch was refused");
@@ -338,45 +347,45 @@ impl Lane {
         let refused = group
             .commits
             .extract_if(.., |commit| commit.adds_to.is_some_and(|tenant| deletions.contains(tenant)));
-        let refused: Vec<Answer> =
-            refused.map(|commit| refusal_of(commit.asker, Refusal::Unavailable)).collect();
+        let refused: Vec<CommitResponse> =
+            refused.map(|commit| refused_response(commit.asker, Refusal::Unavailable)).collect();
         drop(deletions);
         if !refused.is_empty() {
-            self.name();
+            self.renew_marker_id();
             *group = Group::of(std::mem::take(&mut group.commits));
             self.report(refused);
         }
     }
 
-    /// The next batch gets a name of its own.
-    fn name(&mut self) {
-        self.tries += 1;
-        self.marker.id = format!("{}.{}", self.life, self.tries);
+    /// Gives the next batch a new marker ID.
+    fn renew_marker_id(&mut self) {
+        self.attempt += 1;
+        self.marker.id = format!("{}.{}", self.run_id, self.attempt);
         self.sent.clear();
     }
 
-    /// One of the group is to blame: each goes alone. A lone one is refused.
+    /// Handles a refused batch. A single commit is refused; several are requeued singly to isolate the cause.
     fn refuse(&mut self, group: &mut Group, refusal: &Refusal) {
         let commits = std::mem::take(&mut group.commits);
         if commits.len() > 1 {
-            self.alone = commits.len();
+            self.send_singly = commits.len();
             commits.into_iter().rev().for_each(|commit| self.ready.push_front(commit));
             return;
         }
-        let refused = commits.into_iter().map(|c| refusal_of(c.asker, refusal.clone()));
+        let refused = commits.into_iter().map(|c| refused_response(c.asker, refusal.clone()));
         self.report(refused.collect());
     }
 
-    /// Reports a group whose batch was applied: its marker has sequence `last`, and `behind` messages of the batch, with the
-    /// marker, follow its unnumbered ones.
-    fn done(&mut self, group: &mut Group, last: u64, behind: usize) {
+    /// Reports a group whose batch was applied. Its marker has sequence `last`, and `tail_len` counts the messages from the
+    /// first commit's first part through the marker.
+    fn report_stored(&mut self, group: &mut Group, last: u64, tail_len: usize) {
         self.marker.last = last;
-        self.shared.learn(last);
+        self.shared.advance_known(last);
         let bytes: usize = group.commits.iter().map(Commit::stored_bytes).sum();
         self.shared.spend(bytes as u64);
-        let mut next = last + 1 - behind as u64;
+        let mut next = last + 1 - tail_len as u64;
         self.shared.format.stored(&self.shared, group, next);
-        let mut answers = Vec::with_capacity(group.commits.len());
+        let mut responses = Vec::with_capacity(group.commits.len());
         for commit in std::mem::take(&mut group.commits) {
             let behind = commit.told.map_or(0, |part| next + part as u64);
             for (seq, part) in (next..).zip(&commit.parts) {
@@ -392,44 +401,44 @@ impl Lane {
             }
             next += commit.parts.len() as u64;
             let result = CommitResult::Done { last: Seq(next - 1) };
-            answers.push(Answer { asker: commit.asker, result, behind });
+            responses.push(CommitResponse { asker: commit.asker, result, behind });
         }
-        self.report(answers);
+        self.report(responses);
     }
 
-    /// A condition failed: refuses those commits whose conditions do not hold. Returns the marker's sequence if an
-    /// earlier try of the group was applied after all.
-    async fn resolve(&mut self, group: &mut Group) -> Option<u64> {
+    /// Handles a conflict: reads the batch's keys and refuses the commits whose conditions fail. Returns the marker's
+    /// sequence if an earlier attempt turns out to have been applied.
+    async fn resolve_conflict(&mut self, group: &mut Group) -> Option<u64> {
         let mut subjects: Vec<&str> = group.required().map(String::as_str).collect();
         subjects.push(&self.marker.subject);
         let found = last_of(&self.shared, &subjects).await;
-        if self.adopt(found.get(&self.marker.subject)) {
+        if self.adopt_marker(found.get(&self.marker.subject)) {
             return Some(self.marker.last);
         }
-        let (mut left, mut refused) = (Vec::new(), Vec::new());
+        let (mut remaining, mut refused) = (Vec::new(), Vec::new());
         for commit in std::mem::take(&mut group.commits) {
-            match failed(&commit, &found) {
-                Some(conflict) => refused.push(refusal_of(commit.asker, conflict)),
-                None => left.push(commit),
+            match failed_condition(&commit, &found) {
+                Some(conflict) => refused.push(refused_response(commit.asker, conflict)),
+                None => remaining.push(commit),
             }
         }
-        for condition in left.iter().flat_map(|c| &c.conditions).filter(|c| c.expect == Expect::Absent) {
+        for condition in remaining.iter().flat_map(|c| &c.conditions).filter(|c| c.expect == Expect::Absent) {
             match found.get(&condition.subject) {
                 Some(tombstone) => self.tombstones.insert(condition.subject.clone(), tombstone.seq),
                 None => self.tombstones.remove(&condition.subject),
             }
         }
         if !refused.is_empty() {
-            // What is left is another batch.
-            self.name();
+            // The remaining commits form a different batch.
+            self.renew_marker_id();
         }
-        *group = Group::of(left);
+        *group = Group::of(remaining);
         self.report(refused);
         None
     }
 
-    /// Takes over the marker that the stream has; true if it ends the batch under way.
-    fn adopt(&mut self, marker: Option<&Stored>) -> bool {
+    /// Continues from the marker that is stored in the stream. Returns true if it belongs to the current batch.
+    fn adopt_marker(&mut self, marker: Option<&Stored>) -> bool {
         let last = marker.map_or(0, |m| m.seq);
         if last == self.marker.last {
             return false;
@@ -441,7 +450,7 @@ impl Lane {
             return !self.fenced;
         }
         let is_ours = marker.is_some_and(|m| m.body == self.marker.id.as_bytes());
-        if !is_ours && marker.is_some_and(|m| !m.body.starts_with(self.life.as_bytes())) {
+        if !is_ours && marker.is_some_and(|m| !m.body.starts_with(self.run_id.as_bytes())) {
             tracing::error!(
                 node = self.shared.options.node,
                 "store: another process writes under the name of this node: give each its own node.name"
@@ -451,44 +460,47 @@ impl Lane {
         is_ours
     }
 
-    /// Writes the marker alone, so that no earlier try of the group can come late. Returns the marker's sequence if one
-    /// was applied.
+    /// Writes the marker alone, so that no earlier attempt of the group can apply late. Returns the marker's sequence if
+    /// such an attempt had already been applied.
     async fn seal(&mut self) -> Option<u64> {
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         let id = self.marker.id.clone();
-        // What became of the batch is told by the marker from now on.
+        // Ignore late responses: from now on, the stored marker decides the batch's outcome.
         self.sent.clear();
         loop {
             let seal = Marker { id: format!("{id}.sealed"), ..self.marker.clone() };
             match self.send(vec![seal.publish()]).await {
-                Sent::Done(last) | Sent::Miscounted(last) => {
+                SendOutcome::Done(last) | SendOutcome::Miscounted(last) => {
                     self.marker.last = last;
                     return None;
                 }
-                Sent::Conflict => {
+                SendOutcome::Conflict => {
                     let subject = self.marker.subject.clone();
                     let found = last_of(&self.shared, &[&subject]).await;
                     let marker = found.get(&subject);
-                    if self.adopt(marker) {
+                    if self.adopt_marker(marker) {
                         return Some(self.marker.last);
                     }
                     if marker.is_some_and(|m| m.body == seal.id.as_bytes()) {
                         return None;
                     }
                 }
-                Sent::Silence | Sent::Again(_) | Sent::Incomplete(_) | Sent::Refused(..) => {}
+                SendOutcome::TimedOut
+                | SendOutcome::Retry(_)
+                | SendOutcome::Incomplete(_)
+                | SendOutcome::Refused(..) => {}
             }
-            pause.wait().await;
+            backoff.wait().await;
         }
     }
 
-    /// Sends a batch once, and waits for its end.
-    async fn send(&mut self, batch: Vec<Publish>) -> Sent {
-        self.tries += 1;
-        let (count, tries) = (batch.len(), self.tries);
-        self.sent.push((tries, Instant::now()));
+    /// Sends a batch once and waits for the outcome.
+    async fn send(&mut self, batch: Vec<Publish>) -> SendOutcome {
+        self.attempt += 1;
+        let (count, attempt) = (batch.len(), self.attempt);
+        self.sent.push((attempt, Instant::now()));
         // The server stages batches by id alone, so the id must be unique across lanes and processes.
-        let id = format!("{}.{}.{tries}", self.life, self.ix);
+        let id = format!("{}.{}.{attempt}", self.run_id, self.ix);
         let connection = self.shared.api.connection();
         for (i, mut message) in batch.into_iter().enumerate() {
             let last = i + 1 == count;
@@ -501,74 +513,80 @@ impl Lane {
             }
             let Publish { subject, headers, body, .. } = message;
             let subject = self.shared.api.address(subject);
-            // The first one is answered as well: if the server takes no batch now, only that answer says why.
+            // The first message has a reply subject too: if the server accepts no batch now, only that response gives the
+            // cause.
             let reply = (last || i == 0)
-                .then(|| format!("{}.{tries}.{}", self.inbox, if last { "end" } else { "begin" }));
+                .then(|| format!("{}.{attempt}.{}", self.inbox, if last { "end" } else { "begin" }));
             let sent = connection.send(subject, reply, headers, body).await;
             match sent.map_err(|e| (e.kind(), e)) {
                 Ok(()) => {}
-                Err((PublishErrorKind::Send, error)) => return Sent::Again(error.to_string()),
-                Err((_, error)) => return Sent::Refused(Refusal::TooLarge, error.to_string()),
+                Err((PublishErrorKind::Send, error)) => return SendOutcome::Retry(error.to_string()),
+                Err((_, error)) => return SendOutcome::Refused(Refusal::TooLarge, error.to_string()),
             }
         }
-        self.outcome(tries, count).await
+        self.outcome(attempt, count).await
     }
 
-    async fn outcome(&mut self, tries: u64, count: usize) -> Sent {
+    /// Waits for the response to an attempt. The success of an earlier attempt of the same batch also counts.
+    async fn outcome(&mut self, attempt: u64, count: usize) -> SendOutcome {
         let sent = Instant::now();
         loop {
-            // What comes late meanwhile makes it longer.
-            let until = sent + self.shared.api.patience().now();
-            let Ok(next) = tokio::time::timeout_at(until, self.answers.next()).await else {
-                return Sent::Silence;
+            // Recomputed in each round, because a slow response raises the timeout.
+            let until = sent + self.shared.api.timeout().current();
+            let Ok(next) = tokio::time::timeout_at(until, self.responses.next()).await else {
+                return SendOutcome::TimedOut;
             };
             let Some(message) = next else {
-                // The connection is closed for good, which only the end of the store does.
+                // The connection is closed permanently, which happens only at shutdown.
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                return Sent::Silence;
+                return SendOutcome::TimedOut;
             };
             let mut tail = message.subject.as_str().rsplit('.');
-            let (is_end, of) = (tail.next() == Some("end"), tail.next());
-            let of = of.and_then(|n| n.parse::<u64>().ok());
-            let Some((of, asked)) = self.sent.iter().find(|(n, _)| Some(*n) == of).copied() else { continue };
-            self.shared.api.patience().answered(asked.elapsed());
+            let (is_end, token) = (tail.next() == Some("end"), tail.next());
+            let number = token.and_then(|n| n.parse::<u64>().ok());
+            let Some((responded, sent_at)) = self.sent.iter().find(|(n, _)| Some(*n) == number).copied()
+            else {
+                continue;
+            };
+            self.shared.api.timeout().record_response(sent_at.elapsed());
+            // An empty response to the first message only confirms that the batch has started.
             if !is_end && message.payload.is_empty() && message.status.is_none() {
                 continue;
             }
-            let answer = answer_of(&message);
-            if of != tries && answer.is_err() {
-                // An earlier try came to nothing. The latest one may still be applied.
+            let response = parse_response(&message);
+            if responded != attempt && response.is_err() {
+                // An earlier attempt failed, but the latest may still be applied.
                 continue;
             }
-            return match answer {
-                Ok(answer) => acknowledged(&answer, count),
-                Err(ApiError::Refused { code: WRONG_SEQUENCE | KEY_BUSY, .. }) => Sent::Conflict,
-                Err(ApiError::Refused { code: INCOMPLETE, text }) => Sent::Incomplete(text),
+            return match response {
+                Ok(response) => acknowledged(&response, count),
+                Err(ApiError::Refused { code: WRONG_SEQUENCE | KEY_BUSY, .. }) => SendOutcome::Conflict,
+                Err(ApiError::Refused { code: INCOMPLETE, text }) => SendOutcome::Incomplete(text),
                 Err(ApiError::Refused { code, text }) => match classify(code, &text) {
-                    Some(refusal) => Sent::Refused(refusal, format!("{text} ({code})")),
-                    None => Sent::Again(format!("{text} ({code})")),
+                    Some(refusal) => SendOutcome::Refused(refusal, format!("{text} ({code})")),
+                    None => SendOutcome::Retry(format!("{text} ({code})")),
                 },
-                Err(error) => Sent::Again(error.to_string()),
+                Err(error) => SendOutcome::Retry(error.to_string()),
             };
         }
     }
 }
 
 /// Checks the server's acknowledgement of a batch of `count` messages. A single message has no count.
-fn acknowledged(ack: &serde_json::Value, count: usize) -> Sent {
+fn acknowledged(ack: &serde_json::Value, count: usize) -> SendOutcome {
     match ack["seq"].as_u64() {
-        None => Sent::Silence,
-        Some(last) if ack["count"].as_u64().unwrap_or(1) == count as u64 => Sent::Done(last),
-        Some(last) => Sent::Miscounted(last),
+        None => SendOutcome::TimedOut,
+        Some(last) if ack["count"].as_u64().unwrap_or(1) == count as u64 => SendOutcome::Done(last),
+        Some(last) => SendOutcome::Miscounted(last),
     }
 }
 
-fn refusal_of(asker: Asker, refusal: Refusal) -> Answer {
-    Answer { asker, result: CommitResult::Refused(refusal), behind: 0 }
+fn refused_response(asker: CommitOrigin, refusal: Refusal) -> CommitResponse {
+    CommitResponse { asker, result: CommitResult::Refused(refusal), behind: 0 }
 }
 
-/// The first condition of a commit that does not hold.
-fn failed(commit: &Commit, found: &HashMap<String, Stored>) -> Option<Refusal> {
+/// The refusal for the commit's first failed condition, if any.
+fn failed_condition(commit: &Commit, found: &HashMap<String, Stored>) -> Option<Refusal> {
     commit.conditions.iter().find_map(|condition| {
         let current = found.get(&condition.subject).filter(|s| !s.is_removal()).map(|s| Seq(s.seq));
         let holds = match condition.expect {
@@ -587,8 +605,8 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_must_count_the_whole_batch() {
-        assert!(matches!(acknowledged(&json!({ "seq": 9, "count": 3 }), 3), Sent::Done(9)));
-        assert!(matches!(acknowledged(&json!({ "seq": 9 }), 1), Sent::Done(9)));
-        assert!(matches!(acknowledged(&json!({ "seq": 9, "count": 2 }), 3), Sent::Miscounted(9)));
+        assert!(matches!(acknowledged(&json!({ "seq": 9, "count": 3 }), 3), SendOutcome::Done(9)));
+        assert!(matches!(acknowledged(&json!({ "seq": 9 }), 1), SendOutcome::Done(9)));
+        assert!(matches!(acknowledged(&json!({ "seq": 9, "count": 2 }), 3), SendOutcome::Miscounted(9)));
     }
 }

@@ -1,8 +1,8 @@
-//! The cluster's store on JetStream (docs/adr/0005 and 0007). It runs on threads of its own.
+//! The cluster store, on JetStream (docs/adr/0005 and 0007). It runs on its own threads.
 //!
-//! This module writes keys to the state bucket: [`plan`] turns commits into a batch, [`lane`] sends it until its outcome is
-//! known, [`feed`] announces every edge's writes, and [`records`] reads keys. Messages go to the partitioned `log`. [`bus`]
-//! carries QoS 0 and other inter-node messages over core NATS.
+//! This module writes keys to the state bucket: [`plan`] turns commits into a batch, [`lane`] (an ordered commit queue)
+//! sends it until its outcome is known, [`feed`] announces every edge's writes to the shards, and [`records`] reads keys.
+//! Messages go to the partitioned `log`. [`bus`] carries QoS 0 and other inter-node messages over core NATS.
 
 pub mod api;
 mod backend;
@@ -28,6 +28,7 @@ mod peers;
 pub mod plan;
 pub mod records;
 mod refusal;
+mod released;
 pub mod ring;
 mod room;
 pub mod shared;
@@ -58,8 +59,8 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 
-/// How long closing waits for the lanes.
-const END: Duration = Duration::from_secs(2);
+/// How long shutdown waits for the commit queues to stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running store. Dropping it shuts it down.
 pub struct NatsStore {
@@ -74,14 +75,14 @@ fn wait<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, NatsError> {
     let (sender, done) = std::sync::mpsc::sync_channel(1);
-    // If the caller is gone, nobody wants to know.
+    // Sending fails only if the caller no longer waits.
     runtime.spawn(async move { drop(sender.send(work.await)) });
     done.recv().map_err(|_| NatsError::Thread(io::Error::other("a task of the store panicked")))
 }
 
 impl NatsStore {
-    /// Connects, creates or repairs the buckets and partitions, migrating a cluster of format 1, and returns the keys that
-    /// concern all nodes, then the head of the log. There is one sink per shard, and optionally one more for administration.
+    /// Connects, and creates or repairs the buckets and partitions, migrating a cluster of format 1. Returns the keys that
+    /// all nodes follow, then the head of the log. There is one sink per shard, and optionally one more for administration.
     /// Waits at most `start_patience` for servers that are starting.
     ///
     /// # Errors
@@ -101,8 +102,8 @@ impl NatsStore {
 
     /// Runs `opening` on a new runtime, `prepare` on the calling thread, and then the future that it returns on the runtime.
     fn launch<F: Future<Output = Result<Started, NatsError>> + Send + 'static>(
-        opening: impl Future<Output = Result<open::Found, NatsError>> + Send + 'static,
-        prepare: impl FnOnce(open::Found) -> Result<F, NatsError>,
+        opening: impl Future<Output = Result<open::InitialState, NatsError>> + Send + 'static,
+        prepare: impl FnOnce(open::InitialState) -> Result<F, NatsError>,
     ) -> Result<(NatsStore, Vec<Restored>), NatsError> {
         let threads =
             Builder::new_multi_thread().worker_threads(2).thread_name("mast-nats").enable_all().build();
@@ -124,7 +125,7 @@ impl NatsStore {
         self.client.clone()
     }
 
-    /// Takes no more; commits whose end is not known by now are reported as unknown.
+    /// Stops accepting commits. Those still in progress are reported as unknown.
     pub fn shutdown(mut self) {
         self.stop();
     }
@@ -133,10 +134,13 @@ impl NatsStore {
         let Some(runtime) = self.runtime.take() else { return };
         self.client.shared.close();
         let backend = self.client.backend.clone();
-        drop(wait(runtime.handle(), async move { tokio::time::timeout(END / 2, backend.leave()).await }));
-        // The lanes report what they have under way.
+        drop(wait(runtime.handle(), async move {
+            tokio::time::timeout(SHUTDOWN_TIMEOUT / 2, backend.leave()).await
+        }));
+        // Each lane reports its unfinished commits before it stops.
         let lanes = std::mem::take(&mut self.lanes);
-        let ended = wait(runtime.handle(), async { tokio::time::timeout(END, join_all(lanes)).await });
+        let ended =
+            wait(runtime.handle(), async { tokio::time::timeout(SHUTDOWN_TIMEOUT, join_all(lanes)).await });
         if !matches!(ended, Ok(Ok(_))) {
             tracing::warn!("store: timed out waiting for a commit queue to stop");
         }

@@ -1,13 +1,13 @@
-//! Opening: the stream is looked at, what a former life of this node left under way is shut out, and what concerns all
-//! nodes is read up to a fence, behind which the feed begins.
+//! Opens the store: connects, prepares the streams, and invalidates the batches that this node's previous process left in
+//! transit. It then writes a fence and reads the shared records up to it. The feed starts after that fence.
 
-use super::api::{Api, ApiError, Pause};
+use super::api::{Api, ApiError, Backoff};
 use super::error::NatsError;
 use super::log::{LogSettings, setup};
 use super::options::NatsOptions;
 use super::ordered::Ordered;
-use super::patience::Patience;
 use super::subjects::Subjects;
+use super::timeout::AdaptiveTimeout;
 use super::version::check_version;
 use super::wire::{Entry, Stored, read};
 use crate::store::{AdminRecord, TenantsOf};
@@ -24,29 +24,31 @@ use std::time::Duration;
 
 // Released path.
 pub use super::format1::open;
+// Released path.
+pub use self::InitialState as Found;
 
-/// Messages that are taken at once while reading what is kept.
-const AT_ONCE: usize = 1000;
-/// Messages that a subscription of the connection holds, at most.
-const SUBSCRIPTION: usize = 1 << 17;
+/// The most messages taken from the consumer at once while loading the stored state.
+const LOAD_BATCH: usize = 1000;
+/// The most messages that one NATS subscription buffers.
+const SUBSCRIPTION_CAPACITY: usize = 1 << 17;
 
-/// What opening found.
-pub struct Found {
-    /// For writing, and for the feed and reads.
+/// The connections and the stored state that the store starts with.
+pub struct InitialState {
+    /// The connection for writes, and the one for the feed and reads.
     pub api: (Api, Api),
-    /// The last marker of each lane.
+    /// The sequence of each lane's last marker.
     pub markers: Vec<u64>,
-    /// The fence that ends what was read.
+    /// The sequence of the fence up to which the state was read.
     pub head: u64,
-    /// What was read, by subject.
+    /// The latest record of each subject.
     pub kept: BTreeMap<String, Stored>,
-    /// What tenants have in the log, as other nodes wrote it.
+    /// The saved records of each tenant's log usage. Only format 1 has them.
     pub usage: Vec<Bytes>,
 }
 
 async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) -> Result<Client, NatsError> {
     let missed = Arc::clone(missed);
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let errors = crate::obs::log::RateLimited::new(Duration::from_secs(60), 1);
     let lame_duck = Arc::new(tokio::sync::Notify::new());
     let notice = Arc::clone(&lame_duck);
@@ -55,12 +57,12 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
         .clone()
         .unwrap_or_default()
         .name(format!("mast {} {purpose}", options.node))
-        // A server that is frozen shows only by this.
+        // Only missed pings reveal a frozen server.
         .ping_interval(Duration::from_secs(2))
         .connection_timeout(Duration::from_secs(2))
         .max_reconnects(None)
-        .reconnect_delay_callback(|tries| Duration::from_millis((20 << tries.min(5)) as u64))
-        .subscription_capacity(SUBSCRIPTION)
+        .reconnect_delay_callback(|attempts| Duration::from_millis((20 << attempts.min(5)) as u64))
+        .subscription_capacity(SUBSCRIPTION_CAPACITY)
         .event_callback(move |event| {
             if let Event::SlowConsumer(_) = event {
                 missed.fetch_add(1, Ordering::Relaxed);
@@ -69,7 +71,7 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
                 notice.notify_one();
             }
             if let Event::ServerError(error) = event
-                && errors.permit((), begun.elapsed()).is_some()
+                && errors.permit((), started.elapsed()).is_some()
             {
                 tracing::warn!(%error, "store: NATS reported an error");
             }
@@ -78,7 +80,7 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
     if let Some((user, password)) = &options.login {
         connect = connect.user_and_password(user.clone(), password.clone());
     }
-    let mut pause = Pause::default();
+    let mut backoff = Backoff::default();
 
     loop {
         match connect.clone().connect(options.servers.clone()).await {
@@ -88,10 +90,10 @@ async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) 
                 }
                 return Ok(client);
             }
-            Err(error) if begun.elapsed() > options.start_patience => {
+            Err(error) if started.elapsed() > options.start_patience => {
                 return Err(NatsError::Connect(error.to_string()));
             }
-            Err(_) => pause.wait().await,
+            Err(_) => backoff.wait().await,
         }
     }
 }
@@ -108,14 +110,14 @@ async fn leave_lame_ducks(client: Client, notice: Arc<tokio::sync::Notify>) {
     }
 }
 
-/// Writes a marker whatever is there, until it is acknowledged.
-async fn mark(api: &Api, subject: String, body: &str) -> Result<u64, NatsError> {
-    let mut pause = Pause::default();
+/// Writes a marker unconditionally, retrying until it is acknowledged. Returns its sequence.
+async fn write_marker(api: &Api, subject: String, body: &str) -> Result<u64, NatsError> {
+    let mut backoff = Backoff::default();
     loop {
         let headers = super::wire::replacing(&subject);
         match api.publish(subject.clone(), headers, Bytes::copy_from_slice(body.as_bytes())).await {
-            Ok(answer) => return Ok(answer["seq"].as_u64().unwrap_or(0)),
-            Err(ApiError::Silence | ApiError::Nobody | ApiError::Busy(_)) => pause.wait().await,
+            Ok(ack) => return Ok(ack["seq"].as_u64().unwrap_or(0)),
+            Err(ApiError::Silence | ApiError::Nobody | ApiError::Busy(_)) => backoff.wait().await,
             Err(error) => {
                 return Err(NatsError::Stream { name: api.stream().to_owned(), reason: error.to_string() });
             }
@@ -126,11 +128,11 @@ async fn mark(api: &Api, subject: String, body: &str) -> Result<u64, NatsError> 
 /// Opens two connections: one for writes, and one for the feed and reads.
 pub(super) async fn connect_both(options: &NatsOptions) -> Result<(Api, Api), NatsError> {
     options.check().map_err(NatsError::Options)?;
-    let patience = Patience::new(options.patience);
+    let timeout = AdaptiveTimeout::new(options.patience);
     let open = async |purpose| {
         let missed = Arc::default();
         let client = connect(options, purpose, &missed).await?;
-        let mut api = Api::new(client, options.domain.as_deref(), &options.stream(), patience.clone());
+        let mut api = Api::new(client, options.domain.as_deref(), &options.stream(), timeout.clone());
         api.missed = missed;
         Ok::<_, NatsError>(api)
     };
@@ -144,7 +146,7 @@ pub(super) async fn open_buckets(
     (api, feed): (Api, Api),
     options: &NatsOptions,
     settings: &LogSettings,
-) -> Result<Found, NatsError> {
+) -> Result<InitialState, NatsError> {
     let name = setup::prepare(&api, options, settings).await?;
     let apis = (api.for_stream(name.clone()), feed.for_stream(name));
     read_state(apis, options, &["meta", "cluster"]).await
@@ -164,53 +166,55 @@ pub(super) async fn read_state(
     (api, feed): (Api, Api),
     options: &NatsOptions,
     kinds: &[&str],
-) -> Result<Found, NatsError> {
+) -> Result<InitialState, NatsError> {
     let subjects = subjects_of(&api, options);
     let mut markers = Vec::with_capacity(options.lanes);
     for lane in 0..options.lanes {
-        markers.push(mark(&api, subjects.lane(&options.node, lane), "open").await?);
+        markers.push(write_marker(&api, subjects.lane(&options.node, lane), "open").await?);
     }
     let fence = subjects.fence(&options.node);
     if options.external.is_some() {
         super::external::check_limits(&api, &fence).await?;
     }
-    let head = mark(&api, fence.clone(), "open").await?;
+    let head = write_marker(&api, fence.clone(), "open").await?;
     let followed = kinds.iter().map(|kind| subjects.all_of(kind)).chain([fence]).collect();
     let mut kept = BTreeMap::new();
     let mut ordered = Ordered::of_latest(feed.clone(), followed);
-    let trouble = |what: Option<String>| {
+    let report_fault = |what: Option<String>| {
         if let Some(what) = what {
             tracing::warn!(what, "store: cannot read the stored state yet");
         }
     };
     let mut last = 0;
     while last < head {
-        for stored in ordered.next(AT_ONCE, &trouble).await {
+        for stored in ordered.next(LOAD_BATCH, &report_fault).await {
             last = stored.seq;
-            // What comes behind the fence is told by the feed.
+            // The feed announces everything after the fence.
             if last <= head {
                 kept.insert(stored.subject.clone(), stored);
             }
         }
     }
     ordered.end();
-    Ok(Found { api: (api, feed), markers, head, kept, usage: Vec::new() })
+    Ok(InitialState { api: (api, feed), markers, head, kept, usage: Vec::new() })
 }
 
-/// What the shards are told first: keys in order, retained messages, and where the log stands.
+/// Builds the tenant registry and the shards' startup records: the keys in order, the retained messages, and the head of
+/// the log.
 ///
 /// # Errors
-/// What `tenants` says.
+/// `tenants` rejects the stored admin records.
 pub fn restore(
     options: &NatsOptions,
-    found: &mut Found,
+    found: &mut InitialState,
     tenants: TenantsOf<'_>,
 ) -> Result<(Registry, Vec<Restored>), NatsError> {
     let subjects = subjects_of(&found.api.0, options);
     let (mut keys, mut messages): (BTreeMap<Key, (Bytes, Seq)>, Vec<Stored>) = Default::default();
-    let nobody = Registry::default();
+    // The tenants are not known until the admin records are read, so messages are set aside and decoded afterwards.
+    let no_tenants = Registry::default();
     for stored in std::mem::take(&mut found.kept).into_values().filter(|s| !s.is_removal()) {
-        match read(subjects.read(&stored.subject), &stored, &nobody) {
+        match read(subjects.read(&stored.subject), &stored, &no_tenants) {
             Entry::Key(key, Some(value)) => {
                 keys.insert(key, (value, Seq(stored.seq)));
             }

@@ -20,48 +20,48 @@ pub enum Resize {
 pub struct NatsOptions {
     /// Addresses of the servers, as `nats://host:port` or `tls://host:port`.
     pub servers: Vec<String>,
-    /// User and password, if the servers ask for them.
+    /// The user name and password, if the servers require them.
     pub login: Option<(String, String)>,
     /// Credentials and TLS settings for servers that mast does not run. If set, opening also checks their limits.
     pub external: Option<async_nats::ConnectOptions>,
     /// JetStream domain of the servers that hold the stream, if this node is connected to a leaf.
     pub domain: Option<String>,
-    /// Name of this node among those that share the store: letters, digits, `-` and `_`. No two processes may have the
-    /// same at the same time.
+    /// This node's name: letters, digits, `-` and `_`. It must be unique among the running processes that share the store.
     pub node: String,
-    /// First token of all subjects, and in capitals the beginning of the stream's name. Those who share it share the store.
+    /// The first token of all subjects and, in upper case, the prefix of stream names. Nodes with the same root share a
+    /// store.
     pub root: String,
-    /// Copies of the stream, each on a server of its own: 1, 3 or 5.
+    /// The number of stream replicas: 1, 3 or 5.
     pub replicas: u8,
-    /// Bytes that the stream may take on each of these servers.
+    /// The store's size limit on each replica, in bytes.
     pub max_bytes: u64,
     /// Whether `max_bytes` changes the limit of an existing stream.
     pub resize: Resize,
-    /// Part of `max_bytes` in percent that is kept for keys: messages are refused once no more is free.
+    /// The percentage of `max_bytes` that is reserved for keys. Messages are refused once only the reserve is free.
     pub reserve: u8,
-    /// Bytes of messages that the log keeps of a tenant without a limit of its own.
+    /// The default limit on a tenant's bytes in the log.
     pub tenant_bytes: u64,
     /// Messages leave the log at this age.
     pub max_age: Duration,
-    /// How many batches are under way at most. Each shard always uses the same one of these lanes, so what a shard commits applies
-    /// in its order.
+    /// The number of commit queues, each with one batch in flight. A shard always uses the same queue, so its commits apply
+    /// in order.
     pub lanes: usize,
-    /// Bytes of commits that wait for their end, at most.
+    /// The most bytes of unfinished commits.
     pub queue_bytes: usize,
-    /// Commits that wait for their end, at most.
+    /// The most unfinished commits.
     pub queue_count: usize,
-    /// Bytes of a batch, above which no further commit joins it.
+    /// The batch size in bytes above which no further commit is added.
     pub batch_bytes: usize,
-    /// Bytes of the latest messages that are kept in memory for readers.
+    /// The size of the in-memory cache of recent messages, in bytes.
     pub ring_bytes: usize,
-    /// Length of a subject, at most. The servers' `max_control_line` has to be 256 bytes above it, or longer topics
-    /// end the connection.
+    /// The maximum subject length. The servers' `max_control_line` must be at least 256 bytes larger, or a long topic
+    /// closes the connection.
     pub max_subject: usize,
-    /// After this time without an answer a request is sent again; later where answers come late.
+    /// The minimum request timeout, after which a request is resent. It grows while responses are slow.
     pub patience: Duration,
     /// How long opening waits for a majority of the servers.
     pub start_patience: Duration,
-    /// Wall time, for the expiry of messages.
+    /// The wall clock, for message expiry.
     pub clock: Clock,
 }
 
@@ -87,7 +87,7 @@ impl NatsOptions {
             queue_count: 100_000,
             batch_bytes: 1 << 20,
             ring_bytes: 64 << 20,
-            // With the server's own default of 4 KiB.
+            // Fits the server's default `max_control_line` of 4 KiB.
             max_subject: 3840,
             patience: Duration::from_secs(2),
             start_patience: Duration::from_secs(30),
@@ -119,7 +119,7 @@ impl NatsOptions {
 
 impl fmt::Debug for NatsOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Without the password.
+        // Omits the password.
         let (servers, node, root) = (&self.servers, &self.node, &self.root);
         f.debug_struct("NatsOptions")
             .field("servers", servers)

@@ -1,7 +1,7 @@
-//! An ordered consumer: all messages of some subjects from a sequence on, in order and without a gap. It notices what
-//! got lost by the numbers of deliveries and by heartbeats, and begins again behind the last message that came.
+//! An ordered consumer, which delivers the messages of some subjects in order and without gaps. It detects loss through
+//! delivery numbers and heartbeats, and then recreates the JetStream consumer after the last message received.
 
-use super::api::{Api, ApiError, Pause, header, number};
+use super::api::{Api, ApiError, Backoff, header, number};
 use super::connection::Subscription;
 use super::wire::{HEAD, OFFSET, Stored};
 use async_nats::Message;
@@ -15,18 +15,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Without a sign of life for so long it is gone.
-const DEAD: Duration = Duration::from_millis(2500);
-/// ... unless several in a row gave none: a server that is slow is not to be made slower by ever new ones.
-const DEAD_AT_MOST: Duration = Duration::from_secs(20);
+/// A consumer that sends neither a message nor a heartbeat for this long is recreated.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The timeout doubles with each consecutive failure up to this limit, so that new consumers do not overload a slow server.
+const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-const STOPPING: &str = "mast.core.stopping.";
+const STOPPING_PREFIX: &str = "mast.core.stopping.";
 
 /// Asks the consumers that `server` hosts to move, so that they need not wait for missed heartbeats. The notice is
 /// repeated because JetStream may place the new consumer on the same server.
 pub(crate) async fn evacuate(client: &async_nats::Client, server: &str) {
     for _ in 0..10 {
-        if client.publish(format!("{STOPPING}{server}"), Bytes::new()).await.is_err() {
+        if client.publish(format!("{STOPPING_PREFIX}{server}"), Bytes::new()).await.is_err() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -37,7 +37,7 @@ struct Running {
     name: String,
     /// Deliveries, and the notices of its server that it is stopping.
     messages: SelectAll<Subscription>,
-    /// Deliveries so far.
+    /// The number of deliveries so far.
     delivered: u64,
 }
 
@@ -47,18 +47,19 @@ pub struct Ordered {
     subjects: Vec<String>,
     /// The next message has at least this sequence.
     next: u64,
-    /// Begins with the last message of each subject, and leaves those before it out.
+    /// Start with the last message of each subject, skipping older ones.
     latest: bool,
     running: Option<Running>,
-    /// The last sign of life of a consumer.
-    alive: Instant,
-    longest: Duration,
-    patience: Duration,
+    /// When the last message or heartbeat arrived.
+    last_activity: Instant,
+    longest_gap: Duration,
+    idle_timeout: Duration,
 }
 
-/// Stream sequence and number of the delivery, from the reply subject `$JS.ACK.…`. Its last fields are delivered, stream
-/// sequence, number, time, pending, and since version 2 a random token; before them may be domain and account.
-fn numbers(reply: &str) -> Option<(u64, u64)> {
+/// Parses the stream sequence and delivery number from a `$JS.ACK.…` reply subject. Its last fields are the delivery count,
+/// stream sequence, delivery number, time, pending count and, since version 2, a random token. A domain and an account may
+/// precede them.
+fn parse_ack_subject(reply: &str) -> Option<(u64, u64)> {
     let fields: Vec<&str> = reply.split('.').collect();
     let at = if fields.len() == 9 { 5 } else { 7 };
     if fields.len() < 9 || fields[0] != "$JS" || fields[1] != "ACK" {
@@ -79,15 +80,24 @@ fn stored(seq: u64, message: Message) -> Stored {
 }
 
 impl Ordered {
-    /// Of what `subjects` cover from `next` on.
+    /// A consumer of `subjects` that starts at the sequence `next`.
     #[must_use]
     pub fn new(api: Api, subjects: Vec<String>, next: u64) -> Ordered {
-        let (alive, longest) = (Instant::now(), Duration::ZERO);
-        Ordered { api, subjects, next, latest: false, running: None, alive, longest, patience: DEAD }
+        let (last_activity, longest_gap) = (Instant::now(), Duration::ZERO);
+        Ordered {
+            api,
+            subjects,
+            next,
+            latest: false,
+            running: None,
+            last_activity,
+            longest_gap,
+            idle_timeout: IDLE_TIMEOUT,
+        }
     }
 
-    /// The last message of each subject that `subjects` cover, and all that follows: the server then need not look through all
-    /// else that lies between them.
+    /// A consumer that delivers the last message of each matching subject, and then all new ones. The server need not scan
+    /// the messages in between.
     #[must_use]
     pub fn of_latest(api: Api, subjects: Vec<String>) -> Ordered {
         Ordered { latest: true, ..Ordered::new(api, subjects, 1) }
@@ -98,22 +108,22 @@ impl Ordered {
     pub(super) async fn follow(&mut self, subjects: Vec<String>, next: u64) -> bool {
         self.end();
         (self.subjects, self.next) = (subjects, next);
-        self.running = self.begin_hedged().await.ok();
+        self.running = self.create_consumer_hedged().await.ok();
         self.running.is_some()
     }
 
     /// JetStream may place a consumer on a server that has just failed, so further attempts start before the first times out.
-    async fn begin_hedged(&self) -> Result<Running, ApiError> {
+    async fn create_consumer_hedged(&self) -> Result<Running, ApiError> {
         let attempt = async |eighths: u32| {
             if eighths > 0 {
-                tokio::time::sleep(self.api.patience().now() * eighths / 8).await;
+                tokio::time::sleep(self.api.timeout().current() * eighths / 8).await;
             }
-            self.begin().await
+            self.create_consumer().await
         };
         FuturesUnordered::from_iter([0, 1, 2, 4].map(attempt)).next().await.unwrap_or(Err(ApiError::Silence))
     }
 
-    async fn begin(&self) -> Result<Running, ApiError> {
+    async fn create_consumer(&self) -> Result<Running, ApiError> {
         let inbox = self.api.connection().new_inbox();
         let name = inbox.rsplit('.').next().unwrap_or_default().to_owned();
         let messages = self.api.connection().subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
@@ -137,73 +147,78 @@ impl Ordered {
         };
         let request = json!({ "stream_name": self.api.stream(), "config": config });
         let created =
-            self.api.ask(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
+            self.api.request(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
         let mut messages = select_all([messages]);
         if let Some(server) = created["cluster"]["leader"].as_str() {
-            messages.extend(self.api.connection().subscribe(format!("{STOPPING}{server}")).await);
+            messages.extend(self.api.connection().subscribe(format!("{STOPPING_PREFIX}{server}")).await);
         }
         Ok(Running { name, messages, delivered: 0 })
     }
 
-    /// Takes one delivery; `None` = something is missing before it.
-    async fn take(&mut self, message: Message) -> Option<Option<Stored>> {
+    /// Handles one delivery. Returns `None` if the consumer must be recreated, for example after a gap, and `Some(None)`
+    /// for a control message or a duplicate.
+    async fn handle_delivery(&mut self, message: Message) -> Option<Option<Stored>> {
         let running = self.running.as_mut()?;
         if let Some(status) = message.status {
             let headers = message.headers.as_ref();
-            // Flow control, or a heartbeat that says that an answer to it got lost.
+            // Reply to a flow control request, or to a heartbeat that reports that such a reply was lost.
             let reply = message.reply.as_deref().or_else(|| header(headers, "Nats-Consumer-Stalled"));
             if let Some(reply) = reply {
-                let answered = self.api.connection().publish(reply.to_owned(), Bytes::new()).await;
-                answered.ok()?;
+                let replied = self.api.connection().publish(reply.to_owned(), Bytes::new()).await;
+                replied.ok()?;
             }
             let seen = header(headers, "Nats-Last-Consumer").and_then(|n| n.parse().ok());
-            let whole = status.as_u16() == 100 && seen.is_none_or(|seen: u64| seen == running.delivered);
-            return whole.then_some(None);
+            let no_gap = status.as_u16() == 100 && seen.is_none_or(|seen: u64| seen == running.delivered);
+            return no_gap.then_some(None);
         }
-        let (seq, number) = numbers(message.reply.as_deref()?)?;
+        let (seq, number) = parse_ack_subject(message.reply.as_deref()?)?;
         if number != running.delivered + 1 {
             return None;
         }
         running.delivered = number;
         if seq < self.next {
-            // A replica that is behind begins where it stands, not where it was asked to.
+            // A lagging replica starts at its own last sequence instead of the requested one.
             return Some(None);
         }
         self.next = seq + 1;
-        // They come in order: one that begins anew goes on from here.
+        // Messages arrive in order, so a recreated consumer can continue from `next`.
         self.latest = false;
         Some(Some(stored(seq, message)))
     }
 
-    /// The next messages, at least one and at most `count`. Waits for them, over any failure of a server. `trouble` is told
-    /// what goes wrong, and `None` when it works again.
-    pub async fn next(&mut self, count: usize, trouble: &(dyn Fn(Option<String>) + Sync)) -> Vec<Stored> {
+    /// Waits for 1 to `count` messages, retrying after any server failure. `report_fault` receives each error, and `None`
+    /// on recovery.
+    pub async fn next(
+        &mut self,
+        count: usize,
+        report_fault: &(dyn Fn(Option<String>) + Sync),
+    ) -> Vec<Stored> {
         let mut out = Vec::new();
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         loop {
             let Some(running) = &mut self.running else {
-                match self.begin_hedged().await {
+                match self.create_consumer_hedged().await {
                     Ok(running) => {
                         self.running = Some(running);
-                        trouble(None);
+                        report_fault(None);
                     }
                     Err(error) => {
-                        trouble(Some(error.to_string()));
-                        pause.wait().await;
+                        report_fault(Some(error.to_string()));
+                        backoff.wait().await;
                     }
                 }
                 continue;
             };
             let message = if out.is_empty() {
-                let patience = self.patience.max(self.api.patience().now());
-                tokio::time::timeout(patience, running.messages.next()).await.ok().flatten()
+                let timeout = self.idle_timeout.max(self.api.timeout().current());
+                tokio::time::timeout(timeout, running.messages.next()).await.ok().flatten()
             } else {
                 match running.messages.next().now_or_never() {
                     Some(message) => message,
                     None => return out,
                 }
             };
-            if message.as_ref().is_some_and(|message| message.subject.starts_with(STOPPING)) {
+            if message.as_ref().is_some_and(|message| message.subject.starts_with(STOPPING_PREFIX)) {
                 tracing::info!("store: the consumer moves because its core is stopping");
                 self.end();
                 if out.is_empty() {
@@ -211,21 +226,21 @@ impl Ordered {
                 }
                 return out;
             }
-            let taken = match message {
-                Some(message) => self.take(message).await,
+            let handled = match message {
+                Some(message) => self.handle_delivery(message).await,
                 None => None,
             };
-            if taken.is_some() {
-                let gap = std::mem::replace(&mut self.alive, Instant::now());
-                self.longest = self.longest.max(gap.elapsed());
-                self.patience = DEAD;
+            if handled.is_some() {
+                let gap = std::mem::replace(&mut self.last_activity, Instant::now());
+                self.longest_gap = self.longest_gap.max(gap.elapsed());
+                self.idle_timeout = IDLE_TIMEOUT;
             }
-            match taken {
+            match handled {
                 Some(Some(stored)) => out.push(stored),
                 Some(None) => {}
                 None => {
                     tracing::info!(next = self.next, "store: restarting the stream consumer");
-                    self.patience = (self.patience * 2).min(DEAD_AT_MOST);
+                    self.idle_timeout = (self.idle_timeout * 2).min(MAX_IDLE_TIMEOUT);
                     self.end();
                 }
             }
@@ -235,19 +250,19 @@ impl Ordered {
         }
     }
 
-    /// The longest time without a sign of life so far. What went from the stream meanwhile was never told.
+    /// The longest time so far without a message or heartbeat. Messages that expired during it were never delivered.
     #[must_use]
     pub fn longest_silence(&self) -> Duration {
-        self.longest
+        self.longest_gap
     }
 
-    /// Ends the consumer on the server, without waiting for an answer: it would end by itself.
+    /// Deletes the consumer on the server in the background. If that fails, the consumer expires.
     pub fn end(&mut self) {
         let Some(Running { name, .. }) = self.running.take() else { return };
         let api = self.api.clone();
         tokio::spawn(async move {
             let verb = format!("CONSUMER.DELETE.{}.{name}", api.stream());
-            if let Err(error) = api.ask(&verb, &Value::Null).await {
+            if let Err(error) = api.request(&verb, &Value::Null).await {
                 tracing::debug!(%error, "store: failed to delete a consumer; it will expire");
             }
         });
@@ -256,13 +271,13 @@ impl Ordered {
 
 #[cfg(test)]
 mod tests {
-    use super::numbers;
+    use super::parse_ack_subject;
 
     #[test]
-    fn both_forms_of_a_reply_subject_are_read() {
-        assert_eq!(numbers("$JS.ACK.MAST_0.c.1.42.7.1700000000.3"), Some((42, 7)));
-        assert_eq!(numbers("$JS.ACK.hub.acc.MAST_0.c.1.42.7.1700000000.3.tok"), Some((42, 7)));
-        assert_eq!(numbers("$JS.ACK.hub.acc.MAST_0.c.1.42.7.1700000000.3"), Some((42, 7)));
-        assert_eq!(numbers("_INBOX.x"), None);
+    fn ack_subjects_are_parsed_with_and_without_domain_and_account() {
+        assert_eq!(parse_ack_subject("$JS.ACK.MAST_0.c.1.42.7.1700000000.3"), Some((42, 7)));
+        assert_eq!(parse_ack_subject("$JS.ACK.hub.acc.MAST_0.c.1.42.7.1700000000.3.tok"), Some((42, 7)));
+        assert_eq!(parse_ack_subject("$JS.ACK.hub.acc.MAST_0.c.1.42.7.1700000000.3"), Some((42, 7)));
+        assert_eq!(parse_ack_subject("_INBOX.x"), None);
     }
 }

@@ -1,41 +1,42 @@
-//! How fast long replays go: as fast as they can where messages are stored as quickly as ever, and slower where storing them
-//! begins to take longer than it did before, so that a client that comes back for a day's messages does not hold up those who
-//! publish now.
+//! Throttles long replays (backlog reads), so that a client that reconnects to a day's messages does not slow down
+//! publishers.
 //!
-//! All long replays of a node share one rate. It grows with each page that nobody feels, and falls with each that is felt.
+//! All long replays of a node share one rate. It rises with each page while write latency stays at its baseline, and falls
+//! with each page while latency is elevated.
 
 use super::shared::lock;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Messages per second, at least: a replay comes to an end whatever else goes on.
-const SLOWEST: f64 = 2_000.0;
-/// ... and at most, which is beyond what a stream gives.
-const FASTEST: f64 = 1_000_000.0;
-/// Where a replay begins while others publish.
-const FIRST: f64 = 10_000.0;
-/// Of one page to the next.
-const GROWS: f64 = 1.1;
-const FALLS: f64 = 0.6;
-/// Replays are felt where storing takes so many times as long as without them.
-const FELT: f64 = 1.15;
-/// Without a message that is stored nobody feels anything; without a page there is no replay.
+/// The minimum rate in messages per second, which ensures that a replay finishes under any load.
+const MIN_RATE: f64 = 2_000.0;
+/// The maximum rate, which is more than a stream can deliver.
+const MAX_RATE: f64 = 1_000_000.0;
+/// The rate at which a replay starts while clients are publishing.
+const INITIAL_RATE: f64 = 10_000.0;
+/// The factors by which the rate changes with each page.
+const INCREASE: f64 = 1.1;
+const DECREASE: f64 = 0.6;
+/// Write latency is elevated above this multiple of the baseline.
+const ELEVATED_LATENCY: f64 = 1.15;
+/// After this long without a write, nothing is throttled. After this long without a page, no replay is running.
 const IDLE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 struct State {
-    /// When the last batch with messages was stored, and how long such batches take now, in seconds.
-    stored: Instant,
-    now: f64,
-    /// How long they take while there is no replay.
-    usual: f64,
-    /// The next page may be asked for then.
-    next: Instant,
+    /// When the last batch with messages was stored.
+    last_write: Instant,
+    /// The moving average of write latency.
+    latency_secs: f64,
+    /// The average write latency while no replay is running.
+    baseline_secs: f64,
+    /// The earliest time at which the next page may be requested.
+    next_page: Instant,
     rate: f64,
 }
 
-/// Of one stream.
+/// The replay throttle of one store.
 #[derive(Debug)]
 pub struct Pace(Mutex<State>);
 
@@ -43,42 +44,48 @@ impl Default for Pace {
     fn default() -> Pace {
         let now = Instant::now();
         let long_ago = now.checked_sub(IDLE).unwrap_or(now);
-        Pace(Mutex::new(State { stored: long_ago, now: 0.0, usual: 0.0, next: long_ago, rate: FIRST }))
+        Pace(Mutex::new(State {
+            last_write: long_ago,
+            latency_secs: 0.0,
+            baseline_secs: 0.0,
+            next_page: long_ago,
+            rate: INITIAL_RATE,
+        }))
     }
 }
 
 impl Pace {
-    /// A batch with messages was stored after so long.
-    pub fn stored(&self, after: Duration) {
+    /// Records that a batch with messages took `latency` to store.
+    pub fn stored(&self, latency: Duration) {
         let state = &mut *lock(&self.0);
-        let after = after.as_secs_f64();
-        state.stored = Instant::now();
-        if state.usual == 0.0 {
-            (state.now, state.usual) = (after, after);
+        let latency = latency.as_secs_f64();
+        state.last_write = Instant::now();
+        if state.baseline_secs == 0.0 {
+            (state.latency_secs, state.baseline_secs) = (latency, latency);
         }
-        state.now += (after - state.now) / 32.0;
-        if state.next.elapsed() > IDLE {
-            state.usual += (after - state.usual) / 256.0;
+        state.latency_secs += (latency - state.latency_secs) / 32.0;
+        if state.next_page.elapsed() > IDLE {
+            state.baseline_secs += (latency - state.baseline_secs) / 256.0;
         } else {
-            state.usual = state.usual.min(state.now);
+            state.baseline_secs = state.baseline_secs.min(state.latency_secs);
         }
     }
 
-    /// When a page of `count` messages of a long replay may be asked for.
+    /// Reserves a page of `count` messages, and returns the time at which it may be requested.
     pub fn page(&self, count: usize) -> Instant {
         let state = &mut *lock(&self.0);
         let now = Instant::now();
-        if state.stored.elapsed() >= IDLE {
-            (state.next, state.rate) = (now, FIRST);
+        if state.last_write.elapsed() >= IDLE {
+            (state.next_page, state.rate) = (now, INITIAL_RATE);
             return now;
         }
-        if state.next.elapsed() > IDLE {
-            state.rate = FIRST;
+        if state.next_page.elapsed() > IDLE {
+            state.rate = INITIAL_RATE;
         }
-        let felt = state.now > state.usual * FELT;
-        state.rate = (state.rate * if felt { FALLS } else { GROWS }).clamp(SLOWEST, FASTEST);
-        let at = state.next.max(now);
-        state.next = at + Duration::from_secs_f64(count as f64 / state.rate);
+        let throttled = state.latency_secs > state.baseline_secs * ELEVATED_LATENCY;
+        state.rate = (state.rate * if throttled { DECREASE } else { INCREASE }).clamp(MIN_RATE, MAX_RATE);
+        let at = state.next_page.max(now);
+        state.next_page = at + Duration::from_secs_f64(count as f64 / state.rate);
         at
     }
 }
@@ -87,7 +94,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Messages per second of a replay while batches take so long in milliseconds.
+    /// The rate of a replay in messages per second, while each write takes `millis` milliseconds.
     async fn rate(pace: &Pace, millis: u64) -> f64 {
         let (began, mut read) = (Instant::now(), 0);
         while began.elapsed() < Duration::from_secs(20) {
@@ -100,20 +107,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_replay_gives_way_where_it_is_felt() {
+    async fn a_replay_slows_down_when_write_latency_rises() {
         let pace = Pace::default();
-        assert!(pace.page(1_000_000) <= Instant::now() && pace.page(1) <= Instant::now(), "nobody publishes");
+        assert!(
+            pace.page(1_000_000) <= Instant::now() && pace.page(1) <= Instant::now(),
+            "not throttled without writes"
+        );
         tokio::time::advance(2 * IDLE).await;
         (0..1000).for_each(|_| pace.stored(Duration::from_millis(4)));
-        let unfelt = rate(&pace, 4).await;
-        assert!(unfelt > 50_000.0, "{unfelt}");
-        let felt = rate(&pace, 8).await;
-        assert!((SLOWEST..2.0 * SLOWEST).contains(&felt), "{felt}");
-        // It recovers, and what is slow without a replay is usual.
+        let unthrottled = rate(&pace, 4).await;
+        assert!(unthrottled > 50_000.0, "{unthrottled}");
+        let throttled = rate(&pace, 8).await;
+        assert!((MIN_RATE..2.0 * MIN_RATE).contains(&throttled), "{throttled}");
+        // The rate recovers, and latency that is high without a replay becomes the new baseline.
         assert!(rate(&pace, 4).await > 10_000.0);
         tokio::time::advance(2 * IDLE).await;
         (0..3000).for_each(|_| pace.stored(Duration::from_millis(8)));
-        let unfelt = rate(&pace, 8).await;
-        assert!(unfelt > 50_000.0, "{unfelt}");
+        let unthrottled = rate(&pace, 8).await;
+        assert!(unthrottled > 50_000.0, "{unthrottled}");
     }
 }

@@ -1,70 +1,74 @@
-//! How long an answer is waited for: longer where servers are slow, not where one has gone.
+//! A request timeout that adapts to the servers' response times.
 //!
-//! A request that is given up too early and sent again is more work for a server that has too much already, which makes it
-//! slower still. One that waits too long for a server that is frozen holds up everything behind it. So the time follows
-//! from how late answers come, and only a silence of all servers that goes on and on makes it longer by itself.
+//! A timeout that is too short adds retries to an overloaded server and slows it further. One that is too long blocks later
+//! requests when a server freezes. The timeout is therefore twice the slowest recent response time. Without any responses,
+//! it grows only after a long outage of all servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Nothing is waited for longer than this.
-const MOST: Duration = Duration::from_secs(20);
+// Released path.
+pub use self::AdaptiveTimeout as Patience;
 
-/// Of all requests of a connection. Clones share what they learn.
+/// The upper bound of the timeout, unless the configured minimum is higher.
+const MAX_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The timeout for all requests on a connection. Clones share their measurements.
 #[derive(Clone, Debug)]
-pub struct Patience(Arc<Learned>);
+pub struct AdaptiveTimeout(Arc<State>);
 
 #[derive(Debug)]
-struct Learned {
-    least: Duration,
-    most: Duration,
-    begun: Instant,
-    /// How late the slowest of the latest answers was, ms.
-    slowest: AtomicU64,
-    /// When the last answer came, ms after `begun`.
-    heard: AtomicU64,
+struct State {
+    min: Duration,
+    max: Duration,
+    created: Instant,
+    /// The slowest recent response time.
+    slowest_ms: AtomicU64,
+    /// When the last response arrived, relative to `created`.
+    last_response_ms: AtomicU64,
 }
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Patience {
-    /// Never less than `least`.
+impl AdaptiveTimeout {
+    /// An adaptive timeout of at least `min`.
     #[must_use]
-    pub fn new(least: Duration) -> Patience {
-        Patience::between(least, MOST.max(least))
+    pub fn new(min: Duration) -> AdaptiveTimeout {
+        AdaptiveTimeout::between(min, MAX_TIMEOUT.max(min))
     }
 
-    /// Always the same, for questions whose answer is of no use later.
+    /// A constant timeout, for requests whose response is useless if it arrives late.
     #[must_use]
-    pub fn fixed(time: Duration) -> Patience {
-        Patience::between(time, time)
+    pub fn fixed(time: Duration) -> AdaptiveTimeout {
+        AdaptiveTimeout::between(time, time)
     }
 
-    fn between(least: Duration, most: Duration) -> Patience {
-        let (slowest, heard) = (AtomicU64::new(0), AtomicU64::new(0));
-        Patience(Arc::new(Learned { least, most, begun: Instant::now(), slowest, heard }))
+    fn between(min: Duration, max: Duration) -> AdaptiveTimeout {
+        let (slowest_ms, last_response_ms) = (AtomicU64::new(0), AtomicU64::new(0));
+        AdaptiveTimeout(Arc::new(State { min, max, created: Instant::now(), slowest_ms, last_response_ms }))
     }
 
-    /// How long an answer is to be waited for now.
+    /// The timeout for a request that is sent now.
     #[must_use]
-    pub fn now(&self) -> Duration {
-        let learned = &self.0;
-        let since = millis(learned.begun.elapsed()).saturating_sub(learned.heard.load(Ordering::Relaxed));
-        let late = learned.slowest.load(Ordering::Relaxed).saturating_mul(2);
-        Duration::from_millis(late.max(since / 4)).clamp(learned.least, learned.most)
+    pub fn current(&self) -> Duration {
+        let state = &self.0;
+        let idle_ms =
+            millis(state.created.elapsed()).saturating_sub(state.last_response_ms.load(Ordering::Relaxed));
+        let twice_slowest_ms = state.slowest_ms.load(Ordering::Relaxed).saturating_mul(2);
+        Duration::from_millis(twice_slowest_ms.max(idle_ms / 4)).clamp(state.min, state.max)
     }
 
-    /// An answer came, this long after its question.
-    pub fn answered(&self, after: Duration) {
-        let learned = &self.0;
-        learned.heard.store(millis(learned.begun.elapsed()), Ordering::Relaxed);
-        // Forgotten within some dozens of answers.
-        let former = learned.slowest.load(Ordering::Relaxed);
-        learned.slowest.store(millis(after).max(former - former.div_ceil(16)), Ordering::Relaxed);
+    /// Records a response that arrived `latency` after its request.
+    pub fn record_response(&self, latency: Duration) {
+        let state = &self.0;
+        state.last_response_ms.store(millis(state.created.elapsed()), Ordering::Relaxed);
+        // A peak decays by 1/16 per response.
+        let previous = state.slowest_ms.load(Ordering::Relaxed);
+        state.slowest_ms.store(millis(latency).max(previous - previous.div_ceil(16)), Ordering::Relaxed);
     }
 }
 
@@ -72,29 +76,29 @@ impl Patience {
 mod tests {
     use super::*;
 
-    const LEAST: Duration = Duration::from_secs(2);
+    const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 
     #[tokio::test(start_paused = true)]
-    async fn slow_answers_are_waited_for_and_forgotten() {
-        let patience = Patience::new(LEAST);
-        assert_eq!(patience.now(), LEAST);
-        patience.answered(Duration::from_secs(5));
-        assert_eq!(patience.now(), Duration::from_secs(10));
-        (0..100).for_each(|_| patience.answered(Duration::from_millis(1)));
-        assert_eq!(patience.now(), LEAST);
+    async fn a_slow_response_raises_the_timeout_until_fast_ones_follow() {
+        let timeout = AdaptiveTimeout::new(MIN_TIMEOUT);
+        assert_eq!(timeout.current(), MIN_TIMEOUT);
+        timeout.record_response(Duration::from_secs(5));
+        assert_eq!(timeout.current(), Duration::from_secs(10));
+        (0..100).for_each(|_| timeout.record_response(Duration::from_millis(1)));
+        assert_eq!(timeout.current(), MIN_TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_short_silence_changes_nothing_and_a_long_one_does() {
-        let patience = Patience::new(LEAST);
-        patience.answered(Duration::from_millis(3));
+    async fn only_a_long_outage_raises_the_timeout() {
+        let timeout = AdaptiveTimeout::new(MIN_TIMEOUT);
+        timeout.record_response(Duration::from_millis(3));
         tokio::time::advance(Duration::from_secs(8)).await;
-        assert_eq!(patience.now(), LEAST);
+        assert_eq!(timeout.current(), MIN_TIMEOUT);
         tokio::time::advance(Duration::from_secs(32)).await;
-        assert_eq!(patience.now(), Duration::from_secs(10));
+        assert_eq!(timeout.current(), Duration::from_secs(10));
         tokio::time::advance(Duration::from_secs(3600)).await;
-        assert_eq!(patience.now(), MOST);
-        patience.answered(Duration::from_millis(3));
-        assert_eq!(patience.now(), LEAST);
+        assert_eq!(timeout.current(), MAX_TIMEOUT);
+        timeout.record_response(Duration::from_millis(3));
+        assert_eq!(timeout.current(), MIN_TIMEOUT);
     }
 }

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_settled_filter_is_routed_despite_lost_notices_and_leases() {
+    fn an_acknowledged_filter_is_routed_despite_lost_notices_and_leases() {
         let (mut edges, mut rng, now) = (edges(), mast_core::rng::Rng::new(1), Instant::now());
         for version in 2..500 {
             let topic = format!("${version}/x");
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unresponsive_peer_gets_everything_and_delays_one_change() {
+    fn an_unresponsive_peer_gets_all_topics_and_delays_only_one_filter_change() {
         let ([mut edge, _], now) = (edges(), Instant::now());
         assert_eq!(edge.due(now).len(), 1);
         assert!(!edge.is_settled(now));

@@ -8,7 +8,7 @@
 //! *carrier* message.
 
 use super::lane::MESSAGE_OVERHEAD;
-use super::shared::{Asker, Shared};
+use super::shared::{CommitOrigin, Shared};
 use super::subjects::Subjects;
 use super::wire::{HEAD, HEADER_PROPS_MAX, REMOVED};
 use async_nats::HeaderMap;
@@ -23,43 +23,43 @@ use std::collections::BTreeMap;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-/// Messages in a batch, at most: the server takes no more.
+/// The most messages that the server accepts in one batch.
 pub const MAX_MESSAGES: usize = 1000;
-/// Writes of a commit, above which it goes in portions.
-const PORTION: usize = MAX_MESSAGES / 2;
-/// A sequence that no message has.
-const NEVER: u64 = i64::MAX as u64;
-/// Bytes of headers and subject beside those counted, at most.
-const MARGIN: usize = 1024;
+/// A commit with more writes than this is split into portions.
+const MAX_PORTION_WRITES: usize = MAX_MESSAGES / 2;
+/// A sequence that no message has, for a condition that must fail.
+const IMPOSSIBLE_SEQ: u64 = i64::MAX as u64;
+/// An upper bound on the header and subject bytes that are not counted individually.
+const HEADER_MARGIN: usize = 1024;
 
 /// The largest MQTT packet that always fits into a NATS message of `max_payload` bytes.
 pub(crate) fn max_packet(max_payload: usize, max_subject: usize) -> usize {
-    let room = max_payload.saturating_sub(max_subject + 2 * MARGIN);
+    let room = max_payload.saturating_sub(max_subject + 2 * HEADER_MARGIN);
     // Properties in the header grow by a third.
     room - (room / 4).min(HEADER_PROPS_MAX / 3)
 }
 
-/// How long removed things leave a tombstone. Nodes that follow the stream have to see those of shared keys and of
-/// retained messages, also after an outage.
+/// The tombstone lifetime of shared keys and retained messages. Nodes that follow the stream must see these deletions even
+/// after an outage.
 pub const LONG_TOMBSTONE: Duration = Duration::from_secs(24 * 3600);
-/// ... and of keys that nobody follows.
+/// The tombstone lifetime of keys that no node follows.
 pub const SHORT_TOMBSTONE: Duration = Duration::from_secs(120);
 
-/// A message of a batch.
+/// One stream message of a commit.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// Its subject.
+    /// The NATS subject.
     pub subject: String,
-    /// Its header [`HEAD`].
+    /// The value of the [`HEAD`] header.
     pub(super) head: Option<String>,
     pub(super) body: Bytes,
-    /// It replaces the subject's former one.
+    /// Whether it replaces the subject's previous message.
     pub(super) rollup: bool,
     pub(super) ttl: Option<Duration>,
 }
 
 impl Part {
-    /// True if the key of its subject is removed by it.
+    /// Whether this is a tombstone, which deletes its subject's key.
     #[must_use]
     pub fn is_removal(&self) -> bool {
         self.head.as_deref() == Some(REMOVED)
@@ -70,7 +70,7 @@ impl Part {
     }
 
     fn size(&self) -> usize {
-        self.bytes() + MARGIN
+        self.bytes() + HEADER_MARGIN
     }
 
     pub(super) fn publish(&self) -> Publish {
@@ -88,18 +88,18 @@ impl Part {
     }
 }
 
-/// Cuts a commit that may be too long for one batch. Keys that are written whatever is there go ahead, each portion on the
-/// conditions of all. Where one is refused, what went before it stays; whoever asked writes such keys again, or finds them without
-/// the record that they belong to.
+/// Splits a commit that may be too long for one batch. Its unconditional writes go first, in portions that each check all
+/// of the commit's conditions. If a portion is refused, the earlier ones stay applied: the caller either writes those keys
+/// again, or later finds them without the record that they belong to.
 #[must_use]
 pub fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
-    if writes.len() <= PORTION {
+    if writes.len() <= MAX_PORTION_WRITES {
         return vec![writes];
     }
-    let goes_ahead = |write: &Write| {
+    let is_unconditional = |write: &Write| {
         matches!(write, Write::Put { expect: Expect::Any, .. } | Write::Delete { expect: Expect::Any, .. })
     };
-    let (ahead, rest): (Vec<Write>, Vec<Write>) = writes.into_iter().partition(goes_ahead);
+    let (unconditional, rest): (Vec<Write>, Vec<Write>) = writes.into_iter().partition(is_unconditional);
     let condition = |write: &Write| match write {
         Write::Put { key, expect, .. } | Write::Delete { key, expect } | Write::Check { key, expect } => {
             Some(Write::Check { key: key.clone(), expect: *expect })
@@ -107,8 +107,9 @@ pub fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
         Write::Append(_) => None,
     };
     let conditions: Vec<Write> = rest.iter().filter_map(condition).collect();
-    let with_conditions = |some: &[Write]| conditions.iter().chain(some).cloned().collect();
-    let mut portions: Vec<Vec<Write>> = ahead.chunks(PORTION).map(with_conditions).collect();
+    let with_conditions = |chunk: &[Write]| conditions.iter().chain(chunk).cloned().collect();
+    let mut portions: Vec<Vec<Write>> =
+        unconditional.chunks(MAX_PORTION_WRITES).map(with_conditions).collect();
     if !rest.is_empty() {
         portions.push(rest);
     }
@@ -118,49 +119,49 @@ pub fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
 /// A condition on a key.
 #[derive(Clone, Debug)]
 pub struct Condition {
-    /// Index of the part of the commit that has it.
+    /// The index of the write that has this condition, within its commit.
     pub part: u32,
     /// The key's subject.
     pub subject: String,
-    /// What has to hold.
+    /// The expected state of the key.
     pub expect: Expect,
 }
 
 /// A commit, ready to be sent.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    /// Who asked.
-    pub asker: Asker,
-    /// Its numbered messages.
+    /// Where the result goes.
+    pub asker: CommitOrigin,
+    /// One stream message for each write except checks.
     pub parts: Vec<Part>,
-    /// Messages that take no number of their own, each with the index of the part that it repeats.
+    /// The retained copies of format 1, each with the index of the part that it duplicates.
     pub(super) copies: Vec<(usize, Part)>,
-    /// What has to hold.
+    /// The conditions that must hold for it to apply.
     pub conditions: Vec<Condition>,
-    /// Index of the last part that all nodes are told of.
+    /// The index of the last part that is announced to all nodes.
     pub told: Option<usize>,
     /// The tenant to which it adds a message or a new key. Other writes depend on a record that a deletion removes.
     pub(super) adds_to: Option<TenantId>,
 }
 
-/// What preparing needs to know.
+/// The settings and state needed to build a commit.
 pub struct Context<'a> {
-    /// The subjects.
+    /// Maps keys and topics to subjects.
     pub subjects: &'a Subjects,
-    /// The tenants.
+    /// Maps tenant IDs to names.
     pub registry: &'a Registry,
     /// Messages leave the log at this age.
     pub max_age: Duration,
-    /// The time.
+    /// The current time.
     pub now: Wall,
-    /// Bytes of a message, at most.
+    /// The maximum size of a NATS message, in bytes.
     pub max_payload: usize,
 }
 
 impl Commit {
     /// Converts `writes` to stream messages. `append` adds those of a [`Write::Append`].
     pub(super) fn build(
-        asker: Asker,
+        asker: CommitOrigin,
         writes: &[Write],
         context: &Context<'_>,
         append: fn(&mut Commit, &Append, &Context<'_>) -> Result<(), Refusal>,
@@ -202,7 +203,7 @@ impl Commit {
         self.parts.iter().chain(copies).map(|part| part.bytes() + MESSAGE_OVERHEAD).sum()
     }
 
-    /// Notes what part `part` expects of a key, and returns the key's subject.
+    /// Records the condition of write number `part`, and returns the key's subject.
     fn condition(
         &mut self,
         part: usize,
@@ -249,7 +250,7 @@ impl Commit {
         });
     }
 
-    /// Messages that it takes in a batch, with its marker, at most.
+    /// The most messages that the commit needs in a batch, including the marker.
     #[must_use]
     pub fn count(&self) -> usize {
         self.parts.len() + self.copies.len() + self.conditions.len() + 1
@@ -265,17 +266,18 @@ impl Commit {
 /// A message to publish.
 #[derive(Debug)]
 pub struct Publish {
-    /// Its subject.
+    /// The NATS subject.
     pub subject: String,
-    /// Its headers.
+    /// The NATS headers.
     pub headers: HeaderMap,
-    /// Its payload.
+    /// The payload.
     pub body: Bytes,
-    /// It carries a condition.
+    /// Whether it already carries a condition. A message can carry only one.
     conditional: bool,
 }
 
 impl Publish {
+    /// Makes the message conditional on `seq` being the last sequence of `subject`.
     fn require(&mut self, subject: &str, seq: u64) {
         self.conditional = true;
         self.headers.insert("Nats-Expected-Last-Subject-Sequence", seq.to_string());
@@ -288,16 +290,16 @@ impl Publish {
 /// The marker that ends a batch.
 #[derive(Clone, Debug)]
 pub struct Marker {
-    /// Its subject.
+    /// The NATS subject.
     pub subject: String,
-    /// Sequence of the former marker.
+    /// The sequence of the previous marker.
     pub last: u64,
-    /// Names the batch.
+    /// The batch's ID, which is the marker's payload.
     pub id: String,
 }
 
 impl Marker {
-    /// As it is published: only behind the former one.
+    /// The marker's message, conditional on the previous marker.
     #[must_use]
     pub fn publish(&self) -> Publish {
         let body = Bytes::from(self.id.clone());
@@ -308,10 +310,10 @@ impl Marker {
     }
 }
 
-/// Commits that go together.
+/// Commits that are sent in one batch.
 #[derive(Debug, Default)]
 pub struct Group {
-    /// In order.
+    /// The commits, in the order in which they apply.
     pub commits: Vec<Commit>,
     written: HashSet<String>,
     required: HashMap<String, Expect>,
@@ -320,7 +322,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// Of these commits, which were in one group before.
+    /// Builds a group from commits that are known to be compatible.
     #[must_use]
     pub fn of(commits: Vec<Commit>) -> Group {
         let mut group = Group::default();
@@ -328,7 +330,7 @@ impl Group {
         group
     }
 
-    /// True if `commit` can join: no key that one of them writes is named by another, and the size allows it.
+    /// Whether `commit` can join the group: it must fit, and no key that one commit writes may be used by another.
     #[must_use]
     pub fn takes(&self, commit: &Commit, max_bytes: usize) -> bool {
         if self.commits.is_empty() {
@@ -373,8 +375,8 @@ impl Group {
         let mut required: BTreeMap<&str, u64> = BTreeMap::new();
         for (subject, expect) in &self.required {
             let seq = match expect {
-                // A tombstone is no revision of a key.
-                Expect::Revision(seq) if seq.0 == absent(subject) => NEVER,
+                // A tombstone's sequence does not count as a revision of the key.
+                Expect::Revision(seq) if seq.0 == absent(subject) => IMPOSSIBLE_SEQ,
                 Expect::Revision(seq) => seq.0,
                 Expect::Absent | Expect::Any => absent(subject),
             };
@@ -387,6 +389,7 @@ impl Group {
             }
             batch.push(publish);
         }
+        // The remaining keys are only checked. Attach each condition to a message that has none, or add a carrier.
         let mut free = 0;
         for (carrier, (subject, seq)) in required.into_iter().enumerate() {
             while batch.get(free).is_some_and(|p| p.conditional) {
@@ -406,7 +409,8 @@ impl Group {
 
 /// How a lane builds its batches. Chosen when the store is opened.
 pub(super) trait BatchFormat: Sync {
-    fn commit(&self, asker: Asker, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal>;
+    fn commit(&self, asker: CommitOrigin, writes: &[Write], context: &Context<'_>)
+    -> Result<Commit, Refusal>;
 
     /// A group's batch, and the number of messages in it that precede the first commit's parts.
     fn compose(&self, group: &Group, marker: &Marker, absent: &dyn Fn(&str) -> u64) -> (Vec<Publish>, usize);
@@ -419,7 +423,12 @@ pub(super) trait BatchFormat: Sync {
 pub(super) struct KeysOnly;
 
 impl BatchFormat for KeysOnly {
-    fn commit(&self, asker: Asker, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal> {
+    fn commit(
+        &self,
+        asker: CommitOrigin,
+        writes: &[Write],
+        context: &Context<'_>,
+    ) -> Result<Commit, Refusal> {
         Commit::build(asker, writes, context, |_, _, _| {
             debug_assert!(false, "the log replaces a message with an outbox entry");
             Err(Refusal::Unavailable)
@@ -441,12 +450,16 @@ mod tests {
 
     fn commit(writes: &[Write]) -> Result<Commit, Refusal> {
         let subjects = Subjects::in_bucket("mast", 4000);
-        let registry = Registry::new(&["acme"]).expect("a good name");
+        let registry = Registry::new(&["acme"]).expect("the tenant name is valid");
         let (max_age, now) = (Duration::from_secs(60), Wall(1000));
         let context =
             Context { subjects: &subjects, registry: &registry, max_age, now, max_payload: 1 << 20 };
         let op = OpId { idx: 0, generation: 0 };
-        KeysOnly.commit(Asker { shard: ShardIx(0), op, bytes: 100, place: 0, more: false }, writes, &context)
+        KeysOnly.commit(
+            CommitOrigin { shard: ShardIx(0), op, bytes: 100, place: 0, more: false },
+            writes,
+            &context,
+        )
     }
 
     fn key(name: &str) -> Key {
@@ -462,7 +475,8 @@ mod tests {
     }
 
     fn compose(commits: &[&[Write]]) -> Vec<String> {
-        let group = Group::of(commits.iter().map(|w| commit(w).expect("it fits")).collect());
+        let group =
+            Group::of(commits.iter().map(|w| commit(w).expect("the commit fits into a batch")).collect());
         let marker = Marker { subject: "m".to_owned(), last: 9, id: "b".to_owned() };
         let (batch, _) = KeysOnly.compose(&group, &marker, &|_| 3);
         let of = |p: &Publish, name: &str| p.headers.get(name).map(|v| v.as_str().to_owned());
@@ -483,12 +497,12 @@ mod tests {
     }
 
     #[test]
-    fn a_check_without_a_free_message_gets_a_carrier() {
+    fn a_check_gets_an_empty_message_if_all_others_have_a_condition() {
         let writes = [check("s", 7), put("a", Expect::Revision(Seq(4)))];
         assert_eq!(compose(&[&writes]), ["a.cursor =4", "m.0 =7 @s.cursor", "m =9"]);
         assert_eq!(compose(&[&[check("s", 7)]]), ["m.0 =7 @s.cursor", "m =9"]);
-        let of_a_tombstone = format!("m.0 ={NEVER} @s.cursor");
-        assert_eq!(compose(&[&[check("s", 3)]]), [&of_a_tombstone, "m =9"]);
+        let tombstone_check = format!("m.0 ={IMPOSSIBLE_SEQ} @s.cursor");
+        assert_eq!(compose(&[&[check("s", 3)]]), [&tombstone_check, "m =9"]);
     }
 
     #[test]
@@ -498,14 +512,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_commit_goes_in_portions_on_the_same_conditions() {
+    fn a_long_commit_is_split_into_portions_with_the_same_conditions() {
         let names: Vec<String> = (0..1200).map(|n| format!("f{n}")).collect();
         let mut writes = vec![put("s", Expect::Revision(Seq(7)))];
         writes.extend(names.iter().map(|name| put(name, Expect::Any)));
         let portions = portions(writes);
         assert_eq!(portions.iter().map(Vec::len).collect::<Vec<_>>(), [501, 501, 201, 1]);
         for portion in &portions {
-            let commit = commit(portion).expect("it fits");
+            let commit = commit(portion).expect("the commit fits into a batch");
             assert_eq!(commit.conditions.len(), 1);
             assert_eq!(commit.conditions[0].expect, Expect::Revision(Seq(7)));
         }
@@ -513,9 +527,12 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_written_is_named_once_in_a_group() {
-        let group = Group::of(vec![commit(&[check("s", 7), put("a", Expect::Any)]).expect("it fits")]);
-        let takes = |writes: &[Write]| group.takes(&commit(writes).expect("it fits"), 1000);
+    fn commits_that_conflict_on_a_key_cannot_share_a_batch() {
+        let group = Group::of(vec![
+            commit(&[check("s", 7), put("a", Expect::Any)]).expect("the commit fits into a batch"),
+        ]);
+        let takes =
+            |writes: &[Write]| group.takes(&commit(writes).expect("the commit fits into a batch"), 1000);
         assert!(takes(&[check("s", 7), put("b", Expect::Any)]));
         assert!(!takes(&[check("s", 8)]) && !takes(&[put("s", Expect::Any)]));
         assert!(!takes(&[put("a", Expect::Any)]) && !takes(&[check("a", 1)]));

@@ -1,7 +1,8 @@
-//! Keys as the stream has them now: for a condition that failed, and for the records of a client.
+//! Reads the current values of keys from the stream, to resolve a failed condition or to load a client's or tenant's
+//! records.
 
 use super::api::ApiError;
-use super::api::Pause;
+use super::api::Backoff;
 use super::shared::Shared;
 use super::wire::{Entry, Stored, read};
 use bytes::Bytes;
@@ -12,15 +13,15 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
 
-/// Subjects asked for at once: the server answers for no more than 1024.
-const SUBJECTS: usize = 500;
-/// ... and bytes of them.
-const SUBJECT_BYTES: usize = 128 << 10;
-/// Tries to read a client's records as of one moment, while they change.
-const TRIES: usize = 20;
+/// The most subjects in one request. The server's limit is 1024.
+const MAX_SUBJECTS: usize = 500;
+/// The most bytes of subjects in one request.
+const MAX_SUBJECT_BYTES: usize = 128 << 10;
+/// The most passes made to get a consistent snapshot of keys that keep changing.
+const MAX_PASSES: usize = 20;
 
-/// The last message of each of the literal `subjects` that has one. A replica that has not come as far as this node
-/// knows the stream to be is asked again; so whoever asks finds everything that they could have heard of.
+/// The last message of each of the literal `subjects` that has one. Responses from replicas behind [`Shared::known`] are
+/// retried, so the result includes every write that this node has seen.
 pub async fn last_of(shared: &Shared, subjects: &[&str]) -> HashMap<String, Stored> {
     let mut found = HashMap::new();
     let fence = shared.subjects.fence(&shared.options.node);
@@ -29,57 +30,57 @@ pub async fn last_of(shared: &Shared, subjects: &[&str]) -> HashMap<String, Stor
         let mut bytes = 0;
         let fits = |s: &&&str| {
             bytes += s.len();
-            bytes <= SUBJECT_BYTES
+            bytes <= MAX_SUBJECT_BYTES
         };
-        let some = rest.iter().take(SUBJECTS).take_while(fits).count().max(1);
-        // The fence is always there: an answer without any message would not say how far the replica is.
-        let mut asked = rest[..some].to_vec();
-        asked.push(&fence);
+        let count = rest.iter().take(MAX_SUBJECTS).take_while(fits).count().max(1);
+        // Include the fence, which always exists, because an empty response would not give the replica's position.
+        let mut requested = rest[..count].to_vec();
+        requested.push(&fence);
         let known = shared.known.load(Ordering::Acquire);
-        let request = json!({ "multi_last": asked, "batch": asked.len() });
-        let messages = fresh(shared, &request, known).await.unwrap_or_default();
+        let request = json!({ "multi_last": requested, "batch": requested.len() });
+        let messages = read_at_least(shared, &request, known).await.unwrap_or_default();
         found.extend(messages.into_iter().map(|m| (m.subject.clone(), m)));
-        rest = &rest[some..];
+        rest = &rest[count..];
     }
     found
 }
 
-/// Asks until a replica answers that has come to `least`.
+/// Repeats a direct get until the responding replica has reached the sequence `min_seq`.
 ///
 /// # Errors
-/// More match than can be answered at once.
-async fn fresh(shared: &Shared, request: &Value, least: u64) -> Result<Vec<Stored>, ApiError> {
-    let mut pause = Pause::default();
+/// More subjects match than one response can hold.
+async fn read_at_least(shared: &Shared, request: &Value, min_seq: u64) -> Result<Vec<Stored>, ApiError> {
+    let mut backoff = Backoff::default();
     loop {
         match shared.api.direct(request).await {
-            Ok(batch) if batch.upto >= least && batch.pending == 0 => {
-                // Who is told a revision may depend on it: no older answer will do from now on.
-                shared.learn(batch.upto);
+            Ok(batch) if batch.upto >= min_seq && batch.pending == 0 => {
+                // The caller may rely on these revisions, so later reads must be at least as recent.
+                shared.advance_known(batch.upto);
                 return Ok(batch.messages);
             }
             Err(ApiError::TooMany) => return Err(ApiError::TooMany),
             Ok(_) | Err(ApiError::Silence | ApiError::Nobody | ApiError::Busy(_)) => {}
             Err(error) => tracing::warn!(%error, "store: cannot read keys"),
         }
-        pause.wait().await;
+        backoff.wait().await;
     }
 }
 
-/// All that is kept of a client.
+/// Reads all stored records of a client.
 pub async fn client(shared: &Shared, tenant: &str, client: &str, at_least: u64) -> ReadResult {
-    // Whatever was done before the question is below this.
+    // Every commit that completed before this read is below the fence.
     let Some(fence) = shared.barrier().await else { return ReadResult::Failed(Refusal::Unavailable) };
     let Some(subjects) = shared.subjects.client(tenant, client) else {
-        // None of its keys could be written.
+        // The client ID is too long for a subject, so it cannot have stored keys.
         return ReadResult::Client { records: Vec::new() };
     };
-    let least = fence.max(at_least);
+    let min_seq = fence.max(at_least);
     let [session, others] = &subjects;
-    let mark = shared.subjects.fence(&shared.options.node);
-    let request = json!({ "multi_last": [session, others, mark], "batch": 1024 });
-    let messages = match fresh(shared, &request, least).await {
+    let fence_subject = shared.subjects.fence(&shared.options.node);
+    let request = json!({ "multi_last": [session, others, fence_subject], "batch": 1024 });
+    let messages = match read_at_least(shared, &request, min_seq).await {
         Ok(messages) => messages,
-        Err(_) => match many(shared, &subjects).await {
+        Err(_) => match read_paged(shared, &subjects).await {
             Some(messages) => messages,
             None => return ReadResult::Failed(Refusal::Unavailable),
         },
@@ -95,10 +96,10 @@ pub async fn client(shared: &Shared, tenant: &str, client: &str, at_least: u64) 
     ReadResult::Client { records: records.into_iter().map(|(k, (v, seq))| (k, v, seq)).collect() }
 }
 
-/// All keys of a tenant. `None`: it cannot be told now.
+/// All keys of a tenant; `None` if they changed during every attempt to read them.
 pub async fn of_tenant(shared: &Shared, tenant: &str) -> Option<Vec<Key>> {
     let subjects = shared.subjects.keys_of(tenant);
-    let messages = many(shared, &subjects).await?;
+    let messages = read_paged(shared, &subjects).await?;
     let registry = shared.registry.load();
     let keys = messages.iter().filter_map(|stored| {
         match read(shared.subjects.read(&stored.subject), stored, &registry) {
@@ -109,22 +110,22 @@ pub async fn of_tenant(shared: &Shared, tenant: &str) -> Option<Vec<Key>> {
     Some(keys.collect())
 }
 
-/// The same for a client that has more keys than can be asked for at once: page by page from the replicas, the end from
-/// the leader, and again if something changed meanwhile.
-async fn many(shared: &Shared, subjects: &[String; 2]) -> Option<Vec<Stored>> {
+/// Reads more keys than one request can return. It pages through any replica, confirms the end with the leader, and repeats
+/// until a pass finds no change. Returns `None` after [`MAX_PASSES`].
+async fn read_paged(shared: &Shared, subjects: &[String; 2]) -> Option<Vec<Stored>> {
     let mut found: BTreeMap<u64, Stored> = BTreeMap::new();
-    let mut ends = [1, 1];
-    for _ in 0..TRIES {
-        let before = ends;
-        for (subject, from) in subjects.iter().zip(&mut ends) {
-            let mut pause = Pause::default();
+    let mut next_seqs = [1, 1];
+    for _ in 0..MAX_PASSES {
+        let before = next_seqs;
+        for (subject, from) in subjects.iter().zip(&mut next_seqs) {
+            let mut backoff = Backoff::default();
             loop {
                 let request =
                     json!({ "seq": *from, "next_by_subj": subject, "batch": 1000, "max_bytes": 1 << 20 });
                 let page = match shared.api.direct(&request).await {
                     Ok(page) if !page.messages.is_empty() => page.messages,
-                    // The leader has the last word on the end.
-                    Ok(_) => match shared.api.next_of_leader(*from, subject).await {
+                    // A replica may lag, so only the leader can confirm the end.
+                    Ok(_) => match shared.api.next_from_leader(*from, subject).await {
                         Ok(None) => break,
                         Ok(Some(message)) => vec![message],
                         Err(_) => Vec::new(),
@@ -132,16 +133,16 @@ async fn many(shared: &Shared, subjects: &[String; 2]) -> Option<Vec<Stored>> {
                     Err(_) => Vec::new(),
                 };
                 if page.is_empty() {
-                    pause.wait().await;
+                    backoff.wait().await;
                 }
                 *from = page.last().map_or(*from, |m| m.seq + 1);
                 found.extend(page.into_iter().map(|m| (m.seq, m)));
             }
         }
-        if ends == before {
-            // Of each key the last one counts.
+        if next_seqs == before {
+            // Keep the latest message of each key.
             let mut latest: HashMap<String, Stored> = HashMap::new();
-            shared.learn(ends[0].max(ends[1]) - 1);
+            shared.advance_known(next_seqs[0].max(next_seqs[1]) - 1);
             latest.extend(found.into_values().map(|m| (m.subject.clone(), m)));
             return Some(latest.into_values().collect());
         }

@@ -1,4 +1,4 @@
-//! The latest messages of the log in memory, for readers that are a little behind.
+//! An in-memory cache of the newest log messages, for readers that lag only slightly.
 
 use mast_core::ids::SessionUid;
 use mast_core::ids::TenantId;
@@ -11,17 +11,20 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// What an entry costs beside its message, about.
+// Released path.
+pub use self::CachedMessage as Held;
+
+/// The approximate bytes that an entry needs in addition to its message.
 const OVERHEAD: usize = 128;
 /// Messages that one read examines while the ring is locked.
 const PAGE: usize = 512;
 /// A read whose filters' literal prefixes span more topics than this scans the ring instead of using the index.
 const INDEXED_TOPICS: usize = 64;
 
-/// A message of the log.
+/// A cached log message.
 #[derive(Clone, Debug)]
-pub struct Held {
-    /// Its sequence.
+pub struct CachedMessage {
+    /// The log sequence.
     pub seq: u64,
     /// The message.
     pub message: Arc<Message>,
@@ -29,19 +32,19 @@ pub struct Held {
     pub spill: Option<Arc<[SessionUid]>>,
 }
 
-impl Held {
-    /// The entry of an append; `None` if it is not in the log.
+impl CachedMessage {
+    /// The cache entry for an append; `None` if the message is neither logged nor spilled.
     #[must_use]
-    pub fn new(seq: u64, append: &Append) -> Option<Held> {
-        let kept = append.log || append.spill.is_some();
-        kept.then(|| Held { seq, message: append.message.clone(), spill: append.spill.clone() })
+    pub fn new(seq: u64, append: &Append) -> Option<CachedMessage> {
+        let is_logged = append.log || append.spill.is_some();
+        is_logged.then(|| CachedMessage { seq, message: append.message.clone(), spill: append.spill.clone() })
     }
 
     fn index_key(&self) -> &str {
         if self.spill.is_some() { "" } else { self.message.topic() }
     }
 
-    /// As an entry of a page, if `read` wants it.
+    /// Converts it to a page entry, if it matches `read`.
     #[must_use]
     pub fn wanted(&self, read: &LogRead) -> Option<LogEntry> {
         let message = &self.message;
@@ -61,58 +64,58 @@ impl Held {
     }
 }
 
-/// The latest messages, without a gap.
+/// A size-limited, gapless run of the newest messages, indexed by topic.
 #[derive(Debug, Default)]
 pub struct Ring {
-    held: VecDeque<Held>,
+    messages: VecDeque<CachedMessage>,
     bytes: usize,
-    max: usize,
-    /// Every message of the log above this is here.
+    max_bytes: usize,
+    /// The ring holds every log message after this sequence.
     from: u64,
     /// The sequences of each topic. Spilled messages are listed under the empty topic.
     topics: BTreeMap<TenantId, BTreeMap<Box<str>, VecDeque<u64>>>,
 }
 
 impl Ring {
-    /// Empty, for what comes above `from`.
+    /// An empty ring of at most `max_bytes`, for the messages after the sequence `from`.
     #[must_use]
-    pub fn new(max: usize, from: u64) -> Ring {
-        Ring { max, from, ..Ring::default() }
+    pub fn new(max_bytes: usize, from: u64) -> Ring {
+        Ring { max_bytes, from, ..Ring::default() }
     }
 
-    /// Adds the latest message.
-    pub fn push(&mut self, held: Held) {
-        self.bytes += held.message.size() + OVERHEAD;
-        let topics = self.topics.entry(held.message.tenant).or_default();
-        if let Some(seqs) = topics.get_mut(held.index_key()) {
-            seqs.push_back(held.seq);
+    /// Adds the newest message, and evicts the oldest ones above the size limit.
+    pub fn push(&mut self, cached: CachedMessage) {
+        self.bytes += cached.message.size() + OVERHEAD;
+        let topics = self.topics.entry(cached.message.tenant).or_default();
+        if let Some(seqs) = topics.get_mut(cached.index_key()) {
+            seqs.push_back(cached.seq);
         } else {
-            topics.insert(held.index_key().into(), [held.seq].into());
+            topics.insert(cached.index_key().into(), [cached.seq].into());
         }
-        self.held.push_back(held);
-        while self.bytes > self.max {
-            let Some(gone) = self.held.pop_front() else { break };
-            self.bytes -= gone.message.size() + OVERHEAD;
-            self.from = gone.seq;
-            let topics = self.topics.entry(gone.message.tenant).or_default();
-            let Some(seqs) = topics.get_mut(gone.index_key()) else { continue };
+        self.messages.push_back(cached);
+        while self.bytes > self.max_bytes {
+            let Some(evicted) = self.messages.pop_front() else { break };
+            self.bytes -= evicted.message.size() + OVERHEAD;
+            self.from = evicted.seq;
+            let topics = self.topics.entry(evicted.message.tenant).or_default();
+            let Some(seqs) = topics.get_mut(evicted.index_key()) else { continue };
             seqs.pop_front();
             if seqs.is_empty() {
-                topics.remove(gone.index_key());
+                topics.remove(evicted.index_key());
             } else if seqs.len() < seqs.capacity() / 4 {
                 seqs.shrink_to_fit();
             }
         }
     }
 
-    /// True if all messages above `after` are here.
+    /// Whether the ring holds all messages after `after`.
     #[must_use]
     pub fn reaches(&self, after: u64) -> bool {
         after >= self.from
     }
 
     /// The first `count` messages after `after` that `read` may want, or `None` if a scan is cheaper.
-    pub(super) fn select(&self, read: &LogRead, after: u64, count: usize) -> Option<Vec<&Held>> {
+    pub(super) fn select(&self, read: &LogRead, after: u64, count: usize) -> Option<Vec<&CachedMessage>> {
         let Some(topics) = self.topics.get(&read.tenant) else { return Some(Vec::new()) };
         let (mut lists, mut visits) = (Vec::from_iter(topics.get("")), 0);
         for filter in read.filters.iter().map(|filter| &*filter.filter) {
@@ -144,29 +147,30 @@ impl Ring {
         Some(seqs.into_iter().take(count).filter_map(|seq| self.get(seq)).collect())
     }
 
-    /// Some of what `read` wants between `after` and `upto`, and how far that reaches. `None` if the ring starts later.
+    /// One page of the messages between `after` and `upto` that match `read`, and the last sequence examined. `None` if the
+    /// ring starts later.
     pub(super) fn page(&self, read: &LogRead, after: u64, upto: u64) -> Option<(Vec<LogEntry>, u64)> {
         let scan = self.slice(after, PAGE)?;
         let mut candidates = self.select(read, after, PAGE).unwrap_or_else(|| scan.collect());
-        candidates.retain(|held| held.seq <= upto);
+        candidates.retain(|cached| cached.seq <= upto);
         Some((
-            candidates.iter().filter_map(|held| held.wanted(read)).collect(),
+            candidates.iter().filter_map(|cached| cached.wanted(read)).collect(),
             candidates.get(PAGE - 1).map_or(upto, |last| last.seq),
         ))
     }
 
-    /// The message of a sequence.
+    /// The message with this sequence.
     #[must_use]
-    pub fn get(&self, seq: u64) -> Option<&Held> {
-        let at = self.held.partition_point(|h| h.seq < seq);
-        self.held.get(at).filter(|h| h.seq == seq)
+    pub fn get(&self, seq: u64) -> Option<&CachedMessage> {
+        let at = self.messages.partition_point(|h| h.seq < seq);
+        self.messages.get(at).filter(|h| h.seq == seq)
     }
 
-    /// At most `count` messages above `after`, whoever's they are; `None` if some of them are gone.
+    /// Up to `count` messages of any tenant after `after`; `None` if some have been evicted.
     #[must_use]
-    pub fn slice(&self, after: u64, count: usize) -> Option<impl Iterator<Item = &Held>> {
-        let at = self.held.partition_point(|h| h.seq <= after);
-        self.reaches(after).then(|| self.held.range(at..).take(count))
+    pub fn slice(&self, after: u64, count: usize) -> Option<impl Iterator<Item = &CachedMessage>> {
+        let at = self.messages.partition_point(|h| h.seq <= after);
+        self.reaches(after).then(|| self.messages.range(at..).take(count))
     }
 }
 
@@ -176,7 +180,7 @@ mod tests {
     use mast_core::ids::TenantId;
     use mast_core::message::{MessageParts, QoS};
 
-    fn held(seq: u64) -> Held {
+    fn cached(seq: u64) -> CachedMessage {
         let message = Message::new(&MessageParts {
             tenant: TenantId(0),
             qos: QoS::AtLeastOnce,
@@ -187,16 +191,16 @@ mod tests {
             props: &[],
             payload: &[0; 99],
         });
-        Held { seq, message, spill: None }
+        CachedMessage { seq, message, spill: None }
     }
 
     #[test]
-    fn it_knows_from_where_on_it_is_whole() {
+    fn the_ring_serves_only_ranges_without_evicted_messages() {
         let mut ring = Ring::new(3 * (100 + OVERHEAD), 10);
         assert!(ring.reaches(10) && !ring.reaches(9));
-        (11..=13).for_each(|seq| ring.push(held(2 * seq)));
+        (11..=13).for_each(|seq| ring.push(cached(2 * seq)));
         assert!(ring.reaches(10) && ring.get(24).is_some() && ring.get(23).is_none());
-        ring.push(held(30));
+        ring.push(cached(30));
         assert!(ring.reaches(22) && !ring.reaches(21));
         let seqs = |after| ring.slice(after, 2).map(|s| s.map(|h| h.seq).collect::<Vec<_>>());
         assert_eq!((seqs(21), seqs(22), seqs(24)), (None, Some(vec![24, 26]), Some(vec![26, 30])));

@@ -1,23 +1,23 @@
-//! The bytes that messages may still take in the store: the last measurement, less what was written since.
+//! Tracks the free space for messages: the last measurement minus the bytes written since.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The moment at which a measurement was requested.
+/// The total bytes written at the time a measurement was requested.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark(u64);
 
 #[derive(Debug)]
-pub(super) struct Room {
-    /// All bytes that were written.
+pub(super) struct FreeSpace {
+    /// The total bytes written.
     spent: AtomicU64,
     /// The value of `spent` at which the store is full.
     end: AtomicU64,
 }
 
-impl Room {
-    /// Without a limit until the first measurement.
-    pub const fn new() -> Room {
-        Room { spent: AtomicU64::new(0), end: AtomicU64::new(u64::MAX) }
+impl FreeSpace {
+    /// The space is unlimited until the first measurement.
+    pub const fn new() -> FreeSpace {
+        FreeSpace { spent: AtomicU64::new(0), end: AtomicU64::new(u64::MAX) }
     }
 
     pub fn mark(&self) -> Mark {
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn writes_during_a_measurement_count_against_its_result() {
-        let room = Room::new();
+        let room = FreeSpace::new();
         room.spend(500);
         let requested = room.mark();
         room.spend(60);

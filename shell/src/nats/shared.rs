@@ -1,8 +1,9 @@
-//! What the tasks of the store and its clients share: the queues, the sinks, how far all was told, the health.
+//! State shared by the store's tasks and its clients: the commit queues, the shards' event sinks, the position announced to
+//! the shards, and the store's health.
 
 use super::api::Api;
 use super::deletions::Deletions;
-use super::format1::{shelf::Shelf, usage::Usage};
+use super::format1::{shelf::ScanCache, usage::Usage};
 use super::lane::MESSAGE_OVERHEAD;
 use super::log::Log;
 use super::options::NatsOptions;
@@ -10,7 +11,7 @@ use super::pace::Pace;
 use super::peers::Peers;
 use super::plan::BatchFormat;
 use super::ring::Ring;
-use super::room::{Mark, Room};
+use super::room::{FreeSpace, Mark};
 use super::subjects::Subjects;
 use crate::store::{Event, Sink, StoreHealth};
 use arc_swap::ArcSwap;
@@ -26,110 +27,116 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::sync::{OnceLock, Weak};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
-/// Reads under way at once. More wait.
-const READS: usize = 64;
+// Released path.
+pub use self::{
+    CommitOrigin as Asker, CommitResponse as Answer, empty_announcement as nothing_upto,
+    unknown_outcome as unknown_of,
+};
 
-/// Who asked for a commit.
+/// The most concurrent reads. Further reads wait.
+const MAX_CONCURRENT_READS: usize = 64;
+
+/// Identifies a commit: where its result goes, and its position in the commit queue.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker {
-    /// The shard.
+pub struct CommitOrigin {
+    /// The requesting shard.
     pub shard: ShardIx,
-    /// Its operation.
+    /// The shard's operation ID.
     pub op: OpId,
-    /// What the commit counts in the queue.
+    /// The size that the commit counts against the queue's byte limit.
     pub bytes: usize,
-    /// Place of the commit in its lane.
+    /// The commit's position in its lane, which orders the responses.
     pub place: u64,
-    /// It is a portion of the commit, and not the last one: the end of that answers for all.
+    /// More portions of this commit follow (see [`super::plan::portions`]). Only the last portion is responded to.
     pub more: bool,
 }
 
-/// A commit that waits.
+/// A queued commit.
 #[derive(Debug)]
 pub struct Request {
-    /// Who asks.
-    pub asker: Asker,
-    /// What.
+    /// Where the result goes.
+    pub asker: CommitOrigin,
+    /// The writes to apply atomically.
     pub writes: Vec<Write>,
 }
 
-/// The commits that wait for a lane.
+/// The commits that a lane has not picked up yet.
 #[derive(Debug, Default)]
 pub struct Waiting {
     queue: Mutex<VecDeque<Request>>,
-    bell: Notify,
+    notify: Notify,
 }
 
 impl Waiting {
-    /// Takes all that wait, without waiting.
+    /// Removes and returns all queued commits.
     pub fn take(&self) -> VecDeque<Request> {
         std::mem::take(&mut *lock(&self.queue))
     }
 
-    /// Returns once something came, or at once if it came before.
-    pub async fn rung(&self) {
-        self.bell.notified().await;
+    /// Waits until a commit is queued. Returns immediately if one was queued since the last call.
+    pub async fn notified(&self) {
+        self.notify.notified().await;
     }
 }
 
-/// An answer, and how far all shards have to be told before it may leave.
+/// The result of a commit, which is held back until the shards have seen the commit's writes.
 #[derive(Debug)]
-pub struct Answer {
-    /// Who asked.
-    pub asker: Asker,
-    /// The answer.
+pub struct CommitResponse {
+    /// Where the result goes.
+    pub asker: CommitOrigin,
+    /// The commit's outcome.
     pub result: CommitResult,
-    /// 0 = it may leave at once.
+    /// The sequence that must be announced to all shards before the result is delivered; 0 for none.
     pub behind: u64,
 }
 
-/// How far all shards were told, and the answers that wait for it.
+/// The last sequence announced to all shards, and the responses that wait for later sequences.
 #[derive(Default)]
-struct Told {
+struct Announced {
     upto: u64,
-    parked: BTreeMap<u64, Vec<Answer>>,
+    parked: BTreeMap<u64, Vec<CommitResponse>>,
 }
 
-/// Those who wait for a fence.
+/// The barrier requests that wait for a fence. Each receives the fence's sequence.
 pub type Fences = Vec<oneshot::Sender<u64>>;
 
-/// Everything shared.
+/// The shared state of a running store.
 pub struct Shared {
-    /// The settings.
+    /// The store's settings.
     pub options: NatsOptions,
-    /// The subjects.
+    /// Maps keys to subjects and back.
     pub subjects: Subjects,
-    /// Names this life of the node's store: what a former one sent late is not taken for its own.
+    /// A unique ID of this run of the store. It distinguishes this run's markers from late ones of an earlier process.
     pub life: String,
-    /// The stream, for writing.
+    /// The connection for writes.
     pub api: Api,
-    /// The stream, for the feed and for reads: what is read does not hold up acknowledgements.
+    /// The connection for the feed and reads. It is separate so that reads do not delay acknowledgements.
     pub feed: Api,
     /// The tenants that are served now.
     pub registry: ArcSwap<Registry>,
-    /// Rung when the tenants changed.
+    /// Notified when `registry` changes.
     pub registered: Notify,
-    /// What waits, by lane.
+    /// The queued commits of each lane.
     pub lanes: Vec<Waiting>,
-    /// Reads that may begin.
+    /// Limits concurrent reads.
     pub reads: Semaphore,
     /// The latest messages. Released field that only format 1 uses.
     pub ring: Mutex<Ring>,
-    /// How fast long replays go.
+    /// Throttles long backlog reads.
     pub pace: Pace,
     /// Paused scans. Released field that only format 1 uses.
-    pub scans: Mutex<Shelf>,
+    pub scans: Mutex<ScanCache>,
     /// Log usage by tenant. Released field that only format 1 uses.
     pub usage: Mutex<Usage>,
-    /// Everything that this node was told of, by whatever way, lies at or below this.
+    /// The highest sequence that this node has seen from any source. A replica that is behind it is too stale to read from.
     pub known: AtomicU64,
-    /// What messages may still take of the stream. What is left beyond it is for keys.
-    room: Room,
+    /// The space left for messages, excluding the reserve for keys.
+    free_space: FreeSpace,
     /// Messages below this sequence have aged out. Released field that only format 1 uses.
     pub first: AtomicU64,
-    /// Number and sequence of this node's last fence that came back.
+    /// The number and sequence of the last fence that this node wrote and read back.
     pub fence: watch::Sender<(u64, u64)>,
-    /// Ends the tasks.
+    /// Set to true to stop the tasks.
     pub closed: watch::Sender<bool>,
     pub(super) format: &'static dyn BatchFormat,
     pub(super) deletions: Mutex<Deletions>,
@@ -138,22 +145,23 @@ pub struct Shared {
     pub(super) peers: Mutex<Peers>,
     pub(super) notices_due: Notify,
     fences: Mutex<Fences>,
-    fences_bell: Notify,
+    fence_requested: Notify,
     sinks: Vec<Mutex<Box<dyn Sink>>>,
-    told: Mutex<Told>,
+    announced: Mutex<Announced>,
     count: AtomicUsize,
     bytes: AtomicUsize,
     health: Mutex<StoreHealth>,
-    trouble: Mutex<BTreeMap<String, String>>,
+    /// The current fault of each failing component.
+    faults: Mutex<BTreeMap<String, String>>,
 }
 
-/// Locks. What a panic left half-done is of no weight here: each value is whole after each step.
+/// Locks a mutex, ignoring poisoning: every update leaves the protected value consistent.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shared {
-    /// The sinks' shards start at the sequence `head`.
+    /// Creates the state for shards that start at the sequence `head`.
     pub(super) fn with_format(
         options: NatsOptions,
         (api, feed): (Api, Api),
@@ -176,32 +184,32 @@ impl Shared {
             registry: ArcSwap::from_pointee(registry),
             registered: Notify::new(),
             lanes: (0..options.lanes).map(|_| Waiting::default()).collect(),
-            reads: Semaphore::new(READS),
+            reads: Semaphore::new(MAX_CONCURRENT_READS),
             ring: Mutex::new(Ring::new(options.ring_bytes, head)),
             pace: Pace::default(),
             scans: Mutex::default(),
             usage: Mutex::new(Usage::new(options.max_age, (options.tenant_bytes, options.max_bytes), &[])),
             known: AtomicU64::new(head),
-            room: Room::new(),
+            free_space: FreeSpace::new(),
             first: AtomicU64::new(0),
             fence: watch::Sender::new((0, head)),
             closed: watch::Sender::new(false),
             fences: Mutex::default(),
-            fences_bell: Notify::new(),
+            fence_requested: Notify::new(),
             sinks: sinks.into_iter().map(Mutex::new).collect(),
-            told: Mutex::new(Told { upto: head, parked: BTreeMap::new() }),
+            announced: Mutex::new(Announced { upto: head, parked: BTreeMap::new() }),
             count: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             health: Mutex::new(StoreHealth { writable: true, ..StoreHealth::default() }),
-            trouble: Mutex::default(),
+            faults: Mutex::default(),
             options,
         }
     }
 
-    /// Takes a commit.
+    /// Queues a commit on its shard's lane.
     ///
     /// # Errors
-    /// `Full` above a bound, `Unavailable` after the end and for a shard that has no sink.
+    /// `Full` if a queue limit is exceeded. `Unavailable` if the store is closed or the shard has no sink.
     pub fn push(&self, request: Request) -> Result<(), Refusal> {
         let shard = usize::from(request.asker.shard.0);
         if shard >= self.sinks.len() {
@@ -210,7 +218,7 @@ impl Shared {
         self.reserve(request.asker.bytes)?;
         let lane = &self.lanes[shard % self.lanes.len()];
         lock(&lane.queue).push_back(request);
-        lane.bell.notify_one();
+        lane.notify.notify_one();
         Ok(())
     }
 
@@ -222,6 +230,7 @@ impl Shared {
         let count = self.count.fetch_add(1, Ordering::Relaxed);
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let over = count >= self.options.queue_count || before + bytes > self.options.queue_bytes;
+        // An empty queue accepts a commit of any size.
         if over && count > 0 {
             self.release(bytes);
             return Err(Refusal::Full);
@@ -234,27 +243,27 @@ impl Shared {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// True above half of a bound.
+    /// Whether the queue is above half of its count or byte limit.
     #[must_use]
     pub fn is_congested(&self) -> bool {
-        self.has_left_less(2)
+        self.has_less_free_than(2)
     }
 
-    /// True above three quarters of a bound.
+    /// Whether the queue is above three quarters of its count or byte limit.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
-        self.has_left_less(4)
+        self.has_less_free_than(4)
     }
 
-    /// Whether less than this part of a bound is free.
-    fn has_left_less(&self, part: usize) -> bool {
+    /// Whether less than `1 / divisor` of the count or byte limit is free.
+    fn has_less_free_than(&self, divisor: usize) -> bool {
         let (count, bytes) = (self.options.queue_count, self.options.queue_bytes);
-        count.saturating_sub(self.count.load(Ordering::Relaxed)) < count / part
-            || bytes.saturating_sub(self.bytes.load(Ordering::Relaxed)) < bytes / part
+        count.saturating_sub(self.count.load(Ordering::Relaxed)) < count / divisor
+            || bytes.saturating_sub(self.bytes.load(Ordering::Relaxed)) < bytes / divisor
     }
 
-    /// Learns that the stream has reached `seq`.
-    pub fn learn(&self, seq: u64) {
+    /// Records that the stream has reached `seq`.
+    pub fn advance_known(&self, seq: u64) {
         self.known.fetch_max(seq, Ordering::AcqRel);
     }
 
@@ -271,10 +280,12 @@ impl Shared {
         }
     }
 
-    fn leave(&self, answers: Vec<Answer>) {
+    /// Frees the commits' queue space and delivers their results. A commit with an outbox entry is completed by the log
+    /// instead.
+    fn deliver_responses(&self, responses: Vec<CommitResponse>) {
         let mut by_shard: BTreeMap<ShardIx, Vec<Event>> = BTreeMap::new();
         let log = self.log.get().and_then(Weak::upgrade);
-        for Answer { asker: asker @ Asker { shard, op, bytes, .. }, result, .. } in answers {
+        for CommitResponse { asker: asker @ CommitOrigin { shard, op, bytes, .. }, result, .. } in responses {
             self.release(bytes);
             if log.as_ref().is_some_and(|log| log.keys_stored(asker, &result)) {
                 continue;
@@ -284,100 +295,101 @@ impl Shared {
         by_shard.into_iter().for_each(|(shard, events)| self.deliver(shard, events));
     }
 
-    /// Reports how commits ended, each once all shards have been told what they have to know first. Answers that wait
-    /// for the same leave in their order.
-    pub fn report(&self, answers: Vec<Answer>) {
-        let mut told = lock(&self.told);
-        let mut now = Vec::with_capacity(answers.len());
-        for answer in answers {
-            if answer.behind <= told.upto {
-                now.push(answer);
+    /// Reports commit results, each once its [`CommitResponse::behind`] has been announced to all shards. Results that wait for the
+    /// same sequence keep their order.
+    pub fn report(&self, responses: Vec<CommitResponse>) {
+        let mut announced = lock(&self.announced);
+        let mut ready = Vec::with_capacity(responses.len());
+        for response in responses {
+            if response.behind <= announced.upto {
+                ready.push(response);
             } else if *self.closed.borrow() {
-                // Nobody will be told any more.
-                now.push(unknown_of(answer.asker));
+                // No more announcements will follow.
+                ready.push(unknown_outcome(response.asker));
             } else {
-                told.parked.entry(answer.behind).or_default().push(answer);
+                announced.parked.entry(response.behind).or_default().push(response);
             }
         }
-        // Under the lock, so that none overtakes those that the feed lets go.
-        self.leave(now);
+        // Still under the lock, so that these cannot overtake the responses that `announce` releases.
+        self.deliver_responses(ready);
     }
 
-    /// Returns once all shards can be told of more commits.
-    pub async fn room(&self) {
+    /// Waits until every shard's sink can take more announcements.
+    pub async fn wait_for_sinks(&self) {
         for sink in &self.sinks {
-            let room = lock(sink).room();
-            room.await;
+            let ready = lock(sink).room();
+            ready.await;
         }
     }
 
-    /// Tells all shards what was committed, and whoever waited for that.
+    /// Announces committed writes to all shards, then delivers the responses that waited for them.
     pub fn announce(&self, committed: Committed) {
         let upto = committed.upto.0;
-        self.learn(upto);
+        self.advance_known(upto);
         let records = committed.records.iter().map(|record| record.value.as_ref().map_or(0, Bytes::len));
         self.spend(records.map(|size| (size + MESSAGE_OVERHEAD) as u64).sum());
         for record in committed.records.iter().filter(|record| record.key.space() == Some(Space::Node)) {
             lock(&self.peers).record_seen(&record.key, record.value.is_some());
         }
         self.broadcast(committed);
-        let mut told = lock(&self.told);
-        told.upto = upto;
-        let later = told.parked.split_off(&(upto + 1));
-        let now = std::mem::replace(&mut told.parked, later);
-        self.leave(now.into_values().flatten().collect());
+        let mut announced = lock(&self.announced);
+        announced.upto = upto;
+        let later = announced.parked.split_off(&(upto + 1));
+        let ready = std::mem::replace(&mut announced.parked, later);
+        self.deliver_responses(ready.into_values().flatten().collect());
     }
 
-    /// How far all shards were told.
+    /// The last sequence announced to all shards.
     #[must_use]
-    pub fn told(&self) -> u64 {
-        lock(&self.told).upto
+    pub fn announced(&self) -> u64 {
+        lock(&self.announced).upto
     }
 
-    /// Answers a read.
-    pub fn answer(&self, shard: ShardIx, op: OpId, result: ReadResult) {
+    /// Delivers the result of a read.
+    pub fn complete_read(&self, shard: ShardIx, op: OpId, result: ReadResult) {
         self.deliver(shard, vec![Event::ReadDone { op, result }]);
     }
 
-    /// Waits until all shards were told of everything that any node had reported as done before this was asked, and
-    /// returns a place behind all that; `None` once the store is closed.
+    /// Waits until every commit that any node acknowledged before this call has been announced to all shards. Returns a
+    /// sequence after those commits, or `None` if the store is closed.
     pub async fn barrier(&self) -> Option<u64> {
         let (sender, passed) = oneshot::channel();
         lock(&self.fences).push(sender);
-        self.fences_bell.notify_one();
+        self.fence_requested.notify_one();
         passed.await.ok()
     }
 
-    /// Those who wait for a fence, once there are any.
+    /// Waits for barrier requests, then removes and returns them.
     pub async fn fences(&self) -> Fences {
         loop {
             let waiting = std::mem::take(&mut *lock(&self.fences));
             if !waiting.is_empty() {
                 return waiting;
             }
-            self.fences_bell.notified().await;
+            self.fence_requested.notified().await;
         }
     }
 
-    /// Takes no more; those who still wait hear that it is unknown how their commits end.
+    /// Stops accepting commits, and reports all waiting ones as unknown.
     pub fn close(&self) {
         self.closed.send_replace(true);
-        let parked = std::mem::take(&mut lock(&self.told).parked);
-        // These are stored, but not every shard knows it.
-        self.leave(parked.into_values().flatten().map(|a| unknown_of(a.asker)).collect());
+        let parked = std::mem::take(&mut lock(&self.announced).parked);
+        // These are stored, but have not been announced to every shard.
+        self.deliver_responses(parked.into_values().flatten().map(|a| unknown_outcome(a.asker)).collect());
         for lane in &self.lanes {
             let waiting = lane.take().into_iter();
-            self.leave(waiting.map(|r| unknown_of(r.asker)).collect());
+            self.deliver_responses(waiting.map(|r| unknown_outcome(r.asker)).collect());
         }
         lock(&self.fences).clear();
     }
 
-    /// Says what is wrong with a part of the store, or that it works again.
-    pub fn trouble(&self, part: &str, what: Option<String>) {
-        let mut trouble = lock(&self.trouble);
+    /// Sets the fault of the component `part`, or clears it with `None`. The store is writable while no component has a
+    /// fault.
+    pub fn set_fault(&self, part: &str, what: Option<String>) {
+        let mut faults = lock(&self.faults);
         let changed = match &what {
-            Some(what) => trouble.insert(part.to_owned(), what.clone()).is_none(),
-            None => trouble.remove(part).is_some(),
+            Some(what) => faults.insert(part.to_owned(), what.clone()).is_none(),
+            None => faults.remove(part).is_some(),
         };
         if changed {
             match &what {
@@ -386,38 +398,38 @@ impl Shared {
             }
         }
         let mut health = lock(&self.health);
-        health.writable = trouble.is_empty();
-        health.reason = trouble.iter().next().map(|(part, what)| format!("{part}: {what}"));
+        health.writable = faults.is_empty();
+        health.reason = faults.iter().next().map(|(part, what)| format!("{part}: {what}"));
     }
 
-    /// Notes what is free of the stream, and how much of that is kept for keys.
+    /// Records the stream's free bytes, of which `reserve` are reserved for keys.
     pub fn space(&self, free: u64, reserve: u64) {
         self.measured(self.measuring(), free, reserve);
     }
 
-    /// To be called before the size of the streams is requested.
+    /// Starts a measurement. Call it before requesting the size of the streams.
     pub(super) fn measuring(&self) -> Mark {
-        self.room.mark()
+        self.free_space.mark()
     }
 
     /// Like [`Shared::space`], but also counts what was written since the request.
     pub(super) fn measured(&self, requested: Mark, free: u64, reserve: u64) {
         lock(&self.health).free_bytes = free;
-        self.room.measured(requested, free.saturating_sub(reserve));
+        self.free_space.measured(requested, free.saturating_sub(reserve));
     }
 
-    /// Counts writes until the stream is looked at again.
+    /// Deducts written bytes from the free space, until the next measurement.
     pub fn spend(&self, bytes: u64) {
-        self.room.spend(bytes);
+        self.free_space.spend(bytes);
     }
 
     /// True if messages are refused.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.room.is_used_up()
+        self.free_space.is_used_up()
     }
 
-    /// How the store is.
+    /// The store's current health.
     #[must_use]
     pub fn health(&self) -> StoreHealth {
         let mut health = lock(&self.health).clone();
@@ -431,14 +443,14 @@ impl Shared {
     }
 }
 
-/// The answer to a commit whose end is not known.
+/// The response for a commit whose outcome is unknown.
 #[must_use]
-pub fn unknown_of(asker: Asker) -> Answer {
-    Answer { asker, result: CommitResult::Unknown, behind: 0 }
+pub fn unknown_outcome(asker: CommitOrigin) -> CommitResponse {
+    CommitResponse { asker, result: CommitResult::Unknown, behind: 0 }
 }
 
-/// An event without messages and keys.
+/// An announcement without messages or keys, which only advances the position to `upto`.
 #[must_use]
-pub fn nothing_upto(upto: u64) -> Committed {
+pub fn empty_announcement(upto: u64) -> Committed {
     Committed { partition: Partition(0), entries: Vec::new(), records: Vec::new(), upto: Seq(upto) }
 }

@@ -3,13 +3,13 @@
 use super::api::Api;
 use super::backend::Backend;
 use super::connection::Transport;
-use super::feed::{self, Births};
+use super::feed::{self, TenantCreationTimes};
 use super::lane::Lane;
 use super::log::{Log, LogSettings};
-use super::open::{self, Found};
-use super::patience::Patience;
+use super::open::{self, InitialState};
 use super::plan::KeysOnly;
 use super::shared::{Shared, lock};
+use super::timeout::AdaptiveTimeout;
 use super::wire::Stored;
 use super::{NatsClient, NatsError, NatsOptions};
 use crate::store::{AdminRecord, Sink, TenantsOf};
@@ -19,11 +19,11 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// What was read at startup.
+/// The state that was read at startup.
 pub(super) struct Startup {
     pub options: NatsOptions,
-    pub found: Found,
-    /// As they are stored, including tombstones.
+    pub found: InitialState,
+    /// The raw records, including tombstones.
     pub records: Vec<Stored>,
     pub registry: Registry,
     pub restored: Vec<Restored>,
@@ -37,7 +37,11 @@ pub(super) struct Started {
 }
 
 impl Startup {
-    pub fn new(options: NatsOptions, mut found: Found, tenants: TenantsOf<'_>) -> Result<Startup, NatsError> {
+    pub fn new(
+        options: NatsOptions,
+        mut found: InitialState,
+        tenants: TenantsOf<'_>,
+    ) -> Result<Startup, NatsError> {
         let records = found.kept.values().cloned().collect();
         let (registry, restored) = open::restore(&options, &mut found, tenants)?;
         Ok(Startup { options, found, records, registry, restored })
@@ -60,8 +64,13 @@ impl Startup {
             Log::start(Arc::clone(&shared), settings, &records, &mut restored).await.map_err(|error| {
                 NatsError::Stream { name: shared.api.stream().to_owned(), reason: error.to_string() }
             })?;
-        let births = Births::read(&restored);
-        tokio::spawn(feed::follow_state(Arc::clone(&shared), Arc::clone(&log), found.head + 1, births));
+        let creation_times = TenantCreationTimes::read(&restored);
+        tokio::spawn(feed::follow_state(
+            Arc::clone(&shared),
+            Arc::clone(&log),
+            found.head + 1,
+            creation_times,
+        ));
         Ok(Started::new(shared, log, found.markers, restored))
     }
 }
@@ -71,7 +80,7 @@ pub(super) fn note_restored(shared: &Shared, restored: &[Restored]) {
     for record in restored {
         if let Restored::Key { key, value, .. } = record {
             lock(&shared.peers).record_seen(key, true);
-            feed::note_ending(shared, key, value);
+            feed::note_pending_deletion(shared, key, value);
         }
     }
 }
@@ -89,7 +98,7 @@ impl Started {
             tokio::spawn(async move {
                 match Lane::open(Arc::clone(&shared), ix, last).await {
                     Ok(lane) => lane.run().await,
-                    Err(error) => shared.trouble(&format!("lane {ix}"), Some(error.to_string())),
+                    Err(error) => shared.set_fault(&format!("lane {ix}"), Some(error.to_string())),
                 }
             })
         };
@@ -128,8 +137,8 @@ pub async fn open_in_memory(
     mut tenants: impl FnMut(&[AdminRecord]) -> Result<Registry, String>,
     sinks: Vec<Box<dyn Sink>>,
 ) -> Result<(NatsClient, Vec<Restored>), NatsError> {
-    let patience = Patience::new(options.patience);
-    let apis = transports.map(|transport| Api::in_memory(transport, &options.stream(), patience.clone()));
+    let timeout = AdaptiveTimeout::new(options.patience);
+    let apis = transports.map(|transport| Api::in_memory(transport, &options.stream(), timeout.clone()));
     let found = open::open_buckets(apis.into(), &options, &settings).await?;
     let started = Startup::new(options, found, &mut tenants)?.start(settings, sinks).await?;
     Ok((started.client, started.restored))

@@ -1,17 +1,16 @@
-//! Tenants, topics, filters and keys as NATS subjects, and back.
+//! Converts tenants, topics, filters and keys to NATS subjects and back.
 //!
-//! One MQTT level is one token, so `+` is `*` and `#` is `>`. A token keeps its bytes but for those that end a token,
-//! mean something in a filter or break the protocol's lines: these, and what is not UTF-8, become `%XX`; the empty
-//! token is `%` alone. The lines are broken by what Unicode calls white space too: clients split them there.
+//! Each MQTT level becomes one token, so `+` is `*` and `#` is `>`. Separators, wildcards, control characters, invalid
+//! UTF-8 and Unicode whitespace (on which NATS clients split protocol lines) are escaped as `%XX`. An empty token is `%`.
 //!
-//! No text of a client comes to the wire on another way than through here: one space in a subject would end the
-//! connection that all sessions of the node share.
+//! All client-supplied text must pass through this module before it enters a subject: a single space would close the
+//! connection that all of the node's sessions share.
 
 use mast_core::store::key::{Key, Space};
 use mast_core::tenant::registry::OWN;
 use std::str::Split;
 
-/// What the token of a space is called.
+/// The subject token of each key space.
 const SPACES: [(Space, &str); 11] = [
     (Space::Session, "session"),
     (Space::Filter, "filter"),
@@ -26,28 +25,28 @@ const SPACES: [(Space, &str); 11] = [
     (Space::Owner, "owner"),
 ];
 
-/// What a subject of the stream stands for.
+/// A parsed subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Named {
     /// A message.
     Message {
-        /// Name of its tenant.
+        /// The tenant's name.
         tenant: String,
-        /// Its topic.
+        /// The MQTT topic.
         topic: String,
-        /// Where it lies.
+        /// How the message is stored.
         kind: Kind,
     },
     /// A key.
     Key(Key),
 }
 
-/// Where a message lies.
+/// How a message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// In the log of its topic.
+    /// In the log, for all subscribers.
     Log,
-    /// In the log, for some sessions alone.
+    /// In the log, for specific sessions only.
     Spill,
     /// As the retained message of its topic.
     Retained,
@@ -110,7 +109,7 @@ fn push_escaped(out: &mut String, escape: char, byte: u8) {
     out.push(char::from(HEX[usize::from(byte & 15)]));
 }
 
-/// Adds `raw` as one token.
+/// Appends `raw` as one escaped token.
 pub fn push_token(out: &mut String, raw: &[u8]) {
     if raw.is_empty() {
         out.push('%');
@@ -128,7 +127,7 @@ pub fn push_token(out: &mut String, raw: &[u8]) {
     }
 }
 
-/// The bytes that a token was made of; `None` if it was not made by [`push_token`].
+/// The inverse of [`push_token`]; `None` if that could not have produced `token`.
 #[must_use]
 pub fn read_token(token: &str) -> Option<Vec<u8>> {
     if !token.contains('%') {
@@ -149,10 +148,10 @@ pub fn read_token(token: &str) -> Option<Vec<u8>> {
         out.push((digit(0)? << 4 | digit(1)?) as u8);
         rest = &tail[2..];
     }
-    // There are more ways to write the same bytes, but one thing has one subject.
-    let mut ours = String::with_capacity(token.len());
-    push_token(&mut ours, &out);
-    (ours == token).then_some(out)
+    // Reject non-canonical escapes, so that each name has exactly one subject.
+    let mut canonical = String::with_capacity(token.len());
+    push_token(&mut canonical, &out);
+    (canonical == token).then_some(out)
 }
 
 /// Like [`push_token`], with only the characters that a KV key allows: `=` takes the place of `%`.
@@ -192,6 +191,7 @@ impl Subjects {
         (self.scheme.push_name)(out, raw);
     }
 
+    /// The subject prefix of a kind of record, followed by `names` as escaped tokens.
     pub(super) fn begin(&self, kind: &str, names: &[&str]) -> String {
         let mut out = (self.scheme.prefix)(self, kind);
         names.iter().for_each(|name| self.push(&mut out, name.as_bytes()));
@@ -216,19 +216,19 @@ impl Subjects {
         (subject.len() <= self.max).then_some(subject)
     }
 
-    /// All subjects of a kind.
+    /// A filter for all subjects of one kind of record.
     #[must_use]
     pub fn all_of(&self, kind: &str) -> String {
         format!("{}.>", self.begin(kind, &[]))
     }
 
-    /// All keys under a tenant's name: those of which all nodes are told, and the others.
+    /// Two filters that together match all of a tenant's keys, both shared and unshared.
     #[must_use]
     pub fn keys_of(&self, tenant: &str) -> [String; 2] {
         self.scheme.key_kinds.map(|token| format!("{}.>", self.begin(token, &[tenant])))
     }
 
-    /// Of a key.
+    /// The subject of a key; `None` if it is too long.
     #[must_use]
     pub fn key(&self, key: &Key) -> Option<String> {
         let (space, tenant, rest) = key.split()?;
@@ -251,7 +251,7 @@ impl Subjects {
         self.bounded(out)
     }
 
-    /// All keys of a client: those that concern all nodes, and the others.
+    /// The subject of a client's session record, and a filter for its other keys.
     #[must_use]
     pub fn client(&self, tenant: &str, client: &str) -> Option<[String; 2]> {
         let shared =
@@ -260,13 +260,13 @@ impl Subjects {
         Some([shared, own])
     }
 
-    /// The marker by which a node learns how far it was told.
+    /// The subject of a node's fence, which it writes and reads back to know that it has caught up.
     #[must_use]
     pub fn fence(&self, node: &str) -> String {
         self.begin("fence", &[node])
     }
 
-    /// The marker that ends the batches of a lane.
+    /// The subject of the marker that ends each batch of a lane.
     #[must_use]
     pub fn lane(&self, node: &str, lane: usize) -> String {
         format!("{}.{lane}", self.begin("lane", &[node]))
@@ -277,7 +277,7 @@ impl Subjects {
         self.begin("lane", &[]) + ".*.*"
     }
 
-    /// What a subject stands for; `None` for markers and for what was not made here.
+    /// Parses a subject; `None` for markers and for subjects that this type does not produce.
     #[must_use]
     pub fn read(&self, subject: &str) -> Option<Named> {
         let rest = subject.strip_prefix(self.root.as_str())?.strip_prefix('.')?;
@@ -290,7 +290,7 @@ pub(super) fn read_key<'a>(
     mut tokens: impl Iterator<Item = &'a str>,
     read_token: fn(&str) -> Option<Vec<u8>>,
 ) -> Option<Key> {
-    // A NUL ends the name, so none is in it.
+    // NUL separates the parts of a key, so a name cannot contain it.
     let name = read_token(tokens.next()?).filter(|name| !name.contains(&0))?;
     let token = tokens.next()?;
     let (space, _) = SPACES.iter().find(|(_, t)| *t == token)?;

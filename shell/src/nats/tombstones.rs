@@ -4,34 +4,36 @@ use super::plan::SHORT_TOMBSTONE;
 use std::collections::HashMap;
 use tokio::time::Instant;
 
-/// Sequences of the tombstones that this lane left, for a while: keys that are soon used again, such as packet ids,
-/// would else cost a failed try each time.
+/// The sequences of this lane's recent tombstones, in two generations. The condition "key is absent" must name the
+/// tombstone's sequence. Without this cache, each quick reuse of a key, such as a packet ID, would cost a failed attempt.
 #[derive(Default)]
 pub(super) struct Tombstones {
-    young: HashMap<String, u64>,
-    old: HashMap<String, u64>,
-    since: Option<Instant>,
+    current: HashMap<String, u64>,
+    previous: HashMap<String, u64>,
+    rotated_at: Option<Instant>,
 }
 
 impl Tombstones {
-    const COUNT: usize = 50_000;
+    const MAX_PER_GENERATION: usize = 50_000;
 
     pub(super) fn insert(&mut self, subject: String, seq: u64) {
-        let since = *self.since.get_or_insert_with(Instant::now);
-        // The younger ones turn old before the server forgets them; after that the subject is as if never used.
-        if since.elapsed() > SHORT_TOMBSTONE / 3 || self.young.len() >= Tombstones::COUNT {
-            self.old = std::mem::take(&mut self.young);
-            self.since = Some(Instant::now());
+        let rotated_at = *self.rotated_at.get_or_insert_with(Instant::now);
+        // Rotate well before the server expires the tombstones. After expiry, a subject's last sequence is 0 again.
+        if rotated_at.elapsed() > SHORT_TOMBSTONE / 3 || self.current.len() >= Tombstones::MAX_PER_GENERATION
+        {
+            self.previous = std::mem::take(&mut self.current);
+            self.rotated_at = Some(Instant::now());
         }
-        self.young.insert(subject, seq);
+        self.current.insert(subject, seq);
     }
 
     pub(super) fn remove(&mut self, subject: &str) {
-        self.young.remove(subject);
-        self.old.remove(subject);
+        self.current.remove(subject);
+        self.previous.remove(subject);
     }
 
+    /// The sequence of the subject's tombstone; 0 if none is cached.
     pub(super) fn get(&self, subject: &str) -> u64 {
-        self.young.get(subject).or_else(|| self.old.get(subject)).copied().unwrap_or(0)
+        self.current.get(subject).or_else(|| self.previous.get(subject)).copied().unwrap_or(0)
     }
 }

@@ -1,10 +1,10 @@
-//! What lies in the stream: a message's payload is the payload that was published, and the rest of it is one header;
-//! a key's payload is its value. So an operator reads with `nats` what a client sent.
+//! The encoding of stream messages. The body is the MQTT payload or the key's value, so an operator can read it with the
+//! `nats` CLI. All other fields of an MQTT message are in one header.
 //!
 //! ```text
 //! Mast: 1 <flags> <client kind> <publisher> <expires, ms> <properties, base64> <sessions it was spilled for>
-//! Mast: removed                        a removed key, or a retained message that is no more
-//! Mast-Offset: <n>                     a retained message: its number is that of its own subject plus n
+//! Mast: removed                        a deleted key or retained message
+//! Mast-Offset: <n>                     a retained message: its log sequence is its own sequence plus n
 //! ```
 //! Numbers are hexadecimal, `-` stands for none. The first field is the format.
 //! JetStream limits headers to 64 KiB, so format 2 puts large properties before the payload, and their length in
@@ -24,9 +24,9 @@ use std::sync::Arc;
 
 /// The header that describes a message.
 pub const HEAD: &str = "Mast";
-/// The header of a retained message that tells its number.
+/// The header from which a retained message's log sequence is derived.
 pub const OFFSET: &str = "Mast-Offset";
-/// What [`HEAD`] says of something that was removed.
+/// The value of [`HEAD`] in a tombstone.
 pub const REMOVED: &str = "removed";
 
 const FORMAT: &str = "1";
@@ -38,23 +38,23 @@ const RETAIN: u64 = 1 << 1;
 const RETAIN_FLAG: u64 = 1 << 2;
 const QOS_SHIFT: u32 = 3;
 
-/// A message of the stream as it was read.
+/// A message that was read from a stream.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
-    /// Its sequence.
+    /// The stream sequence.
     pub seq: u64,
-    /// Its subject.
+    /// The NATS subject.
     pub subject: String,
-    /// Its header [`HEAD`].
+    /// The value of the [`HEAD`] header.
     pub head: Option<String>,
-    /// Its header [`OFFSET`], 0 without one.
+    /// The value of the [`OFFSET`] header; 0 if it is missing.
     pub offset: u64,
-    /// Its payload.
+    /// The payload.
     pub body: Bytes,
 }
 
 impl Stored {
-    /// True if it says that what its subject names is no more.
+    /// Whether this is a tombstone.
     #[must_use]
     pub fn is_removal(&self) -> bool {
         self.head.as_deref() == Some(REMOVED)
@@ -70,7 +70,7 @@ pub(super) fn replacing(subject: &str) -> async_nats::HeaderMap {
     headers
 }
 
-/// The header of an append.
+/// Encodes the [`HEAD`] header of an append.
 #[must_use]
 pub fn head_of(append: &Append) -> String {
     let message = &append.message;
@@ -113,6 +113,7 @@ fn hex(field: &str) -> Option<u64> {
     u64::from_str_radix(field, 16).ok()
 }
 
+/// The inverse of [`head_of`] and [`body_of`]; `None` if the header is malformed.
 pub(super) fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8]) -> Option<Append> {
     let mut fields = head.split(' ');
     let format = fields.next().filter(|format| [FORMAT, FORMAT_LARGE_PROPS].contains(format))?;
@@ -151,7 +152,7 @@ pub(super) fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8
     Some(Append { message, partition: Partition(0), log, retain, spill })
 }
 
-/// What an entry of the stream is to this node.
+/// A decoded stream message.
 #[derive(Clone, Debug)]
 pub enum Entry {
     /// A message.
@@ -160,11 +161,11 @@ pub enum Entry {
     Key(mast_core::store::key::Key, Option<Bytes>),
     /// A message of a tenant that this node does not know.
     Stranger(String),
-    /// A retained message that was removed, a marker, or written by something else.
+    /// A deleted retained message, a marker, or a message that mast did not write.
     Nothing,
 }
 
-/// Reads an entry.
+/// Decodes a stream message, given its parsed subject.
 #[must_use]
 pub fn read(named: Option<Named>, stored: &Stored, registry: &Registry) -> Entry {
     match named {
@@ -185,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_come_back(
+        fn a_message_survives_encoding_and_decoding(
             (qos, flags, kind) in (0u8..3, 0u8..8, any::<u8>()),
             (publisher, expires) in (any::<u64>(), any::<Option<u64>>()),
             props in prop::collection::vec(any::<u8>(), 0..9),
@@ -193,7 +194,7 @@ mod tests {
         ) {
             let mut message = Message::new(&MessageParts {
                 tenant: TenantId(3),
-                qos: QoS::from_bits(qos).expect("a level"),
+                qos: QoS::from_bits(qos).expect("the QoS is valid"),
                 retain: flags & 1 != 0,
                 expires: expires.map(Wall),
                 publisher: SessionUid(publisher),
@@ -201,17 +202,17 @@ mod tests {
                 props: &props,
                 payload: b"x",
             });
-            Arc::get_mut(&mut message).expect("fresh").kind = kind;
+            Arc::get_mut(&mut message).expect("the message is not shared yet").kind = kind;
             let spill = spill.map(|uids| uids.into_iter().map(SessionUid).collect());
             let (log, retain) = (flags & 2 != 0, flags & 4 != 0);
             let append = Append { message, partition: Partition(0), log, retain, spill };
-            let back = append_of(&head_of(&append), TenantId(3), "a/b", b"x").expect("readable");
-            prop_assert_eq!(&back.message, &append.message);
-            prop_assert_eq!((back.log, back.retain, back.spill), (log, retain, append.spill));
+            let decoded = append_of(&head_of(&append), TenantId(3), "a/b", b"x").expect("the header decodes");
+            prop_assert_eq!(&decoded.message, &append.message);
+            prop_assert_eq!((decoded.log, decoded.retain, decoded.spill), (log, retain, append.spill));
         }
 
         #[test]
-        fn reading_is_total(head in "[0-9a-f -]{0,40}|.*") {
+        fn decoding_an_arbitrary_header_does_not_panic(head in "[0-9a-f -]{0,40}|.*") {
             let _ = append_of(&head, TenantId(0), "t", b"");
         }
     }

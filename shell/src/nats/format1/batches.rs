@@ -4,7 +4,7 @@
 //! first, and each has the distance to its log entry in a header.
 
 use crate::nats::plan::{BatchFormat, Commit, Context, Group, LONG_TOMBSTONE, Marker, Part, Publish};
-use crate::nats::shared::{Asker, Shared, lock};
+use crate::nats::shared::{CommitOrigin, Shared, lock};
 use crate::nats::subjects::{Kind, Named};
 use crate::nats::wire::{OFFSET, REMOVED, append_of, body_of, head_of};
 use mast_core::store::port::{Append, Refusal, Write};
@@ -17,7 +17,12 @@ const EXPIRED_GRACE: Duration = Duration::from_secs(300);
 pub(super) struct MessagesAndKeys;
 
 impl BatchFormat for MessagesAndKeys {
-    fn commit(&self, asker: Asker, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal> {
+    fn commit(
+        &self,
+        asker: CommitOrigin,
+        writes: &[Write],
+        context: &Context<'_>,
+    ) -> Result<Commit, Refusal> {
         Commit::new(asker, writes, context)
     }
 
@@ -45,7 +50,7 @@ impl Commit {
     ///
     /// # Errors
     /// The commit is too large for the stream, names an unknown tenant, or writes a key twice, which a batch cannot do.
-    pub fn new(asker: Asker, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal> {
+    pub fn new(asker: CommitOrigin, writes: &[Write], context: &Context<'_>) -> Result<Commit, Refusal> {
         Commit::build(asker, writes, context, add_message)
     }
 }
@@ -55,14 +60,16 @@ fn add_message(commit: &mut Commit, append: &Append, context: &Context<'_>) -> R
     let tenant = context.registry.name(message.tenant).ok_or(Refusal::Unavailable)?;
     let subject = |kind| context.subjects.topic(kind, tenant, message.topic()).ok_or(Refusal::TooLarge);
     let kind = if append.spill.is_some() { Kind::Spill } else { Kind::Log };
-    let left =
+    let remaining =
         message.expires.map(|at| Duration::from_millis(at.millis_since(context.now).div_ceil(1000) * 1000));
     let part = Part {
         subject: subject(kind)?,
         head: Some(head_of(append)),
         body: body_of(message),
         rollup: false,
-        ttl: Some(left.map_or(context.max_age, |left| (left + EXPIRED_GRACE).min(context.max_age))),
+        ttl: Some(
+            remaining.map_or(context.max_age, |remaining| (remaining + EXPIRED_GRACE).min(context.max_age)),
+        ),
     };
     if append.retain {
         let empty = message.payload().is_empty();
@@ -71,7 +78,7 @@ fn add_message(commit: &mut Commit, append: &Append, context: &Context<'_>) -> R
             head: if empty { Some(REMOVED.to_owned()) } else { part.head.clone() },
             body: part.body.clone(),
             rollup: true,
-            ttl: if empty { Some(LONG_TOMBSTONE) } else { left },
+            ttl: if empty { Some(LONG_TOMBSTONE) } else { remaining },
         };
         commit.copies.push((commit.parts.len(), copy));
     }
@@ -124,12 +131,16 @@ mod tests {
 
     fn commit(writes: &[Write]) -> Result<Commit, Refusal> {
         let subjects = Subjects::new("mast", 0, 4000);
-        let registry = Registry::new(&["acme"]).expect("a good name");
+        let registry = Registry::new(&["acme"]).expect("the tenant name is valid");
         let (max_age, now) = (Duration::from_secs(60), Wall(1000));
         let context =
             Context { subjects: &subjects, registry: &registry, max_age, now, max_payload: 1 << 20 };
         let op = OpId { idx: 0, generation: 0 };
-        Commit::new(Asker { shard: ShardIx(0), op, bytes: 100, place: 0, more: false }, writes, &context)
+        Commit::new(
+            CommitOrigin { shard: ShardIx(0), op, bytes: 100, place: 0, more: false },
+            writes,
+            &context,
+        )
     }
 
     fn append(topic: &str, retain: bool) -> Write {
@@ -148,7 +159,7 @@ mod tests {
 
     #[test]
     fn only_the_last_retained_copy_of_a_topic_precedes_the_log_entries() {
-        let commits = [(); 2].map(|()| commit(&[append("r", true)]).expect("it fits"));
+        let commits = [(); 2].map(|()| commit(&[append("r", true)]).expect("the commit fits into a batch"));
         let marker = Marker { subject: "m".to_owned(), last: 9, id: "b".to_owned() };
         let (batch, first) = Group::of(commits.into()).compose(&marker, &|_| 0);
         let subjects: Vec<&str> = batch.iter().map(|publish| publish.subject.as_str()).collect();

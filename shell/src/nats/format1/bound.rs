@@ -1,7 +1,7 @@
-//! How much of a backlog keeps the limits of an absent session.
+//! Determines which part of an offline session's backlog fits within its limits.
 //!
-//! To walk through a long backlog costs as much as to deliver it. So it is counted first, which the server does without reading
-//! messages, and only its end is walked through where limits bind.
+//! Reading a long backlog costs as much as delivering it. The server therefore counts it first, without reading messages,
+//! and only its tail is read if it exceeds a limit.
 
 use super::reader::walk;
 use super::scan;
@@ -9,16 +9,16 @@ use crate::nats::shared::{Shared, lock};
 use mast_core::store::port::{LogRead, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 
-/// Messages that are looked at one by one all the same: then what went is told exactly.
-const FEW: u64 = 10_000;
-/// Tries to find where the end of a backlog begins. Each halves what is left.
-const TRIES: usize = 40;
+/// A backlog of up to this many messages that may exceed a limit is read in full, so that the drop counts are exact.
+const MAX_EXACT_COUNT: u64 = 10_000;
+/// The most steps of the binary search for the start of the tail.
+const MAX_SEARCH_STEPS: usize = 40;
 
-/// Sequence and size of what a session would read.
+/// The sequence and size of each message in a backlog.
 #[derive(Debug, Default)]
 struct Sizes(Vec<(u64, u64)>);
 
-/// How much goes and stays.
+/// How a backlog is divided: the messages up to `floor` are dropped, and the rest are kept.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Cut {
     floor: u64,
@@ -29,7 +29,7 @@ struct Cut {
 }
 
 impl Sizes {
-    /// The oldest go until both limits are kept.
+    /// Drops the oldest messages until both limits hold.
     fn cut(&self, max_count: u64, max_bytes: u64) -> Cut {
         let total = self.0.iter().map(|(_, size)| size).sum();
         let mut cut = Cut { kept: self.0.len() as u64, kept_bytes: total, ..Cut::default() };
@@ -47,59 +47,59 @@ impl Sizes {
     }
 }
 
-/// Answers [`mast_core::store::port::Read::Bound`].
+/// Serves [`mast_core::store::port::Read::Bound`].
 ///
 /// # Errors
-/// The stream does not answer.
+/// The stream does not respond.
 pub async fn bound(
     shared: &Shared,
     read: &LogRead,
     max_count: u64,
     max_bytes: u64,
 ) -> Result<ReadResult, Refusal> {
-    let (after, upto) = (read.after.0, shared.told());
-    let answer = |cut: Cut| {
+    let (after, upto) = (read.after.0, shared.announced());
+    let respond = |cut: Cut| {
         let Cut { floor, dropped, dropped_bytes, kept, kept_bytes } = cut;
         Ok(ReadResult::Bound { floor: Seq(floor), dropped, dropped_bytes, kept, kept_bytes, upto: Seq(upto) })
     };
-    let exactly = max_count == u64::MAX && max_bytes == u64::MAX;
+    let unlimited = max_count == u64::MAX && max_bytes == u64::MAX;
     let in_memory = lock(&shared.ring).reaches(after);
-    if !exactly
+    if !unlimited
         && !in_memory
         && let Some(counted) = scan::count(shared, read, after).await
     {
         let size = mean_size(shared, read);
-        // Sizes differ, and what the tenant logged lately may not be in its account yet.
+        // Allow a factor of two: sizes vary, and recent messages may not be in the tenant's usage yet.
         if counted <= max_count && counted.saturating_mul(size).saturating_mul(2) <= max_bytes {
-            return answer(Cut { kept: counted, kept_bytes: counted * size, ..Cut::default() });
+            return respond(Cut { kept: counted, kept_bytes: counted * size, ..Cut::default() });
         }
-        if counted > FEW
-            && let Some((from, left)) = end_of(shared, read, upto, max_count).await
+        if counted > MAX_EXACT_COUNT
+            && let Some((from, tail_count)) = find_tail(shared, read, upto, max_count).await
         {
             let mut cut = sizes(shared, read, from, upto).await?.cut(max_count, max_bytes);
-            // Without a cut in it more may be kept: some of it had expired.
+            // If the whole tail fits, some counted messages had expired and older ones may fit too, so read everything.
             if cut.floor > 0 {
-                let before = counted.saturating_sub(left);
+                let before = counted.saturating_sub(tail_count);
                 cut.dropped += before;
                 cut.dropped_bytes += before * size;
-                return answer(cut);
+                return respond(cut);
             }
         }
     }
-    answer(sizes(shared, read, after, upto).await?.cut(max_count, max_bytes))
+    respond(sizes(shared, read, after, upto).await?.cut(max_count, max_bytes))
 }
 
-/// What a message of the tenant takes in the log.
+/// The mean size of the tenant's logged messages.
 fn mean_size(shared: &Shared, read: &LogRead) -> u64 {
     let registry = shared.registry.load();
     let (bytes, count) = registry.name(read.tenant).map_or((0, 0), |name| lock(&shared.usage).of(name));
-    // Of a tenant without an account nothing is known, so its backlog is looked at.
+    // Without usage data, the maximum value forces the backlog to be read.
     bytes.checked_div(count).map_or(u64::MAX, |mean| mean + 1)
 }
 
 async fn sizes(shared: &Shared, read: &LogRead, after: u64, upto: u64) -> Result<Sizes, Refusal> {
     let mut sizes = Sizes::default();
-    // Whole pages: nobody waits for the first of them.
+    // Use large pages, because the latency of the first one does not matter.
     let all = LogRead { after: Seq(after), max_entries: 2500, max_bytes: 1 << 20, ..read.clone() };
     let mut take = |entry: mast_core::store::port::LogEntry| {
         sizes.0.push((entry.seq.0, entry.message.size() as u64));
@@ -109,12 +109,12 @@ async fn sizes(shared: &Shared, read: &LogRead, after: u64, upto: u64) -> Result
     Ok(sizes)
 }
 
-/// A place above which there is more than `max_count`, but not much more, with how much that is. `None`: there is none, or it
-/// takes too long to find.
-async fn end_of(shared: &Shared, read: &LogRead, upto: u64, max_count: u64) -> Option<(u64, u64)> {
+/// Finds a sequence that is followed by slightly more than `max_count` messages, and returns it with that count. `None` if
+/// the search finds none.
+async fn find_tail(shared: &Shared, read: &LogRead, upto: u64, max_count: u64) -> Option<(u64, u64)> {
     let enough = max_count.saturating_add(max_count / 4).saturating_add(64);
     let (mut low, mut high) = (read.after.0, upto);
-    for _ in 0..TRIES {
+    for _ in 0..MAX_SEARCH_STEPS {
         let middle = low + (high - low) / 2;
         if middle == low {
             return None;
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_until_both_limits_are_kept() {
+    fn the_oldest_messages_are_dropped_until_both_limits_hold() {
         let sizes = Sizes(vec![(3, 10), (5, 20), (8, 30), (9, 40)]);
         assert_eq!(sizes.cut(4, 100), Cut { kept: 4, kept_bytes: 100, ..Cut::default() });
         let two = Cut { floor: 5, dropped: 2, dropped_bytes: 30, kept: 2, kept_bytes: 70 };

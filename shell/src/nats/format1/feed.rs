@@ -2,10 +2,10 @@
 
 use super::usage;
 use crate::model::records::tenant_of;
-use crate::nats::feed::{Announcer, Births, wait_for_change};
+use crate::nats::feed::{Announcer, TenantCreationTimes, wait_for_change};
 use crate::nats::ordered::Ordered;
 use crate::nats::plan::LONG_TOMBSTONE;
-use crate::nats::ring::Held;
+use crate::nats::ring::CachedMessage;
 use crate::nats::shared::{Shared, lock};
 use crate::nats::subjects::{Kind, Subjects};
 use crate::nats::wire::{Entry, read};
@@ -22,8 +22,8 @@ pub fn followed(subjects: &Subjects, node: &str) -> Vec<String> {
 }
 
 /// Announces the stream from sequence `next` on, until the store closes.
-pub async fn run(shared: Arc<Shared>, next: u64, births: Births) {
-    let (mut announcer, reports) = (Announcer::new(&shared, births), shared.subjects.usage_reports());
+pub async fn run(shared: Arc<Shared>, next: u64, creation_times: TenantCreationTimes) {
+    let (mut announcer, reports) = (Announcer::new(&shared, creation_times), shared.subjects.usage_reports());
     let mut subjects = followed(&shared.subjects, &shared.options.node);
     subjects.push(reports.clone());
     let mut consumer = Ordered::new(shared.feed.clone(), subjects, next);
@@ -54,8 +54,8 @@ pub async fn run(shared: Arc<Shared>, next: u64, births: Births) {
             }
             match entry {
                 Entry::Message(append, Kind::Log | Kind::Spill) => {
-                    if let Some(held) = Held::new(stored.seq, &append) {
-                        lock(&shared.ring).push(held);
+                    if let Some(cached) = CachedMessage::new(stored.seq, &append) {
+                        lock(&shared.ring).push(cached);
                     }
                     announcer.pending.entries.push(CommittedEntry { seq: Seq(stored.seq), append });
                 }

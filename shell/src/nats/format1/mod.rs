@@ -3,10 +3,10 @@
 
 use super::api::{Api, ApiError};
 use super::backend::Backend;
-use super::feed::Births;
+use super::feed::TenantCreationTimes;
 use super::log::Log;
-use super::open::{Found, connect_both, read_state, subjects_of};
-use super::shared::{Asker, Request, Shared, lock};
+use super::open::{InitialState, connect_both, read_state, subjects_of};
+use super::shared::{CommitOrigin, Request, Shared, lock};
 use super::startup::{Started, Startup};
 use super::subjects::Kind;
 use super::{NatsError, NatsOptions, NatsStore};
@@ -38,7 +38,7 @@ pub mod usage;
 ///
 /// # Errors
 /// See [`NatsError`].
-pub async fn open(options: &NatsOptions) -> Result<Found, NatsError> {
+pub async fn open(options: &NatsOptions) -> Result<InitialState, NatsError> {
     let (api, feed) = connect_both(options).await?;
     let subjects = subjects_of(&api, options);
     stream::prepare(&api, options, &subjects).await?;
@@ -56,7 +56,7 @@ pub(super) async fn start(startup: Startup, sinks: Vec<Box<dyn Sink>>) -> Result
     stream::measure(&shared).await;
     tokio::spawn(stream::watch(Arc::clone(&shared)));
     tokio::spawn(usage::report(Arc::clone(&shared)));
-    tokio::spawn(feed::run(Arc::clone(&shared), found.head + 1, Births::read(&restored)));
+    tokio::spawn(feed::run(Arc::clone(&shared), found.head + 1, TenantCreationTimes::read(&restored)));
     Ok(Started::new(Arc::clone(&shared), Arc::new(SingleStream(shared)), found.markers, restored))
 }
 
@@ -106,7 +106,7 @@ impl Shared {
 struct SingleStream(Arc<Shared>);
 
 impl Backend for SingleStream {
-    fn commit(&self, asker: Asker, writes: Vec<Write>) -> Result<(), Refusal> {
+    fn commit(&self, asker: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal> {
         self.0.push(Request { asker, writes })
     }
 
@@ -136,7 +136,7 @@ impl Backend for SingleStream {
         Box::pin(async move {
             for kind in [Kind::Log, Kind::Spill, Kind::Retained] {
                 let request = json!({ "filter": self.0.subjects.tenant(kind, tenant), "seq": before.0 });
-                self.0.api.ask_stream("STREAM.PURGE", &request).await?;
+                self.0.api.stream_request("STREAM.PURGE", &request).await?;
             }
             Ok(())
         })

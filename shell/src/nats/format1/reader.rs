@@ -1,4 +1,4 @@
-//! Answers reads: from the latest messages in memory if they reach back far enough, else from the stream.
+//! Serves reads in format 1: from the in-memory ring if it reaches back far enough, otherwise from the stream.
 
 use super::bound::bound;
 use super::scan::{Scan, entry_of, one};
@@ -11,10 +11,10 @@ use mast_core::store::position::Seq;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Messages that are asked for by their numbers at the same time.
-const AT_ONCE: usize = 16;
+/// The most concurrent requests for single messages.
+const MAX_CONCURRENT_GETS: usize = 16;
 
-/// Answers one read.
+/// Performs a read and delivers its result to the shard.
 pub async fn serve(shared: Arc<Shared>, shard: ShardIx, op: OpId, read: Read) {
     let result = match read {
         Read::Barrier => shared.barrier().await.map(|at| ReadResult::Barrier { at: Seq(at) }),
@@ -26,17 +26,17 @@ pub async fn serve(shared: Arc<Shared>, shard: ShardIx, op: OpId, read: Read) {
             }
         }
         Read::Partitioned(_) => None,
-        Read::Log(read) => bounded(&shared, log(&shared, &read)).await,
-        Read::At { seqs, .. } => bounded(&shared, at(&shared, &seqs)).await,
+        Read::Log(read) => with_read_permit(&shared, read_log(&shared, &read)).await,
+        Read::At { seqs, .. } => with_read_permit(&shared, read_at(&shared, &seqs)).await,
         Read::Bound { read, max_count, max_bytes } => {
-            bounded(&shared, bound(&shared, &read, max_count, max_bytes)).await
+            with_read_permit(&shared, bound(&shared, &read, max_count, max_bytes)).await
         }
     };
-    shared.answer(shard, op, result.unwrap_or(ReadResult::Failed(Refusal::Unavailable)));
+    shared.complete_read(shard, op, result.unwrap_or(ReadResult::Failed(Refusal::Unavailable)));
 }
 
-/// So many at once and no more.
-async fn bounded(
+/// Runs `read` within the limit on concurrent reads.
+async fn with_read_permit(
     shared: &Shared,
     read: impl Future<Output = Result<ReadResult, Refusal>>,
 ) -> Option<ReadResult> {
@@ -44,10 +44,11 @@ async fn bounded(
     Some(read.await.unwrap_or_else(ReadResult::Failed))
 }
 
-/// Gives `take` what `read` wants up to `upto`, until it has enough. Returns how far it came.
+/// Passes the messages that match `read` to `take`, until `take` returns false or `upto` is reached. Returns the last
+/// sequence examined.
 ///
 /// # Errors
-/// The stream does not answer.
+/// The stream does not respond.
 pub async fn walk(
     shared: &Shared,
     read: &LogRead,
@@ -59,7 +60,7 @@ pub async fn walk(
     while after < upto {
         let recent = lock(&shared.ring).page(read, after, upto);
         if let Some((entries, covered)) = recent {
-            // It is further than a scan that began before.
+            // The ring moves the position past any earlier scan.
             scan = None;
             for entry in entries {
                 let seq = entry.seq.0;
@@ -87,8 +88,8 @@ pub async fn walk(
     Ok(after)
 }
 
-async fn log(shared: &Shared, read: &LogRead) -> Result<ReadResult, Refusal> {
-    let announced = shared.told();
+async fn read_log(shared: &Shared, read: &LogRead) -> Result<ReadResult, Refusal> {
+    let announced = shared.announced();
     let (mut entries, mut bytes) = (Vec::new(), 0u64);
     let max_entries = read.max_entries.max(1) as usize;
     let mut take = |entry: LogEntry| {
@@ -101,17 +102,17 @@ async fn log(shared: &Shared, read: &LogRead) -> Result<ReadResult, Refusal> {
     Ok(ReadResult::Page(LogPage { entries, lost: Vec::new(), upto: Seq(upto), first }))
 }
 
-async fn at(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
-    let announced = shared.told();
-    let asked: Vec<u64> = seqs.iter().map(|seq| seq.0).filter(|seq| *seq <= announced).collect();
-    let found = stream::iter(asked).map(|seq| async move {
-        let held = lock(&shared.ring).get(seq).cloned();
-        match held {
-            Some(held) => Ok(Some(entry_of(held))),
+async fn read_at(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
+    let announced = shared.announced();
+    let requested: Vec<u64> = seqs.iter().map(|seq| seq.0).filter(|seq| *seq <= announced).collect();
+    let found = stream::iter(requested).map(|seq| async move {
+        let cached = lock(&shared.ring).get(seq).cloned();
+        match cached {
+            Some(cached) => Ok(Some(entry_of(cached))),
             None => one(shared, seq).await,
         }
     });
-    let found: Vec<Option<LogEntry>> = found.buffered(AT_ONCE).try_collect().await?;
+    let found: Vec<Option<LogEntry>> = found.buffered(MAX_CONCURRENT_GETS).try_collect().await?;
     let entries = found.into_iter().flatten().collect();
     let upto = seqs.last().copied().unwrap_or_default();
     Ok(ReadResult::Page(LogPage { entries, lost: Vec::new(), upto, first: Seq(0) }))

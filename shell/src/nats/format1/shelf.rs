@@ -1,5 +1,5 @@
-//! Scans between two reads. A reader that has a long way to go comes again at once for the next page, and beginning anew costs
-//! the servers more than the page itself.
+//! Caches unfinished scans between reads. A reader with a long backlog requests its next page immediately, and starting a
+//! new scan costs the servers more than the page itself.
 
 use super::scan::Scan;
 use mast_core::store::port::LogRead;
@@ -7,22 +7,25 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bytes of messages in all of them, at most.
-const BYTES: usize = 32 << 20;
-/// Scans, at most.
-const COUNT: usize = 256;
-/// Whoever has not come back by then does not.
-const WAITS: Duration = Duration::from_secs(10);
+// Released path.
+pub use self::ScanCache as Shelf;
 
-/// Scans that wait, the oldest first, with what each takes.
+/// The most message bytes in all cached scans.
+const MAX_BYTES: usize = 32 << 20;
+/// The most cached scans.
+const MAX_SCANS: usize = 256;
+/// A scan that is not resumed within this time is dropped.
+const MAX_AGE: Duration = Duration::from_secs(10);
+
+/// Paused scans, oldest first, each with the time it was paused and its size in bytes.
 #[derive(Debug, Default)]
-pub struct Shelf {
+pub struct ScanCache {
     scans: VecDeque<(Instant, usize, Scan)>,
     bytes: usize,
 }
 
-impl Shelf {
-    /// The scan that stands where `read` begins.
+impl ScanCache {
+    /// Removes and returns the scan that stopped where `read` starts.
     pub fn take(&mut self, read: &LogRead) -> Option<Scan> {
         let at = self.scans.iter().position(|(_, _, scan)| scan.is_before(read))?;
         let (_, bytes, scan) = self.scans.remove(at)?;
@@ -30,7 +33,7 @@ impl Shelf {
         Some(scan)
     }
 
-    /// Keeps a scan for its reader's next question.
+    /// Caches a scan for its reader's next read.
     pub fn put(&mut self, scan: Scan) {
         let bytes = scan.bytes();
         self.bytes += bytes;
@@ -38,13 +41,13 @@ impl Shelf {
         self.tidy();
     }
 
-    /// Lets go of what is too old or too much.
+    /// Evicts the oldest scans until the age, size and count limits hold.
     pub fn tidy(&mut self) {
-        let is_due = |shelf: &Shelf| {
-            let old = shelf.scans.front().is_some_and(|(since, ..)| since.elapsed() > WAITS);
-            old || shelf.bytes > BYTES || shelf.scans.len() > COUNT
+        let exceeds_limits = |cache: &ScanCache| {
+            let old = cache.scans.front().is_some_and(|(since, ..)| since.elapsed() > MAX_AGE);
+            old || cache.bytes > MAX_BYTES || cache.scans.len() > MAX_SCANS
         };
-        while is_due(self) {
+        while exceeds_limits(self) {
             let Some((_, bytes, _)) = self.scans.pop_front() else { return };
             self.bytes -= bytes;
         }

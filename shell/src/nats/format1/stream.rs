@@ -1,7 +1,7 @@
-//! The stream: made if there is none, repaired if its settings are not what the store relies on, and watched for space.
+//! Creates the stream of format 1, repairs the settings that the store relies on, and monitors its free space.
 
 use super::usage;
-use crate::nats::api::{Api, ApiError, Pause};
+use crate::nats::api::{Api, ApiError, Backoff};
 use crate::nats::cluster_record;
 use crate::nats::error::NatsError;
 use crate::nats::options::NatsOptions;
@@ -22,10 +22,11 @@ const NOT_FOUND: u64 = 10059;
 const CREATED_MEANWHILE: u64 = 10058;
 /// The NATS account accepts only streams with `max_bytes`.
 const MAX_BYTES_REQUIRED: u64 = 10113;
-/// Percent of the stream that are free of messages, beside what is kept for keys: the oldest go in time.
-const MARGIN: u64 = 10;
-/// How often free space is looked at.
-const BEAT: Duration = Duration::from_secs(2);
+/// The percentage of the stream that is kept free in addition to the reserve for keys, by purging the oldest messages
+/// early.
+const FREE_MARGIN_PERCENT: u64 = 10;
+/// The interval at which free space is measured.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The settings that the store relies on. They are merged as JSON, so that an update keeps all others.
 fn settings(options: &NatsOptions, subjects: &Subjects) -> Map<String, Value> {
@@ -52,15 +53,15 @@ fn settings(options: &NatsOptions, subjects: &Subjects) -> Map<String, Value> {
     settings
 }
 
-/// Makes the stream, or gives it the settings that the store relies on.
+/// Creates the stream, or applies the settings that the store relies on.
 ///
 /// # Errors
-/// JetStream does not answer for `start_patience`, or refuses.
+/// JetStream does not respond within `start_patience`, or rejects the settings.
 pub async fn prepare(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(), NatsError> {
-    let mut pause = Pause::default();
-    let begun = tokio::time::Instant::now();
+    let mut backoff = Backoff::default();
+    let started = tokio::time::Instant::now();
     loop {
-        let error = match once(api, options, subjects).await {
+        let error = match prepare_once(api, options, subjects).await {
             Ok(()) => return Ok(()),
             // Its servers have just started, or are electing a leader.
             Err(error @ (ApiError::Silence | ApiError::Nobody | ApiError::Busy(_))) => {
@@ -73,20 +74,20 @@ pub async fn prepare(api: &Api, options: &NatsOptions, subjects: &Subjects) -> R
                 return Err(NatsError::Stream { name: api.stream().to_owned(), reason: error.to_string() });
             }
         };
-        if begun.elapsed() > options.start_patience {
+        if started.elapsed() > options.start_patience {
             return Err(error);
         }
-        pause.wait().await;
+        backoff.wait().await;
     }
 }
 
-async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(), ApiError> {
+async fn prepare_once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(), ApiError> {
     let mut wanted = settings(options, subjects);
     let metadata = |config: &Value| {
         cluster_record::metadata(config, options, cluster_record::SINGLE_STREAM)
             .map_err(|e| ApiError::Refused { code: 0, text: e.to_string() })
     };
-    let info = match api.ask_stream("STREAM.INFO", &Value::Null).await {
+    let info = match api.stream_request("STREAM.INFO", &Value::Null).await {
         Ok(info) => info,
         Err(ApiError::Refused { code: NOT_FOUND, .. }) => {
             let mut config = wanted;
@@ -103,7 +104,7 @@ async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(
         return Err(ApiError::Refused { code: 0, text: "the stream info has no configuration".to_owned() });
     };
     wanted.insert("metadata".to_owned(), metadata(&info["config"])?);
-    // One edge with another setting does not take copies away from all.
+    // An edge with a lower setting must not reduce the whole cluster's replica count.
     let copies = found.get("num_replicas").and_then(Value::as_u64).unwrap_or(1);
     if copies > u64::from(options.replicas) {
         let here = options.replicas;
@@ -115,7 +116,7 @@ async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(
         );
         wanted.insert("num_replicas".to_owned(), json!(copies));
     }
-    // A setting that is off is left out of the answer.
+    // The response omits a setting that is off.
     let is_set = |name: &String, value: &Value| {
         let off = [json!(false), json!(0)].contains(value);
         found.get(name).map_or(off, |found| found == value)
@@ -131,10 +132,10 @@ async fn once(api: &Api, options: &NatsOptions, subjects: &Subjects) -> Result<(
 }
 
 async fn configure(api: &Api, verb: &str, mut config: Value) -> Result<(), ApiError> {
-    match api.ask_stream(verb, &config).await {
+    match api.stream_request(verb, &config).await {
         Err(ApiError::Refused { code: MAX_BYTES_REQUIRED, .. }) => {
             config["max_bytes"] = json!(cluster_record::max_bytes(&config));
-            api.ask_stream(verb, &config).await.map(drop)
+            api.stream_request(verb, &config).await.map(drop)
         }
         response => response.map(drop),
     }
@@ -143,37 +144,37 @@ async fn configure(api: &Api, verb: &str, mut config: Value) -> Result<(), ApiEr
 /// Updates the free space. Returns the bytes that should be freed.
 pub(super) async fn measure(shared: &Shared) -> u64 {
     let requested = shared.measuring();
-    let info = shared.feed.ask_stream("STREAM.INFO", &Value::Null).await;
+    let info = shared.feed.stream_request("STREAM.INFO", &Value::Null).await;
     shared.trouble("stream", info.as_ref().err().map(ApiError::to_string));
     let Ok(info) = info else { return 0 };
     let used = info["state"]["bytes"].as_u64().unwrap_or(0);
-    let most = cluster_record::max_bytes(&info["config"]).unwrap_or(shared.options.max_bytes);
-    lock(&shared.usage).set_capacity(most);
-    let free = most.saturating_sub(used);
-    let reserve = most / 100 * u64::from(shared.options.reserve);
+    let capacity = cluster_record::max_bytes(&info["config"]).unwrap_or(shared.options.max_bytes);
+    lock(&shared.usage).set_capacity(capacity);
+    let free = capacity.saturating_sub(used);
+    let reserve = capacity / 100 * u64::from(shared.options.reserve);
     shared.measured(requested, free, reserve);
-    (reserve + most / 100 * MARGIN).saturating_sub(free)
+    (reserve + capacity / 100 * FREE_MARGIN_PERCENT).saturating_sub(free)
 }
 
-/// Looks at free space and at the age of the log, for ever.
+/// Periodically measures free space, enforces the size limits and tracks the log's age. Never returns.
 pub async fn watch(shared: Arc<Shared>) {
-    let mut looked = 0u32;
+    let mut round = 0u32;
     loop {
         let missing = measure(&shared).await;
-        if looked.is_multiple_of(30) {
-            look_at_age(&shared).await;
+        if round.is_multiple_of(30) {
+            update_first_seq(&shared).await;
             usage::save(&shared).await;
         }
         usage::enforce(&shared, missing).await;
         lock(&shared.scans).tidy();
-        looked = looked.wrapping_add(1);
-        // While it is about to be full it fills faster than usual.
-        tokio::time::sleep(if missing > 0 { BEAT / 8 } else { BEAT }).await;
+        round = round.wrapping_add(1);
+        // Measure more often while the stream is nearly full.
+        tokio::time::sleep(if missing > 0 { MEASURE_INTERVAL / 8 } else { MEASURE_INTERVAL }).await;
     }
 }
 
 /// Finds the first sequence that is younger than `max_age`: older messages are gone.
-async fn look_at_age(shared: &Shared) {
+async fn update_first_seq(shared: &Shared) {
     let age = u64::try_from(shared.options.max_age.as_millis()).unwrap_or(u64::MAX);
     let since = (shared.options.clock)().0.saturating_sub(age);
     let since = rfc3339(since);
@@ -194,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_written_as_the_server_reads_them() {
+    fn timestamps_are_formatted_as_rfc_3339() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00Z");
         assert_eq!(rfc3339(951_782_400_000), "2000-02-29T00:00:00Z");
         assert_eq!(rfc3339(1_798_761_599_999), "2026-12-31T23:59:59Z");

@@ -33,7 +33,7 @@ impl Subjects {
         Subjects { root: root.to_owned(), partition, max, scheme: &SINGLE_STREAM }
     }
 
-    /// All that the stream takes.
+    /// All subjects that the stream captures.
     #[must_use]
     pub fn all(&self) -> Vec<String> {
         ["log", "spill", "ret", "pub", "key", "fence", "lane", "usage"]
@@ -42,7 +42,7 @@ impl Subjects {
             .collect()
     }
 
-    /// Of a message of `topic`.
+    /// The subject of a message on `topic`; `None` if it is too long.
     #[must_use]
     pub fn topic(&self, kind: Kind, tenant: &str, topic: &str) -> Option<String> {
         if topic.len() > self.max {
@@ -58,7 +58,7 @@ impl Subjects {
         self.bounded(out)
     }
 
-    /// Covers the topics that match `filter`, and those beginning with `$` that only look as if they did.
+    /// The NATS filter for an MQTT filter. Unlike in MQTT, a leading wildcard also matches topics that start with `$`.
     #[must_use]
     pub fn filter(&self, kind: Kind, tenant: &str, filter: &str) -> Option<String> {
         if filter.len() > self.max {
@@ -92,7 +92,7 @@ impl Subjects {
         self.begin("usage", &["report"])
     }
 
-    /// A record of what tenants have in the log.
+    /// The subject of a saved record of log usage by tenant.
     #[must_use]
     pub fn usage(&self, record: u32) -> String {
         format!("{}.{record}", self.begin("usage", &[]))
@@ -126,8 +126,8 @@ fn read(subjects: &Subjects, mut tokens: Split<'_, char>) -> Option<Named> {
         levels.push(read_text(last).filter(|level| !level.contains('/'))?);
         last = token;
     }
-    let whole = last == END && !levels.is_empty();
-    whole.then(|| Named::Message { tenant, topic: levels.join("/"), kind })
+    let is_complete = last == END && !levels.is_empty();
+    is_complete.then(|| Named::Message { tenant, topic: levels.join("/"), kind })
 }
 
 #[cfg(test)]
@@ -146,7 +146,7 @@ mod tests {
             && !subject.contains(|c: char| c.is_whitespace() || c.is_control())
     }
 
-    /// As the server matches.
+    /// Matches a subject as nats-server does.
     fn covers(filter: &str, subject: &str) -> bool {
         let mut have = subject.split('.');
         for want in filter.split('.') {
@@ -183,21 +183,27 @@ mod tests {
     }
 
     #[test]
-    fn looks_as_documented() {
+    fn subjects_have_the_documented_format() {
         let s = subjects();
-        let topic = |t| s.topic(Kind::Log, "acme", t).expect("short");
+        let topic = |t| s.topic(Kind::Log, "acme", t).expect("the subject is within the length limit");
         assert_eq!(topic("a/b c/"), "mast.log.0.acme.a.b%20c.%.$");
         assert_eq!(topic("*/>/%"), "mast.log.0.acme.%2A.%3E.%25.$");
-        assert_eq!(s.filter(Kind::Log, "acme", "a/+/#").expect("short"), "mast.log.0.acme.a.*.>");
+        assert_eq!(
+            s.filter(Kind::Log, "acme", "a/+/#").expect("the subject is within the length limit"),
+            "mast.log.0.acme.a.*.>"
+        );
         let key = Key::new(Space::Filter, "acme", &[b"dev.1", b"a/+"]);
-        assert_eq!(s.key(&key).expect("short"), "mast.key.0.acme.dev%2E1.filter.a/+");
+        assert_eq!(
+            s.key(&key).expect("the subject is within the length limit"),
+            "mast.key.0.acme.dev%2E1.filter.a/+"
+        );
         assert_eq!(s.topic(Kind::Log, "acme", &"x".repeat(4000)), None);
     }
 
     #[test]
-    fn what_is_written_in_another_way_is_not_ours() {
+    fn non_canonical_subjects_are_rejected() {
         let s = subjects();
-        for (ours, other) in [
+        for (canonical, other) in [
             ("mast.log.0.acme.a.b.$", "mast.log.0.acme.a/b.$"),
             ("mast.log.0.acme.a.$", "mast.log.0.acme.%61.$"),
             ("mast.log.0.acme.%2A.$", "mast.log.0.acme.%2a.$"),
@@ -206,14 +212,14 @@ mod tests {
             ("mast.pub.0.acme.c.session", "mast.key.0.acme.c.session"),
             ("mast.pub.0.acme.%.session.%", "mast.pub.0.acme.%00.session"),
         ] {
-            assert!(s.read(ours).is_some(), "{ours}");
+            assert!(s.read(canonical).is_some(), "{canonical}");
             assert_eq!(s.read(other), None);
         }
     }
 
     proptest! {
         #[test]
-        fn tokens_come_back(raw in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn a_token_survives_escaping_and_unescaping(raw in prop::collection::vec(any::<u8>(), 0..40)) {
             let mut token = String::new();
             push_token(&mut token, &raw);
             prop_assert!(is_legal(&token) && !token.contains(['.', '*', '>']));
@@ -221,16 +227,16 @@ mod tests {
         }
 
         #[test]
-        fn topics_come_back(topic in topic()) {
+        fn a_topic_is_recovered_from_its_subject(topic in topic()) {
             let s = subjects();
-            let subject = s.topic(Kind::Spill, "acme", &topic).expect("short");
+            let subject = s.topic(Kind::Spill, "acme", &topic).expect("the subject is within the length limit");
             prop_assert!(is_legal(&subject), "{}", subject);
             let named = Named::Message { tenant: "acme".to_owned(), topic, kind: Kind::Spill };
             prop_assert_eq!(s.read(&subject), Some(named));
         }
 
         #[test]
-        fn keys_come_back(
+        fn a_key_is_recovered_from_its_subject(
             space in 0..SPACES.len(),
             tenant in "[a-z_-]{1,8}",
             parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 1..4),
@@ -238,25 +244,25 @@ mod tests {
             let s = subjects();
             let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
             let key = Key::new(SPACES[space].0, &tenant, &parts);
-            let subject = s.key(&key).expect("short");
+            let subject = s.key(&key).expect("the subject is within the length limit");
             prop_assert!(is_legal(&subject), "{}", subject);
             prop_assert_eq!(s.read(&subject), Some(Named::Key(key)));
         }
 
         #[test]
-        fn filters_cover_what_they_match(filter in filter(), topic in topic()) {
+        fn a_subject_filter_matches_the_same_topics_as_its_mqtt_filter(filter in filter(), topic in topic()) {
             let s = subjects();
-            let wanted = s.filter(Kind::Log, "acme", &filter).expect("short");
-            let subject = s.topic(Kind::Log, "acme", &topic).expect("short");
+            let wanted = s.filter(Kind::Log, "acme", &filter).expect("the subject is within the length limit");
+            let subject = s.topic(Kind::Log, "acme", &topic).expect("the subject is within the length limit");
             prop_assert!(is_legal(&wanted), "{}", wanted);
-            // The server knows no rule for topics that begin with `$`.
+            // NATS has no special rule for topics that start with `$`.
             prop_assert_eq!(covers(&wanted, &subject), matches(&filter, &topic) || (
                 topic.starts_with('$') && filter.starts_with(['+', '#']) && covers(&wanted, &subject)
             ));
         }
 
         #[test]
-        fn reading_is_total(subject in any::<String>(), tail in "[a-z.%$0-9]{0,30}") {
+        fn parsing_an_arbitrary_subject_does_not_panic(subject in any::<String>(), tail in "[a-z.%$0-9]{0,30}") {
             let s = subjects();
             let _ = (s.read(&subject), s.read(&format!("mast.log.0.{tail}")), s.read(&format!("mast.key.0.{tail}")));
         }

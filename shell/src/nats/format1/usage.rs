@@ -1,8 +1,8 @@
 //! Each tenant's share of the log. JetStream does not count by tenant, so each edge reports what it has written and adds up
 //! the reports of the others. The totals are saved periodically, for edges that start later.
 //!
-//! A tenant's messages are counted in spans: runs of the log of which the bytes are known, and the last number. They go by age,
-//! as the messages do, or because the tenant is over its limit, and then its messages up to there are removed.
+//! A tenant's messages are counted in *spans*: ranges of the log with a known size and last sequence. A span is dropped
+//! when its messages expire, or when the tenant exceeds its limit, in which case its messages are purged too.
 
 use crate::nats::api::{Api, ApiError};
 use crate::nats::shared::{Shared, lock};
@@ -19,22 +19,22 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Spans of a tenant in the time, or the bytes, that the log may have of it.
+/// A span covers at most 1/`SPANS` of the log's age and size limits.
 const SPANS: u64 = 32;
-/// What a message takes in the stream beside its own bytes, about.
+/// The approximate bytes that the stream adds to each message.
 const OVERHEAD: u64 = 200;
-/// Records that hold the accounts: each is well below what a server takes as one message.
+/// The number of records that the accounts are spread over, so that each fits easily into a NATS message.
 pub const RECORDS: u32 = 16;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Spans in one report, which must fit into a NATS message.
 const REPORT_SPANS: usize = 256;
 
-/// Messages of a tenant that follow each other in the log.
+/// A run of one tenant's messages in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Span {
-    /// Sequence of the last one.
+    /// The sequence of the last message.
     last: u64,
-    /// When the first and the last one came, ms since the epoch.
+    /// When the first and the last message were written, in milliseconds since 1970.
     since: u64,
     until: u64,
     bytes: u64,
@@ -42,8 +42,8 @@ struct Span {
 }
 
 impl Span {
-    /// Bytes that it takes in the stream.
-    fn room(&self) -> u64 {
+    /// Its size in the stream, including overhead.
+    fn stored_size(&self) -> u64 {
         self.bytes + self.count * OVERHEAD
     }
 }
@@ -73,11 +73,11 @@ impl Account {
 pub struct Usage {
     accounts: BTreeMap<String, Account>,
     max_age: u64,
-    /// For tenants without a limit of their own.
+    /// The default byte limit of a tenant.
     limit: u64,
-    /// Bytes that the whole stream may have.
-    most: u64,
-    /// What the stream has, by record.
+    /// The size limit of the whole stream, in bytes.
+    capacity: u64,
+    /// The last saved content of each record.
     written: BTreeMap<u32, Bytes>,
     /// This edge's writes since its last report.
     unreported: BTreeMap<String, VecDeque<Span>>,
@@ -96,12 +96,12 @@ fn record_of(tenant: &str) -> u32 {
 }
 
 impl Usage {
-    /// For a log that keeps messages for `max_age`, `most` bytes of all, and `limit` bytes of a tenant that has no limit of its
-    /// own; with what the records of other nodes say.
+    /// Loads the accounts from saved `records`. The log keeps messages for `max_age` and holds `capacity` bytes in total;
+    /// `limit` is the default byte limit of a tenant.
     #[must_use]
-    pub fn new(max_age: Duration, (limit, most): (u64, u64), records: &[Bytes]) -> Usage {
+    pub fn new(max_age: Duration, (limit, capacity): (u64, u64), records: &[Bytes]) -> Usage {
         let max_age = u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX);
-        let mut usage = Usage { max_age, limit, most, ..Usage::default() };
+        let mut usage = Usage { max_age, limit, capacity, ..Usage::default() };
         for record in records {
             match serde_json::from_slice::<BTreeMap<String, VecDeque<Span>>>(record) {
                 Ok(accounts) => usage.accounts.extend(accounts.into_iter().map(|(tenant, spans)| {
@@ -129,7 +129,7 @@ impl Usage {
         let fits = |s: &&mut Span| {
             new.until.saturating_sub(s.since) <= self.max_age / SPANS
                 && s.bytes + new.bytes <= limit / SPANS
-                && s.room() <= self.most / SPANS
+                && s.stored_size() <= self.capacity / SPANS
         };
         for spans in
             std::iter::once(&mut account.spans).chain(own.then(|| entry(&mut self.unreported, tenant)))
@@ -146,13 +146,13 @@ impl Usage {
         }
     }
 
-    /// A tenant of this name is no more.
+    /// Removes the account of a deleted tenant.
     pub fn forget(&mut self, tenant: &str) {
         self.accounts.remove(tenant);
         self.unreported.remove(tenant);
     }
 
-    /// Puts tenants' own limits in force.
+    /// Applies the per-tenant limits.
     pub fn set_limits(&mut self, registry: &Registry, limits: &Limits) {
         for (id, name) in registry.ids().filter_map(|id| Some((id, registry.name(id)?))) {
             let limit = limits.of(id).get(Row::LogBytes);
@@ -164,8 +164,7 @@ impl Usage {
         }
     }
 
-    /// Lets go of what is too old, and names those whose oldest messages have to go, with the sequence that the first message
-    /// may have that stays.
+    /// Drops expired spans, and returns the tenants that exceed their limits, each with the first sequence to keep.
     pub fn due(&mut self, now: Wall) -> Vec<(String, u64)> {
         let mut due = Vec::new();
         for (tenant, account) in &mut self.accounts {
@@ -173,7 +172,7 @@ impl Usage {
                 account.drop_oldest();
             }
             let observed = account.limit.filter(|l| l.observe);
-            // Once for each time that it grows beyond: nothing brings it back at once.
+            // Count only the transition, because an observed limit removes nothing and the tenant stays above it.
             let over = observed.is_some_and(|l| account.bytes > l.value);
             account.observed += u64::from(over && !account.over);
             account.over = over;
@@ -194,21 +193,22 @@ impl Usage {
 
     /// Adopts the cluster's size limit.
     pub(crate) const fn set_capacity(&mut self, bytes: u64) {
-        self.most = bytes;
+        self.capacity = bytes;
     }
 
-    /// The log is about to be full, and `bytes` of it have to be free: the oldest messages go of those tenants that have most.
+    /// Frees `bytes` of a nearly full log by dropping the oldest spans of the largest tenants. Returns those tenants, each
+    /// with the first sequence to keep.
     pub fn make_room(&mut self, bytes: u64) -> Vec<(String, u64)> {
         let (mut freed, mut due) = (0, BTreeMap::new());
-        let room = |account: &Account| account.bytes + account.count * OVERHEAD;
-        let mut left: u64 = self.accounts.values().map(room).sum();
-        // Where it is keys and retained messages that fill the log, no others are given up for them.
-        while freed < bytes && left > self.most / 4 {
-            let most = self.accounts.iter_mut().max_by_key(|(_, account)| room(account));
-            let Some((tenant, account)) = most else { break };
+        let stored_size = |account: &Account| account.bytes + account.count * OVERHEAD;
+        let mut remaining: u64 = self.accounts.values().map(stored_size).sum();
+        // If keys and retained messages fill the stream, logged messages still keep a quarter of it.
+        while freed < bytes && remaining > self.capacity / 4 {
+            let largest = self.accounts.iter_mut().max_by_key(|(_, account)| stored_size(account));
+            let Some((tenant, account)) = largest else { break };
             let Some(span) = account.drop_oldest() else { break };
-            freed += span.room();
-            left = left.saturating_sub(span.room());
+            freed += span.stored_size();
+            remaining = remaining.saturating_sub(span.stored_size());
             if due.insert(tenant.clone(), span.last + 1).is_none() {
                 account.enforced += 1;
             }
@@ -216,31 +216,31 @@ impl Usage {
         due.into_iter().collect()
     }
 
-    /// There is nothing of a tenant before this place: another node may have removed more.
-    fn went(&mut self, tenant: &str, before: u64) {
+    /// Drops a tenant's spans below the sequence `before`. Another node may have purged more than this one asked for.
+    fn drop_before(&mut self, tenant: &str, before: u64) {
         let Some(account) = self.accounts.get_mut(tenant) else { return };
         while account.spans.front().is_some_and(|span| span.last < before) {
             account.drop_oldest();
         }
     }
 
-    /// Bytes and messages of a tenant.
+    /// A tenant's bytes and messages in the log.
     #[must_use]
     pub fn of(&self, tenant: &str) -> (u64, u64) {
         self.accounts.get(tenant).map_or((0, 0), |account| (account.bytes, account.count))
     }
 
-    /// Of all that have any, or a limit.
+    /// The usage of every tenant that has messages or a limit.
     #[must_use]
     pub fn all(&self) -> BTreeMap<String, LogUse> {
         let used = self.accounts.iter().filter(|(_, a)| a.bytes > 0 || a.limit.is_some());
-        let told = |a: &Account| LogUse { bytes: a.bytes, enforced: a.enforced, observed: a.observed };
-        used.map(|(tenant, account)| (tenant.clone(), told(account))).collect()
+        let to_usage = |a: &Account| LogUse { bytes: a.bytes, enforced: a.enforced, observed: a.observed };
+        used.map(|(tenant, account)| (tenant.clone(), to_usage(account))).collect()
     }
 
-    /// The records that are other than in the stream.
+    /// The records that have changed since they were saved.
     fn changed(&self) -> Vec<(u32, Bytes)> {
-        // One that is empty now is written once more.
+        // A record that has become empty must be saved once more.
         let mut records: BTreeMap<u32, BTreeMap<&str, &VecDeque<Span>>> =
             self.written.keys().map(|number| (*number, BTreeMap::new())).collect();
         for (tenant, account) in self.accounts.iter().filter(|(_, a)| !a.spans.is_empty()) {
@@ -290,19 +290,19 @@ pub(super) async fn report(shared: Arc<Shared>) {
 /// Counts another edge's report.
 pub(super) fn reported(shared: &Shared, body: &[u8]) {
     let report = serde_json::from_slice::<(String, Vec<(String, Span)>)>(body).ok();
-    let Some((_, spans)) = report.filter(|(life, _)| *life != shared.life) else { return };
+    let Some((_, spans)) = report.filter(|(run_id, _)| *run_id != shared.life) else { return };
     let (registry, mut usage) = (shared.registry.load(), lock(&shared.usage));
     for (tenant, span) in spans.into_iter().filter(|(tenant, _)| registry.id(tenant).is_some()) {
         // A partitioned edge may report on an earlier tenant of this name.
         if lock(&shared.deletions).is_outdated(&tenant, span.last) {
             continue;
         }
-        shared.spend(span.room());
+        shared.spend(span.stored_size());
         usage.count(&tenant, span, false);
     }
 }
 
-/// Writes what changed, for nodes that start later.
+/// Saves the changed records, for nodes that start later.
 pub async fn save(shared: &Shared) {
     let changed = lock(&shared.usage).changed();
     for (number, text) in changed {
@@ -317,7 +317,8 @@ pub async fn save(shared: &Shared) {
     }
 }
 
-/// Removes the oldest messages of tenants that are over their limit, and so many more that `missing` bytes become free.
+/// Purges the oldest messages of tenants that exceed their limits, then those of the largest tenants until `missing` bytes
+/// are freed.
 pub async fn enforce(shared: &Shared, missing: u64) {
     let due = lock(&shared.usage).due((shared.options.clock)());
     let large = lock(&shared.usage).make_room(missing);
@@ -327,12 +328,12 @@ pub async fn enforce(shared: &Shared, missing: u64) {
         tracing::warn!(tenant, "{what}");
     }
     for (tenant, first) in due.into_iter().chain(large) {
-        match cut(&shared.feed, &shared.subjects, &tenant, first).await {
+        match purge_before(&shared.feed, &shared.subjects, &tenant, first).await {
             Ok(oldest) => {
                 tracing::debug!(tenant, first, "store: removed a tenant's oldest messages");
-                lock(&shared.usage).went(&tenant, oldest);
+                lock(&shared.usage).drop_before(&tenant, oldest);
             }
-            // It is over its limit again soon, and then these go too.
+            // The tenant will soon exceed its limit again, and that purge covers these messages too.
             Err(error) => {
                 tracing::warn!(%error, tenant, "store: cannot remove messages that exceed a tenant's limit")
             }
@@ -340,18 +341,18 @@ pub async fn enforce(shared: &Shared, missing: u64) {
     }
 }
 
-/// Removes the messages of a tenant below `first`, unless another node was quicker. Gives a sequence below which there are none.
-async fn cut(api: &Api, subjects: &Subjects, tenant: &str, first: u64) -> Result<u64, ApiError> {
-    let mut all_from = u64::MAX;
+/// Purges a tenant's messages below `first`, unless another node already has. Returns a sequence below which none remain.
+async fn purge_before(api: &Api, subjects: &Subjects, tenant: &str, first: u64) -> Result<u64, ApiError> {
+    let mut first_remaining = u64::MAX;
     for kind in [Kind::Log, Kind::Spill] {
         let filter = subjects.tenant(kind, tenant);
-        let Some(oldest) = api.next_of_leader(1, &filter).await? else { continue };
+        let Some(oldest) = api.next_from_leader(1, &filter).await? else { continue };
         if oldest.seq < first {
-            api.ask_stream("STREAM.PURGE", &json!({ "filter": filter, "seq": first })).await?;
+            api.stream_request("STREAM.PURGE", &json!({ "filter": filter, "seq": first })).await?;
         }
-        all_from = all_from.min(oldest.seq.max(first));
+        first_remaining = first_remaining.min(oldest.seq.max(first));
     }
-    Ok(if all_from == u64::MAX { first } else { all_from })
+    Ok(if first_remaining == u64::MAX { first } else { first_remaining })
 }
 
 #[cfg(test)]
@@ -363,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_leave_the_account_with_their_age() {
+    fn expired_messages_no_longer_count_as_usage() {
         let mut usage = usage(u64::MAX, &[]);
         (0..32).for_each(|n| usage.add("a", n + 1, 10, Wall(n * 100_000)));
         assert_eq!(usage.of("a"), (320, 32));
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_beyond_a_limit_and_of_nobody_else() {
+    fn only_the_tenant_over_its_limit_loses_its_oldest_messages() {
         let mut usage = usage(1000, &[]);
         for n in 0..200 {
             usage.add("flood", 2 * n, 10, Wall(n));
@@ -387,14 +388,14 @@ mod tests {
         let (tenant, first) = &due[0];
         let (bytes, _) = usage.of("flood");
         assert!(tenant == "flood" && bytes <= 950 && bytes > 900, "{bytes}");
-        // What stays is just what lies from there on.
+        // The account holds exactly the messages from `first` on.
         assert_eq!(bytes, (200 - first.div_ceil(2)) * 10);
         assert_eq!((usage.all()["flood"].enforced, usage.all()["calm"].enforced), (1, 0));
         assert_eq!(usage.due(Wall(201)), []);
     }
 
     #[test]
-    fn room_is_made_by_those_who_have_most() {
+    fn a_full_log_frees_space_from_the_largest_tenant_first() {
         let mut usage = usage(u64::MAX, &[]);
         for n in 0..4000 {
             usage.add(if n % 8 == 0 { "calm" } else { "flood" }, n, 100, Wall(n));
@@ -403,16 +404,16 @@ mod tests {
         let due = usage.make_room(100_000);
         assert_eq!(due.len(), 1, "{due:?}");
         let (tenant, first) = &due[0];
-        // A span has up to a 32nd of the log.
-        let went = 3500 - usage.of("flood").1;
-        assert!(tenant == "flood" && (333..=333 + 110).contains(&went), "{went}");
-        assert!((went * 8 / 7).abs_diff(*first) < 3, "{first}");
+        // A span covers up to 1/32 of the log.
+        let dropped = 3500 - usage.of("flood").1;
+        assert!(tenant == "flood" && (333..=333 + 110).contains(&dropped), "{dropped}");
+        assert!((dropped * 8 / 7).abs_diff(*first) < 3, "{first}");
         assert_eq!(usage.of("calm").1, 500);
         assert_eq!(usage.make_room(u64::MAX).len(), 2);
     }
 
     #[test]
-    fn a_node_that_starts_reads_the_accounts_of_others() {
+    fn a_starting_node_loads_the_usage_saved_by_other_nodes() {
         let mut first = usage(1000, &[]);
         (0..50).for_each(|n| first.add(&format!("tenant{}", n % 20), n, 7, Wall(n)));
         let changed = first.changed();
