@@ -11,7 +11,7 @@ use mast_core::tenant::registry::OWN;
 use std::str::Split;
 
 /// The subject token of each key space.
-const SPACES: [(Space, &str); 11] = [
+pub(super) const SPACES: [(Space, &str); 11] = [
     (Space::Session, "session"),
     (Space::Filter, "filter"),
     (Space::Cursor, "cursor"),

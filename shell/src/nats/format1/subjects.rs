@@ -133,6 +133,7 @@ fn read(subjects: &Subjects, mut tokens: Split<'_, char>) -> Option<Named> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::nats::subjects::SPACES;
     use mast_core::store::key::Key;
     use mast_core::topic::filter::matches;
     use proptest::prelude::*;
