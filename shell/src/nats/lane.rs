@@ -453,7 +453,7 @@ impl Lane {
         if !is_ours && marker.is_some_and(|m| !m.body.starts_with(self.run_id.as_bytes())) {
             tracing::error!(
                 node = self.shared.options.node,
-                "store: another process writes under the name of this node: give each its own node.name"
+                "store: another process uses this node's name; give each a unique node.name"
             );
         }
         self.marker.last = last;

@@ -213,7 +213,7 @@ impl Commit {
     ) -> Result<String, Refusal> {
         let subject = context.subjects.key(key).ok_or(Refusal::TooLarge)?;
         if self.parts.iter().any(|p| p.rollup && p.subject == subject) {
-            tracing::error!(%subject, "a commit names a key behind its write: JetStream cannot do that");
+            tracing::error!(%subject, "commit refused: it uses a key after writing it, which a JetStream batch cannot do");
             return Err(Refusal::Unavailable);
         }
         if expect != Expect::Any {
