@@ -35,11 +35,11 @@ const PAUSED_READERS: usize = 256;
 const PAUSED_BYTES: usize = 32 << 20;
 const PAUSED_TIME: Duration = Duration::from_secs(10);
 
-/// What a reader finds at a sequence.
+/// One step of a read: a message, a count of lost messages, or both.
 #[derive(Default)]
 pub(super) struct Found {
     pub entry: Option<LogEntry>,
-    /// Its readers, if it is stored for them alone.
+    /// The sessions that the message is restricted to, if any.
     pub only: Option<Arc<[mast_core::ids::SessionUid]>>,
     /// Messages up to here that a limit has deleted.
     pub trimmed: u64,
@@ -47,7 +47,7 @@ pub(super) struct Found {
 
 enum Source {
     None,
-    /// Unread chunks, the first last, and where the queues end.
+    /// The unread chunks, newest first, and the sequence at which the queues end.
     Queues(Vec<Chunk>, Seq),
     Stream(Box<Scan>),
 }
@@ -118,7 +118,8 @@ impl Reader {
         queues::list(log, &self.token, self.position.partition(), &filters).await
     }
 
-    /// A read that names no session also gets the messages that are stored for some only.
+    /// Converts a message to a page entry if the reader needs it. A read without a session also gets the messages that are
+    /// restricted to specific sessions.
     pub fn wanted(&self, entry: &CommittedEntry) -> Option<LogEntry> {
         let mut held = Held::new(entry.seq.0, &entry.append).filter(|_| entry.seq > self.covered)?;
         held.spill.take_if(|_| self.read.spill_of.is_none());
@@ -198,7 +199,7 @@ impl Reader {
         Ok(())
     }
 
-    /// What comes next, or `None` once `upto` is reached.
+    /// The next message or loss, or `None` once `upto` is reached.
     pub async fn next(&mut self, log: &Log, upto: Seq) -> Result<Option<Found>, ApiError> {
         loop {
             if let Some(first) =
@@ -348,6 +349,7 @@ pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<Lo
         );
     }
     log.readers.registered().await;
+    // A message that is missing from the log may have been trimmed, so look for it in the offline queues.
     let mut queued: Option<Reader> = None;
     for seq in seqs {
         if let Some(message) = found.remove(seq) {

@@ -135,8 +135,8 @@ pub(super) async fn send(api: &Api, puts: &[Put]) -> Result<u64, ApiError> {
     Ok(0)
 }
 
-/// Writes to a bucket for as long as nobody else writes one key of it. Each batch rewrites that key conditionally, so the
-/// batches of a replaced writer cannot apply late.
+/// An exclusive writer of a bucket. Each batch rewrites one fence key conditionally, so once another writer has written
+/// that key, this one's batches fail, including those still in transit.
 pub(super) struct Fenced {
     api: Api,
     key: String,
@@ -193,6 +193,8 @@ impl Fenced {
         let puts: Vec<Put> =
             std::mem::take(&mut self.pending).into_values().chain([marker.clone()]).collect();
         self.bytes = 0;
+        // A retry after a lost response conflicts with its own first attempt. The stored marker shows whether that
+        // happened.
         self.revision = match retry(|| send(&self.api, &puts)).await {
             Err(error) if is_conflict(&error) => {
                 last_of(&self.api, &self.key)

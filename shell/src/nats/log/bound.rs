@@ -81,7 +81,7 @@ async fn estimate(log: &Log, read: &LogRead, after: Seq) -> Result<(Amount, u64)
     Ok((total, chunks.iter().filter(|chunk| chunk.amount().is_none()).map(|chunk| chunk.lost()).sum()))
 }
 
-/// Reads as little of a range's end as exceeds the limit by itself, or else all of it.
+/// Reads the shortest tail of a range that exceeds the limit by itself, or the whole range if none does.
 async fn tail(
     log: &Log,
     read: &LogRead,
@@ -90,6 +90,7 @@ async fn tail(
 ) -> Result<Sizes, ApiError> {
     let (all, all_lost) = estimate(log, read, after).await?;
     let (mut low, mut high, mut rest) = (after, upto, (all, all_lost));
+    // Binary search for a tail that is estimated at 1.2 to 1.5 times the limit.
     while load(rest.0, limit) > 1.5 && high.0 - low.0 > Seq::PACK as u64 {
         let middle = Seq(low.0.midpoint(high.0) | (Seq::PACK as u64 - 1));
         if middle >= high {
@@ -103,6 +104,7 @@ async fn tail(
         }
     }
     let mut end = sizes(log, read, (low, upto), UNLIMITED).await?;
+    // The estimate was too high: the tail fits, so the cut may lie before it.
     if low > after && load(end.total, limit) <= 1.0 {
         return sizes(log, read, (after, upto), UNLIMITED).await;
     }
@@ -114,6 +116,7 @@ async fn tail(
 
 /// Drops the oldest messages until the rest is within the limit. Partitions of one generation lose the same share.
 fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
+    // Sort by generation, then by relative position in the partition. Positive floats sort like their bits.
     let mut order = Vec::new();
     for sizes in partitions {
         let skipped: u64 = sizes.skipped.iter().map(|(_, count)| count).sum();

@@ -17,7 +17,7 @@ use mast_core::store::position::Partition;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
-/// Who waits for a message to be stored.
+/// The recipient of a message's commit result.
 pub(super) enum Reply {
     Shard(Asker),
     /// A task that forwards another commit's outbox entry.
@@ -34,6 +34,7 @@ impl Log {
             _ => None,
         });
         let Some((at, append)) = appends.next() else {
+            // Deleting a tenant's record also gives its name a new token, in the same commit.
             let deleted = writes.iter().find_map(|write| match write {
                 Write::Delete { key, .. } => tenant_of(key),
                 _ => None,

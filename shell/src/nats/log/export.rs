@@ -43,7 +43,7 @@ impl Subscriber for Place {
     fn key(&self) {}
 }
 
-/// Of the filters that match a topic, the one with the lowest floor. Its queue has all of the topic's owed messages.
+/// The matching filter with the lowest floor. Its queue has all of the topic's undelivered messages.
 fn first_match(index: &TopicIndex<Place>, topic: &str) -> Option<Place> {
     let mut lists = Vec::new();
     index.matches(topic, &mut lists);
@@ -139,7 +139,8 @@ impl Log {
             let read = read_of(tenant, through.into_iter().map(|filter| (filter, Seq(0))));
             let seqs = Vec::from_iter(batch.iter().map(|(seq, _)| **seq));
             for entry in step(backlog::at(self, &read, &seqs)).await? {
-                // Only those below every floor, which precede the rest of their topic.
+                // Export only in-flight messages below every floor here. They precede the rest of their topic, which is
+                // read below.
                 if first_match(&index, entry.message.topic()).is_none_or(|Place(_, floor)| entry.seq <= floor)
                 {
                     each(Logged::Message(entry.seq, entry.message, None))?;

@@ -29,7 +29,7 @@ use std::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Stream messages, and MQTT messages, above which an announcement ends.
+/// The most stream messages per consumer read, and the number of MQTT messages at which an announcement ends.
 const BATCH: usize = 500;
 
 struct Progress {
@@ -98,7 +98,7 @@ impl Feeds {
         }
     }
 
-    /// The next messages after `after` and how far they reach, if they are in memory.
+    /// The next messages after `after` and the last sequence examined, if the in-memory ring holds them.
     pub fn recent(&self, token: &str, read: &LogRead, after: Seq, upto: Seq) -> Option<(Vec<LogEntry>, Seq)> {
         let (progress, partition) = (lock(&self.progress), after.partition());
         let followed = read.filters.iter().all(|f| {
@@ -186,6 +186,7 @@ struct Feed {
 }
 
 impl Feed {
+    /// The subjects that the consumer needs under the current interest and epoch.
     fn wanted(&self, progress: &Progress) -> BTreeSet<String> {
         let (names, epoch) =
             (self.log.names(), progress.epochs.get(&self.partition).cloned().unwrap_or_default());
@@ -202,6 +203,7 @@ impl Feed {
         self.subjects.1 == progress.version && progress.announced.get(self.partition) <= self.position
     }
 
+    /// Completes when the consumer has to be replaced.
     async fn outdated(&mut self) {
         let (log, mut changed) = (Arc::clone(&self.log), self.log.feeds.changed.subscribe());
         while self.is_current(&lock(&log.feeds.progress)) && changed.changed().await.is_ok() {}

@@ -81,7 +81,7 @@ impl FeedFilter {
         (was_unfiltered != self.unfiltered.is_some()).then_some(last + 1)
     }
 
-    /// Busy filters move towards the front.
+    /// Whether a filter matches `subject`. A matching filter moves towards the front, so busy ones are tried first.
     fn wants(&mut self, subject: &str) -> bool {
         self.subjects
             .iter()

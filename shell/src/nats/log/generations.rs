@@ -1,5 +1,5 @@
-//! The life of the partitions. Raising their number closes all current ones and opens a new generation. An edge uses that only
-//! after it has announced the previous one to its end, so each topic keeps its order.
+//! Opens and closes partitions. Raising their number closes all current ones and opens a new *generation*. An edge uses the
+//! new one only after it has announced the previous one to its end, so each topic keeps its order.
 
 use super::Log;
 use super::batch::Put;
@@ -54,6 +54,7 @@ impl Barriers {
     }
 }
 
+/// Writes this edge's fence to every partition of a generation, and returns the fences' position.
 async fn fence(log: &Log, generation: Generation) -> Result<Position, ApiError> {
     let write = |partition| async move {
         let seq = Put::new(log.names().marker(partition, log.node(), "fence"), "")
@@ -65,6 +66,7 @@ async fn fence(log: &Log, generation: Generation) -> Result<Position, ApiError> 
     try_join_all(generation.partitions().map(write)).await.map(Position::from_iter)
 }
 
+/// Completes barrier requests once the feeds have read back a fence that was written after them.
 pub(super) async fn serve_barriers(log: Arc<Log>) {
     loop {
         timeout(FENCE_INTERVAL, log.barriers.requested.notified()).await.unwrap_or_default();

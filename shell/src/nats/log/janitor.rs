@@ -1,5 +1,5 @@
-//! Trims the log. One edge at a time copies what is still owed to the offline queues and then purges the partitions. Every step
-//! is conditional, so an edge that stalls or dies in between is simply replaced.
+//! Trims the log. One edge at a time, the *janitor*, copies undelivered messages to the offline queues and then purges the
+//! partitions. Every step is conditional, so another edge can take over if it stalls or dies.
 
 use super::Log;
 use super::batch::Fenced;
@@ -99,6 +99,7 @@ async fn find_subscribers(log: &Log) -> Result<Subscribers, ApiError> {
     Ok(all)
 }
 
+/// Copies one tenant's undelivered messages in a range to the offline queues.
 async fn copy(log: &Log, queues: &mut Queues, transfer: &Transfer<'_>) -> Result<(), ApiError> {
     let (partition, mut subjects) = (transfer.range.1.partition(), BTreeMap::new());
     for (shape, start) in transfer.shapes() {
@@ -239,6 +240,7 @@ async fn sweep_outbox(log: &Log) {
     }
 }
 
+/// Periodically spreads the partitions' leaders over the core nodes.
 async fn balance(log: &Log) {
     loop {
         sleep(BALANCE_INTERVAL).await;

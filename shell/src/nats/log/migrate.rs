@@ -48,7 +48,7 @@ pub(super) struct OldStream<'a> {
     options: &'a NatsOptions,
 }
 
-/// What has been copied so far.
+/// Counts of the records copied so far, and the nodes that own the copied sessions.
 #[derive(Default)]
 struct Copied {
     keys: u64,
@@ -204,6 +204,7 @@ impl<'a> OldStream<'a> {
         for token in copied.retained.keys() {
             state.push(retained::totals(self.streams, token, (self.options.clock)()).await?.1).await?;
         }
+        // Mark the old edges as departed, so that the new ones take over their sessions.
         for node in &copied.nodes {
             state.push(Put::tombstone(self.streams.names.state.key(node).unwrap_or_default(), "")).await?;
         }

@@ -2,7 +2,7 @@
 //! parent module; this module handles messages.
 //!
 //! [`commit`] splits a commit, [`writer`] appends to a partition and [`feed`] announces it. [`query`] responds to reads.
-//! [`janitor`] trims the log after moving what is still owed to [`queues`].
+//! [`janitor`] trims the log after moving undelivered messages to [`queues`]. The code calls such messages *owed*.
 
 use self::names::Names;
 use self::names::Streams;
@@ -155,8 +155,10 @@ impl Log {
         log.state.log.get_or_init(|| Arc::downgrade(&log));
         kept.iter().for_each(|stored| log.record_seen(stored));
         lock(&log.tenants).register(&log.state.registry.load());
+        // Register first, so that the janitor waits for this edge before it trims past the head.
         let revision = readers::register(&log).await?;
         let generation = generations::join(&log).await?;
+        // Replace the final `End` record, whose head covers only the state bucket.
         restored.pop();
         restored.extend(sessions::departed_owners(&log, kept).await?);
         restored.push(Restored::End { head: log.head() });
@@ -209,7 +211,7 @@ impl Log {
         latest(&self.reads.state, subjects, &self.names().state.fence(self.node()), least).await
     }
 
-    /// Follows the state bucket.
+    /// Applies a changed record of the state bucket: the layout, the trim position, a reader's report or a tenant's token.
     pub(super) fn record_seen(&self, stored: &Stored) {
         let key = stored.subject.splitn(3, '.').nth(2).unwrap_or_default();
         match key.strip_prefix("cluster._sys.") {

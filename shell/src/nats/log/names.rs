@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_topic_becomes_a_legal_key_and_comes_back() {
+    fn any_topic_encodes_to_a_valid_key_and_decodes_again() {
         let names = Names { state: Subjects::in_bucket("mast", 500), root: "mast".to_owned(), max: 500 };
         for topic in ["a", "/", "_", "$a/b.c/ >*/>", "=41/%41", "\u{85}/ü"] {
             let key = names.retained("t=1", topic).unwrap();

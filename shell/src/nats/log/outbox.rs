@@ -52,7 +52,7 @@ const SLOTS: usize = 4096;
 /// The end of a dependent entry's key.
 const DEPENDENT: &str = "-dependent";
 
-/// Counts as an unstored message of a slot until it is dropped.
+/// A guard that marks its slot as having an unstored message until it is dropped.
 #[derive(Clone, Default)]
 pub(super) struct Unstored(Arc<()>);
 
@@ -76,6 +76,7 @@ impl Entry {
         self.stored.get()
     }
 
+    /// The subject of the entry's receipt in a partition.
     pub fn receipt(&self, names: &Names, partition: Partition) -> String {
         names.in_partition(
             partition,
@@ -103,11 +104,12 @@ impl Outbox {
         self.slot(message).clone()
     }
 
-    /// Whether a QoS 1 message may have a tracked predecessor.
+    /// Whether this is a QoS 1 message that may follow an unstored one of the same publisher and topic.
     pub fn has_unstored(&self, message: &Message) -> bool {
         message.qos == QoS::AtLeastOnce && Arc::strong_count(&self.slot(message).0) > 1
     }
 
+    /// Schedules the deletion of an entry that has been forwarded.
     pub fn forwarded(&self, entry: Entry) {
         lock(&self.forwarded).insert(entry.subject);
         self.changed.notify_one();

@@ -27,7 +27,7 @@ const EXPIRES: u8 = 1 << 5;
 const NUMBERED: u8 = 1 << 6;
 /// From format level 3.
 const RESTRICTED: u8 = 1 << 7;
-/// The most bytes that a message takes besides its own.
+/// The most bytes that a pack adds to each message.
 pub(super) const OVERHEAD: usize = 36;
 /// The tenant ID of messages that are only copied.
 pub(super) const ANY_TENANT: TenantId = TenantId(u32::MAX);
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pack_returns_its_messages_and_a_truncated_one_only_whole_ones() {
+    fn unpacking_returns_only_complete_messages_even_if_truncated() {
         let parts = MessageParts {
             tenant: TenantId(1),
             qos: QoS::ExactlyOnce,

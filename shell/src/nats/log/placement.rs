@@ -1,4 +1,4 @@
-//! Spreads the streams' replicas and leaders over the cores.
+//! Spreads the streams' replicas and leaders over the core nodes.
 
 use super::Log;
 use super::names::Streams;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The tag by which JetStream can be told to use one core.
+/// The server tag that places a stream on one specific core node.
 pub(crate) fn tag(core: &str) -> String {
     format!("core:{core}")
 }
@@ -38,6 +38,7 @@ async fn cores_of(api: &Api) -> Option<Vec<String>> {
     names.map(|name| name.as_str().filter(|_| settled).map(str::to_owned)).collect()
 }
 
+/// Polls until the stream's replicas are current and their core nodes satisfy `holds`.
 async fn until(api: &Api, holds: impl Fn(&[String]) -> bool) -> Vec<String> {
     loop {
         match cores_of(api).await {
@@ -47,7 +48,7 @@ async fn until(api: &Api, holds: impl Fn(&[String]) -> bool) -> Vec<String> {
     }
 }
 
-/// A stream whose leader leads at least two more than one of its followers, and that follower.
+/// The next leader change: a stream and a follower that leads at least two streams fewer than the stream's leader.
 fn next_election(streams: &[Vec<String>]) -> Option<(usize, &String)> {
     let led = |core: &String| streams.iter().filter(|cores| cores[0] == *core).count();
     let candidates =
@@ -57,7 +58,7 @@ fn next_election(streams: &[Vec<String>]) -> Option<(usize, &String)> {
         .max_by_key(|(at, core)| led(&streams[*at][0]) - led(core))
 }
 
-/// A stream, a core that has it and at least two more replicas than another, and that other core.
+/// The next replica move as (stream, from, to), if one core node holds at least two more replicas than another.
 fn next_move<'a>(streams: &'a [Vec<String>], cores: &'a [String]) -> Option<(usize, &'a String, &'a String)> {
     let held = |core: &&String| streams.iter().filter(|holders| holders.contains(core)).count();
     let (from, to) = (cores.iter().max_by_key(held)?, cores.iter().min_by_key(held)?);

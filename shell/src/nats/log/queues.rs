@@ -1,6 +1,6 @@
-//! Offline queues: the trimmed messages that are still owed. There is one queue per tenant and filter, so a broadcast is stored
-//! once. A queue consists of chunks, each with a small index key and a data key. When a limit deletes a chunk, its index key
-//! stays, so that its readers can count the loss.
+//! Offline queues hold the undelivered messages that were trimmed from the log. There is one queue per tenant and filter,
+//! so a broadcast is stored once. A queue consists of chunks, each with a small index key and a data key. When a limit
+//! deletes a chunk, its index key stays, so that its readers can count the loss.
 
 use super::Log;
 use super::batch::Fenced;
@@ -35,11 +35,11 @@ use std::collections::HashMap;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What a chunk's two keys take besides its messages.
+/// The bytes that a chunk's two keys need in addition to its messages.
 const CHUNK_OVERHEAD: u64 = 600;
 /// Unfinished chunks are written once they exceed this size together.
 const BUFFER_BYTES: usize = 32 << 20;
-/// More deleted chunks of one queue and partition are merged into one.
+/// Above this number, the deleted chunks of one queue and partition are merged into one.
 const MAX_DELETED: usize = 64;
 
 /// The key prefix of a queue. A filter may be too long for a key, so it is hashed.
@@ -78,7 +78,8 @@ impl Chunk {
         (!self.deleted).then_some(Amount { bytes: self.bytes, count: self.count })
     }
 
-    /// The messages that a reader loses with it. Its share of a tenant-wide chunk is unknown.
+    /// The number of messages to report as lost if it is deleted. A reader's share of a tenant-wide chunk is unknown, so
+    /// that counts as one.
     pub fn lost(&self) -> u64 {
         if self.queue.ends_with(".all") { 1 } else { self.count }
     }
@@ -104,8 +105,8 @@ impl Chunk {
     }
 }
 
-/// The chunks of each filter after its sequence, the first last, and where the queues end. A chunk that is partly read is
-/// reduced in proportion.
+/// Lists each filter's chunks after its sequence, newest first, and returns the sequence at which the queues end. The count
+/// and size of a partly read chunk are reduced in proportion.
 pub(super) async fn list(
     log: &Log,
     token: &str,
@@ -140,7 +141,7 @@ pub(super) async fn list(
     Ok((chunks, end))
 }
 
-/// The highest size to which the largest of `sizes` can be cut so that their sum is within `budget`.
+/// The highest cap on individual `sizes` that keeps their sum within `budget`; `u64::MAX` if they already fit.
 fn level(sizes: impl Iterator<Item = u64>, mut budget: u64) -> u64 {
     let mut sizes = Vec::from_iter(sizes);
     sizes.sort_unstable();
@@ -201,7 +202,7 @@ pub(super) struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// A few filters that cover all that is owed in the range, each with a sequence before its first owed message.
+    /// A few filters that cover all undelivered messages in the range, each with a sequence before its first such message.
     pub fn shapes(&self) -> Vec<(String, Seq)> {
         let ((after, upto), mut owed) = (self.range, Vec::new());
         for (filter, Owed { floor, inflight, .. }) in self.filters {
@@ -240,7 +241,7 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    /// Reads the index and deletes the chunks that nobody is owed, or that an unfinished trim left beyond `trimmed`.
+    /// Reads the index, and deletes the chunks that no subscriber needs or that an unfinished trim left beyond `trimmed`.
     pub async fn open(
         streams: &Streams,
         bucket: Fenced,
@@ -324,7 +325,7 @@ impl Queues {
         Ok(())
     }
 
-    /// Adds the messages of `scan` to the queues that are owed them.
+    /// Appends each message of `scan` to the queues whose subscribers still need it.
     pub async fn copy(
         &mut self,
         copy: &Transfer<'_>,
@@ -384,6 +385,7 @@ impl Queues {
         Ok(())
     }
 
+    /// Deletes the chunks' messages but keeps their index keys, marked as deleted.
     async fn evict(&mut self, chunks: Vec<Chunk>) -> Result<(), ApiError> {
         for chunk in chunks {
             self.bucket.push(Put::delete(chunk.subject(&self.names, "data"))).await?;
@@ -392,7 +394,7 @@ impl Queues {
         Ok(())
     }
 
-    /// Returns whether a tenant lost messages.
+    /// Shrinks a tenant's queues to `budget`. Returns whether it lost messages.
     async fn enforce(&mut self, token: &str, budget: u64, size: fn(&Chunk) -> u64) -> Result<bool, ApiError> {
         let chunks =
             self.tenants.get_mut(token).map(|classes| shrink(classes, budget, size)).unwrap_or_default();

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use tokio::time::timeout;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
-/// The same while the edge's usage changes.
+/// The renewal interval while the edge's usage is changing.
 const USAGE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an edge relies on a renewal.
 const VALIDITY: Duration = Duration::from_secs(25);
@@ -84,12 +84,12 @@ impl Readers {
             .collect()
     }
 
-    /// The running reader with the lowest name. Two janitors at once only waste work.
+    /// Whether `node` is the janitor: the running reader whose name sorts first. Two janitors at once only waste work.
     pub fn is_janitor(&self, node: &str) -> bool {
         self.running().first().is_some_and(|(name, _)| name == node)
     }
 
-    /// What all edges have written to the untrimmed log.
+    /// The amount that all edges have written to the untrimmed log, by tenant token.
     pub fn written(&self, node: &str) -> BTreeMap<String, Amount> {
         let mut sum = lock(&self.own).written.clone();
         for (token, amount) in lock(&self.all)
@@ -102,7 +102,7 @@ impl Readers {
         sum
     }
 
-    /// The same for one token.
+    /// Like [`Readers::written`], for one token.
     pub fn written_of(&self, node: &str, token: &str) -> Amount {
         let mut sum = lock(&self.own).written.get(token).copied().unwrap_or_default();
         lock(&self.all)
@@ -189,6 +189,7 @@ pub(super) async fn register(log: &Log) -> Result<u64, ApiError> {
     enter(log).await
 }
 
+/// Renews the registration. If the janitor has removed it, registers again and skips the trimmed part of the log.
 async fn renew_once(log: &Log, revision: u64) -> Result<u64, ApiError> {
     let started = Instant::now();
     match log.own_report().after(revision).store(&log.writes.state).await {
@@ -216,6 +217,7 @@ async fn renew_once(log: &Log, revision: u64) -> Result<u64, ApiError> {
     Ok(revision)
 }
 
+/// Renews the registration periodically, and sooner when the report changes.
 pub(super) async fn renew(log: Arc<Log>, mut revision: u64) {
     let mut last_current = Instant::now();
     loop {
@@ -229,6 +231,7 @@ pub(super) async fn renew(log: Arc<Log>, mut revision: u64) {
             tracing::warn!(
                 "store: this edge lags too far behind a log that is filling up; letting the others trim it"
             );
+            // Let the registration expire, so that the janitor stops waiting for this edge.
             tokio::time::sleep(EXPIRY + 4 * RENEW_INTERVAL).await;
             last_current = Instant::now();
         }
@@ -241,6 +244,7 @@ pub(super) async fn renew(log: Arc<Log>, mut revision: u64) {
     }
 }
 
+/// Collects the shards' low-water marks. They are kept per filter, or only per tenant if the report would be too large.
 async fn collect_floors(log: &Log, request: u64) -> BTreeMap<String, Vec<u64>> {
     log.readers.low_water.send_replace(LowWater { request, shards: BTreeMap::new() });
     let (mut replies, shards) = (log.readers.low_water.subscribe(), log.settings.load().shards);
@@ -290,6 +294,7 @@ pub(super) async fn acknowledge(log: Arc<Log>) {
     while let Ok((revision, (begun, share))) =
         trims.wait_for(|trim| trim.revision != previous.0).await.map(|trim| (trim.revision, trim.completed))
     {
+        // A completed trim removed `share` of what had been written when it began.
         let written = {
             let written = &mut lock(&log.readers.own).written;
             written.retain(|token, amount| {
@@ -302,6 +307,7 @@ pub(super) async fn acknowledge(log: Arc<Log>) {
             written.clone()
         };
         previous = (revision, written);
+        // Read past the range to be trimmed before asking the shards what they still need.
         log.insist("registration", || log.barriers.wait()).await;
         let floors = collect_floors(&log, revision).await;
         let mut own = lock(&log.readers.own);

@@ -201,9 +201,10 @@ pub(super) struct Report {
     pub level: u64,
     /// The [`Trim`] revision that the edge has applied, after reading everything written before it.
     pub acknowledged: u64,
-    /// What lagging readers still need, by tenant token. For a shared group, a space and its filter follow the token.
+    /// The low-water marks of lagging readers, by tenant token. For a shared group, a space and its filter follow the
+    /// token.
     pub floors: BTreeMap<String, Vec<u64>>,
-    /// By tenant token: what this edge has written to the untrimmed log.
+    /// The amount that this edge has written to the untrimmed log, by tenant token.
     pub written: BTreeMap<String, Amount>,
 }
 
@@ -212,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_has_one_partition_and_a_fleet_uses_all() {
+    fn one_device_maps_to_one_partition_and_many_devices_spread_evenly() {
         let generation = Generation { first: 2, count: 8 };
         let holding = |filter| {
             generation

@@ -95,6 +95,7 @@ pub(super) async fn read(
         log.feeds.follow_retained(token);
     }
     let (head, layout, key) = (log.feeds.announced(), log.layout.borrow().clone(), log.names().checkpoint());
+    // Read the bucket together with its checkpoint. If it is too large for one response, later pages return it.
     let request = json!({ "multi_last": [subject, key], "batch": 1024, "max_bytes": 1 << 20 });
     let mut pause = Pause::default();
     loop {
@@ -122,6 +123,7 @@ pub(super) async fn read(
             .collect();
         let tails = try_join_all(tails).await?;
         log.readers.registered().await;
+        // If the log was trimmed past the snapshot's checkpoint, updates may be missing, so read again.
         if copied.covers_all(&log.trimmed()) {
             let newer = tails.into_iter().flatten().map(|entry| LogEntry {
                 seq: entry.seq,
@@ -223,6 +225,7 @@ pub(super) async fn recount(log: &Log) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// Copies retained updates to the bucket whenever this edge has written some.
 pub(super) async fn run(log: Arc<Log>) {
     loop {
         log.copier.requested.notified().await;

@@ -60,7 +60,7 @@ pub(super) async fn owned(log: &Log, node: NodeId, after: Seq) -> Result<Respons
     Ok(Response::Owned { sessions: sessions.collect(), next: (!scan.is_done()).then(|| Seq(scan.covered())) })
 }
 
-/// The node of a deleted lease. Its tombstone stays empty for as long as it may own sessions.
+/// The node ID in a deleted lease. The tombstone's body stays empty while the node may still own sessions.
 fn departed(log: &Log, stored: &Stored) -> Option<NodeId> {
     let key = key_of(&log.names().state, stored).filter(|_| stored.is_removal() && stored.body.is_empty())?;
     let (Space::Node, _, number) = key.split()? else { return None };

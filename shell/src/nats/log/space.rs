@@ -19,9 +19,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Percentages of the size limit: a log that is trimmed at once, the most that one trim removes, and what the buckets may use.
+/// The log is trimmed immediately once it exceeds this percentage of the size limit.
 const TRIM_AT: u64 = 8;
+/// The most that one trim removes, as a percentage of the size limit.
 const TRIM_STEP: u64 = 10;
+/// The percentage of the size limit that the buckets may use.
 const BUCKETS: u64 = 70;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,7 +40,7 @@ pub(super) struct Sizes {
 pub(super) struct Accounts {
     sizes: Mutex<Sizes>,
     limits: Mutex<BTreeMap<String, Limit>>,
-    /// For limits that are only observed: whether the tenant exceeds it, and how often it has.
+    /// For each limit that is only observed: whether the tenant exceeds it now, and how often it has started to.
     observed: Mutex<BTreeMap<String, (bool, u64)>>,
 }
 

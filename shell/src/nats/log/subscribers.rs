@@ -1,5 +1,5 @@
-//! Finds out from the stored sessions which messages are still owed. A stored cursor is never ahead of its session, so this
-//! errs only towards keeping a message.
+//! Determines from the stored sessions which messages are still undelivered. A stored cursor is never ahead of its session,
+//! so the result may keep a message too long but never drops one early.
 
 use super::names::Streams;
 use super::scan::Scan;
@@ -15,7 +15,7 @@ use mast_core::topic::split_share;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-/// By tenant and filter.
+/// The messages that subscribers still need, by tenant and filter.
 pub(super) type Subscribers = BTreeMap<String, BTreeMap<String, Owed>>;
 
 /// Adds a subscriber of a filter.

@@ -130,6 +130,7 @@ impl Writers {
     }
 }
 
+/// A stream message of a batch that is being built.
 enum Part {
     Single(Put),
     Pack { subject: String, body: Vec<u8>, count: usize },
@@ -138,7 +139,7 @@ enum Part {
 #[derive(Default)]
 struct Batch {
     puts: Vec<Put>,
-    /// For each item: its stream message within the batch, and its index in that.
+    /// For each item: the index of its stream message in the batch, and its index in that message's pack.
     places: Vec<(usize, usize)>,
     receipts: Vec<String>,
     id: String,
@@ -162,6 +163,7 @@ fn is_packed(epoch: &Epoch, token: &str, filter: &str) -> bool {
     epoch.packed.get(token).is_some_and(|filters| filters.contains(filter))
 }
 
+/// This edge's writer for one partition.
 struct Writer {
     log: Arc<Log>,
     partition: Partition,
@@ -254,6 +256,7 @@ impl Writer {
                 *count += 1;
             }
         }
+        // Three kinds of condition: the guard on the first message, the absence of each receipt, and the previous marker.
         let mut puts = parts.into_iter().map(|part| match part {
             Part::Single(put) => put,
             Part::Pack { subject, body, .. } => Put::new(subject, body),
@@ -356,6 +359,7 @@ impl Writer {
 
     /// Writes one batch and removes the items that are finished.
     async fn write(&mut self, items: &mut Vec<Item>) -> Result<(), ApiError> {
+        // A message whose keys were not stored must not reach the log.
         let rejected = |item: &mut Item| {
             item.entry
                 .as_ref()
@@ -371,6 +375,7 @@ impl Writer {
         if items.is_empty() || epoch.closed {
             return Ok(());
         }
+        // This edge must be listed in the epoch before it can write. The items are retried afterwards.
         let Some(guard) = epoch.guard_of(self.log.node()) else {
             return generations::change_epoch(&self.log, self.partition, |epoch| {
                 epoch.writers.extend([self.log.node().to_owned()])
@@ -392,6 +397,7 @@ impl Writer {
                 self.log.stored(Seq::through(self.partition, last), done.collect());
             }
             Outcome::Conflict(found) => {
+                // An existing receipt means that the entry was already forwarded or cancelled. The other items are retried.
                 let forwarded = |item: &mut Item| {
                     item.entry.as_ref().is_some_and(|entry| {
                         found.contains_key(&entry.receipt(self.log.names(), self.partition))
