@@ -3,7 +3,7 @@
 use super::Log;
 use crate::nats::api::ApiError;
 use crate::nats::backend::Backend;
-use crate::nats::shared::{Asker, lock};
+use crate::nats::shared::{CommitOrigin, lock};
 use crate::store::LogUse;
 use futures_util::future::BoxFuture;
 use mast_core::ids::{OpId, ShardIx, TenantId};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 impl Backend for Log {
-    fn commit(&self, asker: Asker, writes: Vec<Write>) -> Result<(), Refusal> {
+    fn commit(&self, asker: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal> {
         Log::commit(self, asker, writes)
     }
 

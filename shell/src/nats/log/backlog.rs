@@ -6,7 +6,7 @@ use super::queues::{self, Chunk};
 use super::scan::Scan;
 use super::scan::retry;
 use crate::nats::api::ApiError;
-use crate::nats::ring::Held;
+use crate::nats::ring::CachedMessage;
 use crate::nats::shared::lock;
 use futures_util::future::try_join_all;
 use mast_core::store::partitioned::ALL_TOPICS;
@@ -121,9 +121,10 @@ impl Reader {
     /// Converts a message to a page entry if the reader needs it. A read without a session also gets the messages that are
     /// restricted to specific sessions.
     pub fn wanted(&self, entry: &CommittedEntry) -> Option<LogEntry> {
-        let mut held = Held::new(entry.seq.0, &entry.append).filter(|_| entry.seq > self.covered)?;
-        held.spill.take_if(|_| self.read.spill_of.is_none());
-        held.wanted(&self.read)
+        let mut cached =
+            CachedMessage::new(entry.seq.0, &entry.append).filter(|_| entry.seq > self.covered)?;
+        cached.spill.take_if(|_| self.read.spill_of.is_none());
+        cached.wanted(&self.read)
     }
 
     fn add(&mut self, entries: Vec<CommittedEntry>) {
@@ -327,7 +328,7 @@ pub(super) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<Lo
         .collect();
     let fetch = |(partition, seq): (Partition, u64)| async move {
         let (api, request, mut entries) = (log.reads.partition(partition), json!({ "seq": seq }), Vec::new());
-        if let Some(stored) = retry(|| api.one_of_leader(&request)).await? {
+        if let Some(stored) = retry(|| api.get_from_leader(&request)).await? {
             pack::decode(
                 partition,
                 &stored,

@@ -6,7 +6,7 @@ use super::{pack, tenants};
 use crate::model::records::tenant_of;
 use crate::nats::refusal::needs_space;
 use crate::nats::shared::lock;
-use crate::nats::shared::{Asker, Request};
+use crate::nats::shared::{CommitOrigin, Request};
 use crate::store::Event;
 use mast_core::ids::ShardIx;
 use mast_core::store::port::Append;
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 /// The recipient of a message's commit result.
 pub(super) enum Reply {
-    Shard(Asker),
+    Shard(CommitOrigin),
     /// A task that forwards another commit's outbox entry.
     Helper(oneshot::Sender<()>),
 }
@@ -28,7 +28,7 @@ pub(super) type Completion = (Reply, CommitResult);
 
 impl Log {
     /// Accepts a commit with at most one message. If it also has keys, the message goes through the [outbox](super::outbox).
-    pub(super) fn commit(&self, asker: Asker, mut writes: Vec<Write>) -> Result<(), Refusal> {
+    pub(super) fn commit(&self, asker: CommitOrigin, mut writes: Vec<Write>) -> Result<(), Refusal> {
         let mut appends = writes.iter().enumerate().filter_map(|(at, write)| match write {
             Write::Append(append) => Some((at, append.clone())),
             _ => None,
@@ -95,7 +95,7 @@ impl Log {
         let mut events: BTreeMap<ShardIx, Vec<Event>> = BTreeMap::new();
         for (reply, result) in completions {
             match reply {
-                Reply::Shard(Asker { shard, op, bytes, .. }) => {
+                Reply::Shard(CommitOrigin { shard, op, bytes, .. }) => {
                     self.state.release(bytes);
                     events.entry(shard).or_default().push(Event::CommitDone { op, result });
                 }

@@ -8,7 +8,7 @@ use super::pack;
 use super::records::Epoch;
 use super::records::Generation;
 use crate::nats::ordered::Ordered;
-use crate::nats::ring::{Held, Ring};
+use crate::nats::ring::{CachedMessage, Ring};
 use crate::nats::shared::lock;
 use crate::nats::wire::Stored;
 use mast_core::ids::ShardIx;
@@ -246,8 +246,8 @@ impl Feed {
             let ring = progress.rings.entry(partition).or_insert_with(|| Ring::new(bytes, self.position.0));
             entries
                 .iter()
-                .filter_map(|entry| Held::new(entry.seq.0, &entry.append))
-                .for_each(|held| ring.push(held));
+                .filter_map(|entry| CachedMessage::new(entry.seq.0, &entry.append))
+                .for_each(|cached| ring.push(cached));
         }
         self.position = upto;
         progress.announced.raise(partition, upto);
@@ -261,7 +261,7 @@ impl Feed {
         &mut self,
         consumer: &mut Ordered,
         filter: &mut FeedFilter,
-        trouble: &(dyn Fn(Option<String>) + Sync),
+        report_fault: &(dyn Fn(Option<String>) + Sync),
     ) {
         let mut restart = Some(self.position.in_stream() + 1);
         loop {
@@ -270,15 +270,15 @@ impl Feed {
                 && (consumer.follow(filter.on_server(), next).await
                     || filter.bypass(Instant::now()) && consumer.follow(filter.on_server(), next).await)
             {
-                trouble(None);
+                report_fault(None);
             }
-            let mut messages = tokio::select! { messages = consumer.next(BATCH, trouble) => messages, () = self.outdated() => return };
+            let mut messages = tokio::select! { messages = consumer.next(BATCH, report_fault) => messages, () = self.outdated() => return };
             let written = lock(&self.log.feeds.progress).written.get(self.partition).in_stream();
             restart = filter.apply(&mut messages, written, Instant::now());
             let mut messages = messages.into_iter();
             while messages.len() > 0 {
                 // Flow control pauses the consumer meanwhile.
-                self.log.state.room().await;
+                self.log.state.wait_for_sinks().await;
                 self.log.readers.registered().await;
                 if !self.announce(&mut messages) {
                     return;
@@ -290,7 +290,7 @@ impl Feed {
 
 /// Announces a partition until it is closed.
 pub(super) async fn run(log: Arc<Log>, generation: Generation, partition: Partition) {
-    let trouble = |what| log.state.trouble(&format!("feed {}", partition.0), what);
+    let report_fault = |what| log.state.set_fault(&format!("feed {}", partition.0), what);
     let mut feed = Feed {
         log: Arc::clone(&log),
         generation,
@@ -310,8 +310,8 @@ pub(super) async fn run(log: Arc<Log>, generation: Generation, partition: Partit
             break;
         }
         filter.set(feed.subjects.0.iter().cloned().collect());
-        feed.follow(&mut consumer, &mut filter, &trouble).await;
+        feed.follow(&mut consumer, &mut filter, &report_fault).await;
     }
-    trouble(None);
+    report_fault(None);
     consumer.end();
 }

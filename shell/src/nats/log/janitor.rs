@@ -84,7 +84,7 @@ async fn find_subscribers(log: &Log) -> Result<Subscribers, ApiError> {
     let reports = log.readers.all();
     let stored = subscribers::load(
         &log.reads,
-        (&log.names().state.fence(log.node()), log.state.told()),
+        (&log.names().state.fence(log.node()), log.state.announced()),
         &log.settings.load_full().applications,
     )
     .await?;
@@ -129,7 +129,7 @@ async fn purge(log: &Log, trimmed: &Position) -> Result<(), ApiError> {
         );
         // A sequence of 1 would purge everything.
         if request["seq"].as_u64() > Some(1) {
-            retry(|| api.ask_stream("STREAM.PURGE", &request)).await?;
+            retry(|| api.stream_request("STREAM.PURGE", &request)).await?;
         }
     }
     Ok(())
@@ -232,7 +232,7 @@ async fn trim_when_due(log: &Log) {
 async fn sweep_outbox(log: &Log) {
     let mut swept = 0;
     loop {
-        let upto = log.state.told();
+        let upto = log.state.announced();
         sleep(SWEEP_INTERVAL).await;
         if log.readers.is_janitor(log.node()) && outbox::sweep(log, swept, upto).await.is_ok() {
             swept = upto;

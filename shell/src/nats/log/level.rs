@@ -64,7 +64,7 @@ impl Log {
             .ok_or_else(|| ApiError::local("the state bucket does not exist"))?["config"]
             .take();
         cluster_record::set_level(&mut config["metadata"], level);
-        retry(|| api.ask_stream("STREAM.UPDATE", &config)).await.map(drop)
+        retry(|| api.stream_request("STREAM.UPDATE", &config)).await.map(drop)
     }
 
     /// Raises the cluster to the newest level of this version, and returns it.

@@ -108,7 +108,7 @@ impl<'a> OldStream<'a> {
             config[setting] = json!(true);
         }
         config["allow_rollup_hdrs"] = json!(false);
-        self.api.ask_stream("STREAM.UPDATE", &config).await.map(drop)
+        self.api.stream_request("STREAM.UPDATE", &config).await.map(drop)
     }
 
     /// Stops all writes of format 1. Returns a sequence after the last one, or `None` if there is nothing to migrate.
@@ -315,7 +315,7 @@ impl<'a> OldStream<'a> {
                 );
                 return Ok(());
             }
-            match self.api.ask_stream("STREAM.DELETE", &Value::Null).await {
+            match self.api.stream_request("STREAM.DELETE", &Value::Null).await {
                 Ok(_) | Err(ApiError::Refused { code: NOT_FOUND, .. }) => {}
                 Err(error) => return Err(error),
             }

@@ -11,7 +11,7 @@ use self::records::Trim;
 use self::records::parse;
 use self::scan::latest;
 use crate::nats::api::ApiError;
-use crate::nats::api::Pause;
+use crate::nats::api::Backoff;
 use crate::nats::shared::Shared;
 use crate::nats::shared::lock;
 use crate::nats::subjects::Named;
@@ -189,7 +189,7 @@ impl Log {
     /// Everything up to here has been announced to the shards.
     fn head(&self) -> Position {
         let mut head = self.feeds.announced();
-        head.raise(Partition(0), Seq(self.state.told()));
+        head.raise(Partition(0), Seq(self.state.announced()));
         head
     }
 
@@ -257,7 +257,7 @@ impl Log {
             (&self.writes.queues, self.names().in_queues(&format!("{token}.>"))),
         ];
         for (api, filter) in purges {
-            api.ask_stream("STREAM.PURGE", &json!({ "filter": filter })).await?;
+            api.stream_request("STREAM.PURGE", &json!({ "filter": filter })).await?;
         }
         Ok(())
     }
@@ -268,13 +268,13 @@ impl Log {
         part: &str,
         step: impl Fn() -> F,
     ) -> T {
-        let (mut pause, mut fault) = (Pause::default(), super::fault::Fault::of(&self.state, part));
+        let (mut backoff, mut fault) = (Backoff::default(), super::fault::Fault::of(&self.state, part));
         loop {
             match step().await {
                 Ok(value) => return value,
                 Err(error) => fault.raise(error),
             }
-            pause.wait().await;
+            backoff.wait().await;
         }
     }
 }

@@ -17,7 +17,7 @@ use super::scan::retry;
 use super::writer::Item;
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
-use crate::nats::shared::{Asker, Request};
+use crate::nats::shared::{CommitOrigin, Request};
 use crate::nats::wire::Stored;
 use futures_util::future::try_join_all;
 use mast_core::ids::OpId;
@@ -157,7 +157,7 @@ impl Log {
     }
 
     /// Takes the result of a commit with an outbox entry. Returns false for other commits.
-    pub(in crate::nats) fn keys_stored(&self, asker: Asker, result: &CommitResult) -> bool {
+    pub(in crate::nats) fn keys_stored(&self, asker: CommitOrigin, result: &CommitResult) -> bool {
         let Some(stored) = lock(&self.outbox.staged).remove(&(asker.shard, asker.op)) else { return false };
         stored.get_or_init(|| result.clone());
         self.writers.wake_all();

@@ -22,7 +22,7 @@ pub(crate) fn tag(core: &str) -> String {
 
 /// The cores that hold a stream, its leader first. `None` unless all of them are current.
 async fn cores_of(api: &Api) -> Option<Vec<String>> {
-    let info = api.ask_stream("STREAM.INFO", &Value::Null).await.ok()?;
+    let info = api.stream_request("STREAM.INFO", &Value::Null).await.ok()?;
     let replicas = info["cluster"]["replicas"].as_array().map_or(&[][..], Vec::as_slice);
     let following = |replica: &Value| {
         replica["offline"] != true
@@ -74,7 +74,7 @@ pub(super) async fn spread_leaders(streams: &Streams, generation: Generation) {
         let Ok(placed) = timeout(ELECTION_TIMEOUT, join_all(reads)).await else { return };
         let Some((at, core)) = next_election(&placed) else { return };
         let requested = apis[at]
-            .ask_stream("STREAM.LEADER.STEPDOWN", &json!({ "placement": { "preferred": core } }))
+            .stream_request("STREAM.LEADER.STEPDOWN", &json!({ "placement": { "preferred": core } }))
             .await;
         if requested.is_err()
             || timeout(ELECTION_TIMEOUT, until(&apis[at], |cores| cores[0] == *core)).await.is_err()
@@ -104,7 +104,7 @@ impl Log {
         for kind in [0..buckets, buckets..apis.len()] {
             if let Some((at, from, to)) = next_move(&placed[kind.clone()], cores) {
                 let api = &apis[kind.start + at];
-                api.ask_stream("ACCOUNT.STREAM.MOVE.MAST", &json!({ "server": from, "tags": [tag(to)] }))
+                api.stream_request("ACCOUNT.STREAM.MOVE.MAST", &json!({ "server": from, "tags": [tag(to)] }))
                     .await?;
                 // The stream's description shows the move only after a moment.
                 drop(timeout(ELECTION_TIMEOUT, until(api, |holders| holders.contains(to))).await);

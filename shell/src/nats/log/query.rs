@@ -34,7 +34,7 @@ impl Log {
         if let Err(error @ ApiError::Refused { .. }) = &result {
             tracing::warn!(%error, "store: a read failed");
         }
-        self.state.answer(shard, op, result.unwrap_or(ReadResult::Failed(Refusal::Unavailable)));
+        self.state.complete_read(shard, op, result.unwrap_or(ReadResult::Failed(Refusal::Unavailable)));
     }
 
     /// Waits until earlier messages have been announced and the peers route QoS 0 by the current interest.

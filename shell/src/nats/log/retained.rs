@@ -14,7 +14,7 @@ use super::scan::Scan;
 use super::scan::last_of;
 use super::scan::retry;
 use crate::nats::api::ApiError;
-use crate::nats::api::Pause;
+use crate::nats::api::Backoff;
 use crate::nats::shared::lock;
 use crate::nats::wire::Stored;
 use crate::nats::wire::append_of;
@@ -97,7 +97,7 @@ pub(super) async fn read(
     let (head, layout, key) = (log.feeds.announced(), log.layout.borrow().clone(), log.names().checkpoint());
     // Read the bucket together with its checkpoint. If it is too large for one response, later pages return it.
     let request = json!({ "multi_last": [subject, key], "batch": 1024, "max_bytes": 1 << 20 });
-    let mut pause = Pause::default();
+    let mut backoff = Backoff::default();
     loop {
         let (snapshot, next) = match retry(|| log.reads.retained.direct(&request)).await {
             Ok(page) if page.pending == 0 => (page.messages, None),
@@ -135,7 +135,7 @@ pub(super) async fn read(
                 next,
             });
         }
-        pause.wait().await;
+        backoff.wait().await;
     }
 }
 

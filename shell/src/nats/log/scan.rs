@@ -3,7 +3,7 @@
 use super::batch::is_transient;
 use crate::nats::api::Api;
 use crate::nats::api::ApiError;
-use crate::nats::api::Pause;
+use crate::nats::api::Backoff;
 use crate::nats::wire::Stored;
 use futures_util::future::try_join_all;
 use serde_json::json;
@@ -20,10 +20,10 @@ const PAGE_BYTES: usize = 1 << 20;
 pub(super) async fn retry<T, F: Future<Output = Result<T, ApiError>>>(
     request: impl Fn() -> F,
 ) -> Result<T, ApiError> {
-    let mut pause = Pause::default();
+    let mut backoff = Backoff::default();
     loop {
         match request().await {
-            Err(error) if is_transient(&error) => pause.wait().await,
+            Err(error) if is_transient(&error) => backoff.wait().await,
             result => return result,
         }
     }
@@ -32,7 +32,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, ApiError>>>(
 /// A subject's last message, from the leader.
 pub(super) async fn last_of(api: &Api, subject: &str) -> Result<Option<Stored>, ApiError> {
     let request = json!({ "last_by_subj": subject });
-    retry(|| api.one_of_leader(&request)).await
+    retry(|| api.get_from_leader(&request)).await
 }
 
 /// The last message of each matching subject, from a replica that has reached `least`. `anchor` must exist, because an empty
@@ -90,7 +90,7 @@ impl Source {
         let mut page = retry(|| api.direct(&request)).await?;
         let mut covered = page.messages.last().map_or(self.covered, |message| message.seq);
         if covered < self.last.min(upto) && page.pending == 0 {
-            let next = retry(|| api.next_of_leader(covered + 1, &self.subject)).await?;
+            let next = retry(|| api.next_from_leader(covered + 1, &self.subject)).await?;
             covered = next.as_ref().map_or(upto, |message| message.seq);
             page.messages.extend(next);
         }

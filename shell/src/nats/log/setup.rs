@@ -14,7 +14,7 @@ use crate::nats::NatsError;
 use crate::nats::NatsOptions;
 use crate::nats::api::Api;
 use crate::nats::api::ApiError;
-use crate::nats::api::Pause;
+use crate::nats::api::Backoff;
 use crate::nats::cluster_record;
 use serde_json::Value;
 use serde_json::json;
@@ -25,7 +25,7 @@ const MAX_BYTES_REQUIRED: u64 = 10113;
 
 /// A stream's description, or `None` if it does not exist.
 pub(super) async fn info(api: &Api) -> Result<Option<Value>, ApiError> {
-    match api.ask_stream("STREAM.INFO", &Value::Null).await {
+    match api.stream_request("STREAM.INFO", &Value::Null).await {
         Err(ApiError::Refused { code: NOT_FOUND, .. }) => Ok(None),
         result => result.map(Some),
     }
@@ -51,10 +51,10 @@ pub(super) async fn ensure(api: &Api, wanted: &Value, initial: Value, quota: u64
         Some(_) => "STREAM.UPDATE",
         None => "STREAM.CREATE",
     };
-    if let Err(error) = api.ask_stream(verb, &config).await {
+    if let Err(error) = api.stream_request(verb, &config).await {
         let ApiError::Refused { code: MAX_BYTES_REQUIRED, .. } = error else { return Err(error) };
         config["max_bytes"] = json!(quota);
-        api.ask_stream(verb, &config).await?;
+        api.stream_request(verb, &config).await?;
     }
     tracing::debug!(stream = api.stream(), verb, "store: stream configured");
     Ok(config)
@@ -174,7 +174,7 @@ pub(in crate::nats) async fn prepare(
     options: &NatsOptions,
     settings: &LogSettings,
 ) -> Result<String, NatsError> {
-    let (streams, mut pause, mut failing_since) = (Streams::new(api, options), Pause::default(), None);
+    let (streams, mut backoff, mut failing_since) = (Streams::new(api, options), Backoff::default(), None);
     while let (started, Err(error)) = (Instant::now(), prepare_once(&streams, options, settings).await) {
         // Waiting for old edges, or copying, is not a failure.
         failing_since
@@ -191,7 +191,7 @@ pub(in crate::nats) async fn prepare(
                 _ => NatsError::NoJetStream(error.to_string()),
             });
         }
-        pause.wait().await;
+        backoff.wait().await;
     }
     Ok(streams.state.stream().to_owned())
 }

@@ -57,7 +57,7 @@ impl Log {
         let streams =
             self.reads.all(partitions.filter(|partition| !trimmed.covers(*partition, partition.end())));
         join_all(streams.into_iter().map(|api| async move {
-            (api.stream().to_owned(), api.ask_stream("STREAM.INFO", &Value::Null).await)
+            (api.stream().to_owned(), api.stream_request("STREAM.INFO", &Value::Null).await)
         }))
         .await
     }

@@ -13,7 +13,7 @@ use super::scan::{last_of, latest};
 use super::{generations, outbox, pack};
 use crate::nats::api::Api;
 use crate::nats::api::ApiError;
-use crate::nats::api::Pause;
+use crate::nats::api::Backoff;
 use crate::nats::refusal::classify;
 use crate::nats::shared::lock;
 use crate::nats::wire::Stored;
@@ -273,7 +273,7 @@ impl Writer {
 
     /// Sends a batch until its outcome is known.
     async fn send(&mut self, epoch: &Epoch, batch: &Batch) -> Outcome {
-        let (mut pause, mut uncertain, mut incomplete) = (Pause::default(), false, 0);
+        let (mut backoff, mut uncertain, mut incomplete) = (Backoff::default(), false, 0);
         loop {
             let started = Instant::now();
             let error = match batch::send(&self.api, &batch.puts).await {
@@ -299,9 +299,9 @@ impl Writer {
                         CommitResult::Refused(classify(*code, text).unwrap_or(Refusal::Unavailable))
                     });
                 }
-                _ => self.trouble(Some(error.to_string())),
+                _ => self.set_fault(Some(error.to_string())),
             }
-            pause.wait().await;
+            backoff.wait().await;
         }
     }
 
@@ -335,8 +335,8 @@ impl Writer {
         }
     }
 
-    fn trouble(&self, what: Option<String>) {
-        self.log.state.trouble(&format!("partition {}", self.partition.0), what);
+    fn set_fault(&self, what: Option<String>) {
+        self.log.state.set_fault(&format!("partition {}", self.partition.0), what);
     }
 
     /// The completion of an item. With an outbox entry, its result is that of its keys.
@@ -425,16 +425,16 @@ pub(super) async fn run(log: Arc<Log>, partition: Partition) {
         let mut items = log.writers.take(partition);
         if items.is_empty() {
             // The last attempt may have failed after it finished its items.
-            writer.trouble(None);
+            writer.set_fault(None);
             changed.changed().await.unwrap_or_default();
             continue;
         }
         let result = writer.write(&mut items).await;
         log.writers.put_back(partition, items);
-        writer.trouble(result.as_ref().err().map(ToString::to_string));
+        writer.set_fault(result.as_ref().err().map(ToString::to_string));
         if result.is_err() {
             sleep(Duration::from_millis(500)).await;
         }
     }
-    writer.trouble(None);
+    writer.set_fault(None);
 }
