@@ -1,8 +1,9 @@
 //! The shards' handle to a store on JetStream.
 
 use super::api::ApiError;
+use super::backend::Backend;
+use super::records;
 use super::shared::{CommitOrigin, Shared};
-use super::{backend::Backend, records};
 use crate::store::{LogUse, StoreHealth};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
@@ -12,8 +13,7 @@ use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
 use mast_core::topic::Shapes;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::runtime::Handle;

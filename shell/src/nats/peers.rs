@@ -2,8 +2,7 @@
 //! acknowledges them. A peer whose filters are unknown, such as an older release, receives everything.
 
 use mast_core::ids::NodeId;
-use mast_core::store::key::Key;
-use mast_core::store::key::Space;
+use mast_core::store::key::{Key, Space};
 use mast_core::topic::{ListId, Subscriber, TopicIndex};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -14,13 +14,11 @@ use super::wire::{HEAD, HEADER_PROPS_MAX, REMOVED};
 use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::ids::TenantId;
-use mast_core::store::key::Key;
-use mast_core::store::key::Space;
+use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Append, Expect, Refusal, Write};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
-use std::collections::BTreeMap;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 /// The most messages that the server accepts in one batch.

@@ -1,8 +1,7 @@
 //! Reads the current values of keys from the stream, to resolve a failed condition or to load a client's or tenant's
 //! records.
 
-use super::api::ApiError;
-use super::api::Backoff;
+use super::api::{ApiError, Backoff};
 use super::shared::Shared;
 use super::wire::{Entry, Stored, read};
 use bytes::Bytes;

@@ -1,13 +1,11 @@
 //! An in-memory cache of the newest log messages, for readers that lag only slightly.
 
-use mast_core::ids::SessionUid;
-use mast_core::ids::TenantId;
+use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
 use mast_core::store::port::{Append, LogEntry, LogRead};
 use mast_core::store::position::Seq;
 use mast_core::topic::filter::matches;
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 

@@ -3,7 +3,8 @@
 
 use super::api::Api;
 use super::deletions::Deletions;
-use super::format1::{shelf::ScanCache, usage::Usage};
+use super::format1::shelf::ScanCache;
+use super::format1::usage::Usage;
 use super::lane::MESSAGE_OVERHEAD;
 use super::log::Log;
 use super::options::NatsOptions;
@@ -23,8 +24,7 @@ use mast_core::store::position::{Partition, Seq};
 use mast_core::tenant::registry::Registry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::sync::{OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 // Released path.

@@ -1,30 +1,20 @@
 //! Reads a session's or group's backlog from memory, from its offline queues or from the partitions.
 
-use super::Log;
-use super::pack;
 use super::queues::{self, Chunk};
-use super::scan::Scan;
-use super::scan::retry;
+use super::scan::{Scan, retry};
+use super::{Log, pack};
 use crate::nats::api::ApiError;
 use crate::nats::ring::CachedMessage;
 use crate::nats::shared::lock;
 use futures_util::future::try_join_all;
-use mast_core::store::partitioned::ALL_TOPICS;
-use mast_core::store::partitioned::Response;
-use mast_core::store::port::CommittedEntry;
-use mast_core::store::port::LogEntry;
-use mast_core::store::port::LogRead;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
+use mast_core::store::partitioned::{ALL_TOPICS, Response};
+use mast_core::store::port::{CommittedEntry, LogEntry, LogRead};
+use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::topic::Shapes;
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -1,21 +1,17 @@
 //! Conditional, atomic writes to one stream.
 
 use super::records::parse;
-use super::scan::last_of;
-use super::scan::retry;
-use crate::nats::api::Api;
-use crate::nats::api::ApiError;
+use super::scan::{last_of, retry};
+use crate::nats::api::{Api, ApiError};
 use crate::nats::refusal::classify;
-use crate::nats::wire::Stored;
-use crate::nats::wire::{HEAD, OFFSET, REMOVED, body_of, head_of};
+use crate::nats::wire::{HEAD, OFFSET, REMOVED, Stored, body_of, head_of};
 use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::store::port::Append;
 use mast_core::store::position::Seq;
 use mast_core::time::Wall;
 use serde::Serialize;
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Limits on a batch, which leave room for its marker.

@@ -1,19 +1,15 @@
 //! Compares a backlog with its limits. A short one is read. A long one is estimated from the server's counts, and only its end
 //! is read if the limits apply, so an estimate never decides which messages are dropped.
 
-use super::Log;
 use super::backlog::{Reader, ranges};
-use super::pack;
-use super::records::Amount;
-use super::records::Layout;
+use super::records::{Amount, Layout};
 use super::scan::retry;
+use super::{Log, pack};
 use crate::nats::api::ApiError;
 use futures_util::future::try_join_all;
 use mast_core::store::partitioned::Measured;
-use mast_core::store::port::LogEntry;
-use mast_core::store::port::LogRead;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
+use mast_core::store::port::{LogEntry, LogRead};
+use mast_core::store::position::{Position, Seq};
 use serde_json::json;
 use std::collections::BTreeMap;
 

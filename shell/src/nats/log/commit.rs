@@ -1,18 +1,13 @@
 //! Splits a commit between the state bucket and the log.
 
-use super::Log;
 use super::writer::Item;
-use super::{pack, tenants};
+use super::{Log, pack, tenants};
 use crate::model::records::tenant_of;
 use crate::nats::refusal::needs_space;
-use crate::nats::shared::lock;
-use crate::nats::shared::{CommitOrigin, Request};
+use crate::nats::shared::{CommitOrigin, Request, lock};
 use crate::store::Event;
 use mast_core::ids::ShardIx;
-use mast_core::store::port::Append;
-use mast_core::store::port::CommitResult;
-use mast_core::store::port::Refusal;
-use mast_core::store::port::Write;
+use mast_core::store::port::{Append, CommitResult, Refusal, Write};
 use mast_core::store::position::Partition;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;

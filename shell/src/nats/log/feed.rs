@@ -1,31 +1,22 @@
 //! Announces the partitions to the shards. Each open partition has one consumer, filtered by this edge's interest.
 
-use super::Log;
 use super::commit::Completion;
 use super::feed_filter::FeedFilter;
 use super::interest::Interest;
-use super::pack;
-use super::records::Epoch;
-use super::records::Generation;
+use super::records::{Epoch, Generation};
+use super::{Log, pack};
 use crate::nats::ordered::Ordered;
 use crate::nats::ring::{CachedMessage, Ring};
 use crate::nats::shared::lock;
 use crate::nats::wire::Stored;
-use mast_core::ids::ShardIx;
-use mast_core::ids::TenantId;
+use mast_core::ids::{ShardIx, TenantId};
 use mast_core::store::partitioned::Notice;
-use mast_core::store::port::Committed;
-use mast_core::store::port::LogEntry;
-use mast_core::store::port::LogRead;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
+use mast_core::store::port::{Committed, LogEntry, LogRead};
+use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::topic::Shapes;
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
 

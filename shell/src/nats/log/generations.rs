@@ -1,28 +1,18 @@
 //! Opens and closes partitions. Raising their number closes all current ones and opens a new *generation*. An edge uses the
 //! new one only after it has announced the previous one to its end, so each topic keeps its order.
 
-use super::Log;
-use super::batch::Put;
-use super::batch::is_conflict;
-use super::records::Epoch;
-use super::records::Generation;
-use super::records::Layout;
-use super::records::parse;
+use super::batch::{Put, is_conflict};
+use super::records::{Epoch, Generation, Layout, parse};
 use super::scan::{last_of, retry};
-use super::{feed, placement, setup, writer};
+use super::{Log, feed, placement, setup, writer};
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
 use futures_util::future::try_join_all;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
-use std::sync::Arc;
-use std::sync::Mutex;
+use mast_core::store::position::{Partition, Position, Seq};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::sync::oneshot;
-use tokio::time::sleep;
-use tokio::time::timeout;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{sleep, timeout};
 
 /// The longest time between fences. They keep the position of an idle feed recent.
 const FENCE_INTERVAL: Duration = Duration::from_secs(5);

@@ -2,12 +2,10 @@
 
 use super::names::{Names, tenant_name};
 use super::records::{Epoch, Generation};
-use mast_core::ids::ShardIx;
-use mast_core::ids::TenantId;
+use mast_core::ids::{ShardIx, TenantId};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::topic::Shapes;
-use std::collections::BTreeSet;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Beyond this many shapes the edge follows whole tenants, and beyond this many tenants everything.
@@ -168,8 +166,7 @@ impl Interest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mast_core::ids::ShardIx;
-    use mast_core::ids::TenantId;
+    use mast_core::ids::{ShardIx, TenantId};
     use mast_core::topic::Shapes;
 
     fn set(interest: &mut Interest, shard: u16, filter: &str, at: u64) -> bool {

@@ -1,32 +1,24 @@
 //! Trims the log. One edge at a time, the *janitor*, copies undelivered messages to the offline queues and then purges the
 //! partitions. Every step is conditional, so another edge can take over if it stalls or dies.
 
-use super::Log;
-use super::batch::Fenced;
-use super::batch::Put;
-use super::batch::is_conflict;
+use super::batch::{Fenced, Put, is_conflict};
 use super::pack::{self, ANY_TENANT};
 use super::queues::{Queues, Transfer};
-use super::records::Trim;
-use super::records::{largest, numbers, position};
-use super::scan::Scan;
-use super::scan::retry;
+use super::records::{Trim, largest, numbers, position};
+use super::scan::{Scan, retry};
 use super::subscribers::{self, Subscribers};
-use super::{backlog, generations, outbox, placement, readers, retained, sessions, space};
+use super::{Log, backlog, generations, outbox, placement, readers, retained, sessions, space};
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
 use mast_core::cluster::records::Owed;
 use mast_core::planted::ClusterBug;
 use mast_core::store::partitioned::ALL_TOPICS;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
+use mast_core::store::position::{Partition, Position, Seq};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(250);
 /// An outbox entry that is older than this is forwarded by the janitor.

@@ -1,9 +1,8 @@
 //! The cluster's format level. Each edge registers the highest level that it supports, and writes only what the cluster's
 //! level allows. The level rises on request, once every edge supports the next one.
 
-use super::Log;
 use super::scan::retry;
-use super::setup;
+use super::{Log, setup};
 use crate::nats::api::ApiError;
 use crate::nats::cluster_record::{self, NEWEST, PARTITIONED};
 use serde_json::Value;

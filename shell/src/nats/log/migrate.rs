@@ -1,40 +1,29 @@
 //! Migrates a cluster of format 1, whose single stream held everything. The stream is sealed first, so copying it can be
 //! repeated after a crash. An empty sealed stream then takes its place, which keeps old edges from starting.
 
-use super::LogSettings;
-use super::batch::Fenced;
-use super::batch::Put;
+use super::batch::{Fenced, Put};
 use super::names::Streams;
 use super::pack::{self, ANY_TENANT};
 use super::queues::{Queues, Transfer};
 use super::records::Trim;
-use super::scan::Scan;
-use super::scan::last_of;
+use super::scan::{Scan, last_of};
 use super::setup::{self, NOT_FOUND};
-use super::{retained, subscribers};
+use super::{LogSettings, retained, subscribers};
 use crate::nats::NatsOptions;
-use crate::nats::api::Api;
-use crate::nats::api::ApiError;
+use crate::nats::api::{Api, ApiError};
 use crate::nats::cluster_record::{self, PARTITIONED};
-use crate::nats::subjects::Kind;
-use crate::nats::subjects::Named;
-use crate::nats::subjects::Subjects;
-use crate::nats::wire::Stored;
-use crate::nats::wire::append_of;
-use mast_core::cluster::{node_key, records::owner};
-use mast_core::store::key::Key;
-use mast_core::store::key::Space;
+use crate::nats::subjects::{Kind, Named, Subjects};
+use crate::nats::wire::{Stored, append_of};
+use mast_core::cluster::node_key;
+use mast_core::cluster::records::owner;
+use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::owner_key;
 use mast_core::store::port::CommittedEntry;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
-use serde_json::Value;
-use serde_json::json;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use mast_core::store::position::{Position, Seq};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::Instant;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Another edge takes over a migration whose heartbeat has stopped for this long.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,29 +4,21 @@
 //! [`commit`] splits a commit, [`writer`] appends to a partition and [`feed`] announces it. [`query`] responds to reads.
 //! [`janitor`] trims the log after moving undelivered messages to [`queues`]. The code calls such messages *owed*.
 
-use self::names::Names;
-use self::names::Streams;
-use self::records::Layout;
-use self::records::Trim;
-use self::records::parse;
+use self::names::{Names, Streams};
+use self::records::{Layout, Trim, parse};
 use self::scan::latest;
-use crate::nats::api::ApiError;
-use crate::nats::api::Backoff;
-use crate::nats::shared::Shared;
-use crate::nats::shared::lock;
+use crate::nats::api::{ApiError, Backoff};
+use crate::nats::shared::{Shared, lock};
 use crate::nats::subjects::Named;
 use crate::nats::wire::Stored;
 use mast_core::ids::TenantId;
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::Restored;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
+use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 mod backend;
@@ -60,8 +52,9 @@ mod tenants;
 mod writer;
 
 use arc_swap::ArcSwap;
+pub(crate) use generations::GrowError;
+pub(crate) use level::UpgradeError;
 use tokio::sync::watch;
-pub(crate) use {generations::GrowError, level::UpgradeError};
 
 /// Settings of the partitioned log.
 #[derive(Clone, Debug, Default)]

@@ -3,8 +3,7 @@
 
 use crate::nats::NatsOptions;
 use crate::nats::api::Api;
-use crate::nats::subjects::Subjects;
-use crate::nats::subjects::{push_key_token, push_token, read_key_token, read_token};
+use crate::nats::subjects::{Subjects, push_key_token, push_token, read_key_token, read_token};
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::position::Partition;
 use mast_core::tenant::registry::OWN;

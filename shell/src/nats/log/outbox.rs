@@ -6,41 +6,25 @@
 //! Forwarding it could reorder the two, so other edges cancel it instead, and the client sends both again.
 
 use super::Log;
-use super::batch::Put;
-use super::batch::{self, MAX_PUTS};
+use super::batch::{self, MAX_PUTS, Put};
 use super::commit::Reply;
 use super::names::Names;
 use super::pack::{self, ANY_TENANT};
-use super::scan::Scan;
-use super::scan::latest;
-use super::scan::retry;
+use super::scan::{Scan, latest, retry};
 use super::writer::Item;
 use crate::nats::api::ApiError;
-use crate::nats::shared::lock;
-use crate::nats::shared::{CommitOrigin, Request};
+use crate::nats::shared::{CommitOrigin, Request, lock};
 use crate::nats::wire::Stored;
 use futures_util::future::try_join_all;
-use mast_core::ids::OpId;
-use mast_core::ids::ShardIx;
+use mast_core::ids::{OpId, ShardIx};
 use mast_core::message::{Message, QoS};
-use mast_core::store::key::Key;
-use mast_core::store::key::Space;
-use mast_core::store::port::CommitResult;
-use mast_core::store::port::CommittedEntry;
-use mast_core::store::port::Expect;
-use mast_core::store::port::Refusal;
-use mast_core::store::port::Write;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Seq;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::OnceLock;
+use mast_core::store::key::{Key, Space};
+use mast_core::store::port::{CommitResult, CommittedEntry, Expect, Refusal, Write};
+use mast_core::store::position::{Partition, Seq};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
 /// Forwarded entries are deleted in batches at this interval.

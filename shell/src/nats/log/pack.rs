@@ -1,21 +1,14 @@
 //! Several MQTT messages in one value: a telemetry pack, a chunk of an offline queue or an outbox entry. The format is in
 //! docs/adr/0007.
 
-use super::names::Content;
-use super::names::Names;
+use super::names::{Content, Names};
 use crate::nats::api::Api;
-use crate::nats::wire::Stored;
-use crate::nats::wire::append_of;
+use crate::nats::wire::{Stored, append_of};
 use bytes::{Buf, BufMut};
-use mast_core::ids::SessionUid;
-use mast_core::ids::TenantId;
-use mast_core::message::Message;
-use mast_core::message::MessageParts;
-use mast_core::message::QoS;
-use mast_core::store::port::Append;
-use mast_core::store::port::CommittedEntry;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Seq;
+use mast_core::ids::{SessionUid, TenantId};
+use mast_core::message::{Message, MessageParts, QoS};
+use mast_core::store::port::{Append, CommittedEntry};
+use mast_core::store::position::{Partition, Seq};
 use mast_core::time::Wall;
 
 const FORMAT: u8 = 1;

@@ -3,14 +3,11 @@
 use super::Log;
 use super::names::Streams;
 use super::records::Generation;
-use crate::nats::api::Api;
-use crate::nats::api::ApiError;
+use crate::nats::api::{Api, ApiError};
 use futures_util::future::join_all;
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::time::sleep;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,25 +1,16 @@
 //! Responds to the shards' reads.
 
-use super::Log;
 use super::records::Amount;
-use super::{backlog, bound, retained, sessions};
+use super::{Log, backlog, bound, retained, sessions};
 use crate::nats::api::ApiError;
 use crate::nats::shared::lock;
-use mast_core::ids::OpId;
-use mast_core::ids::ShardIx;
-use mast_core::ids::TenantId;
-use mast_core::store::partitioned::Query;
-use mast_core::store::partitioned::Response;
-use mast_core::store::port::LogPage;
-use mast_core::store::port::Read;
-use mast_core::store::port::ReadResult;
-use mast_core::store::port::Refusal;
+use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::store::partitioned::{Query, Response};
+use mast_core::store::port::{LogPage, Read, ReadResult, Refusal};
 use mast_core::store::position::Seq;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
-use tokio::time::sleep;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// By this time the shard has given up.
 const TIMEOUT: Duration = Duration::from_secs(20);

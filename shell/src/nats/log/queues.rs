@@ -2,18 +2,12 @@
 //! so a broadcast is stored once. A queue consists of chunks, each with a small index key and a data key. When a limit
 //! deletes a chunk, its index key stays, so that its readers can count the loss.
 
-use super::Log;
-use super::batch::Fenced;
-use super::batch::Put;
-use super::names::Names;
-use super::names::Streams;
-use super::pack;
-use super::records::Amount;
-use super::records::parse;
-use super::records::position;
-use super::scan::Scan;
-use super::scan::latest;
+use super::batch::{Fenced, Put};
+use super::names::{Names, Streams};
+use super::records::{Amount, parse, position};
+use super::scan::{Scan, latest};
 use super::subscribers::Subscribers;
+use super::{Log, pack};
 use crate::nats::api::ApiError;
 use crate::nats::wire::Stored;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -21,18 +15,11 @@ use bytes::Bytes;
 use mast_core::cluster::records::Owed;
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::CommittedEntry;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
+use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::time::Wall;
-use mast_core::topic::Shapes;
-use mast_core::topic::{Subscriber, TopicIndex};
-use serde::Deserialize;
-use serde::Serialize;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::collections::HashMap;
-use std::collections::VecDeque;
+use mast_core::topic::{Shapes, Subscriber, TopicIndex};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 /// The bytes that a chunk's two keys need in addition to its messages.

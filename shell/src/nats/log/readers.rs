@@ -1,32 +1,23 @@
 //! Each edge registers as a reader, and the log is trimmed only after all readers have passed that point. The janitor removes
 //! a reader that stops renewing. Before that can happen, the reader pauses its own feeds.
 
-use super::Log;
-use super::batch::Put;
-use super::batch::is_conflict;
-use super::records::Amount;
-use super::records::Report;
-use super::records::parse;
-use super::records::{largest, numbers};
+use super::batch::{Put, is_conflict};
+use super::records::{Amount, Report, largest, numbers, parse};
 use super::scan::last_of;
 use super::writer::Item;
-use super::{generations, pack};
+use super::{Log, generations, pack};
 use crate::nats::api::ApiError;
 use crate::nats::lane::MESSAGE_OVERHEAD;
 use crate::nats::shared::lock;
 use crate::nats::wire::Stored;
 use mast_core::ids::ShardIx;
-use mast_core::store::partitioned::Floors;
-use mast_core::store::partitioned::Notice;
+use mast_core::store::partitioned::{Floors, Notice};
 use mast_core::store::position::Position;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::sync::watch;
-use tokio::time::Instant;
-use tokio::time::timeout;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// The renewal interval while the edge's usage is changing.

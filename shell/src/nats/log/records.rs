@@ -1,17 +1,12 @@
 //! The JSON records through which edges coordinate.
 
 use super::names::Names;
-use crate::nats::api::Api;
-use crate::nats::api::ApiError;
+use crate::nats::api::{Api, ApiError};
 use crate::nats::wire::Stored;
 use mast_core::store::partitioned::ALL_TOPICS;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Position;
-use mast_core::store::position::Seq;
-use serde::Deserialize;
-use serde::Serialize;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use mast_core::store::position::{Partition, Position, Seq};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The value of a key, unless it is deleted or malformed.
 pub(super) fn parse<T: serde::de::DeserializeOwned>(stored: &Stored) -> Option<T> {

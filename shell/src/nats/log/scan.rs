@@ -1,14 +1,11 @@
 //! Reads by subject, without a consumer. Any replica may respond and may lag, so only the leader can confirm an end.
 
 use super::batch::is_transient;
-use crate::nats::api::Api;
-use crate::nats::api::ApiError;
-use crate::nats::api::Backoff;
+use crate::nats::api::{Api, ApiError, Backoff};
 use crate::nats::wire::Stored;
 use futures_util::future::try_join_all;
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A probe that finds more subjects than this is ignored.
 const LITERALS: usize = 16;

@@ -1,19 +1,15 @@
 //! Looks up sessions in the state bucket.
 
-use super::Log;
 use super::batch::Put;
-use super::outbox;
 use super::scan::Scan;
+use super::{Log, outbox};
 use crate::nats::api::ApiError;
 use crate::nats::plan::LONG_TOMBSTONE;
-use crate::nats::subjects::Named;
-use crate::nats::subjects::Subjects;
+use crate::nats::subjects::{Named, Subjects};
 use crate::nats::wire::Stored;
 use mast_core::ids::NodeId;
-use mast_core::store::key::Key;
-use mast_core::store::key::Space;
-use mast_core::store::partitioned::Response;
-use mast_core::store::partitioned::{OFFLINE, parse_owner_key};
+use mast_core::store::key::{Key, Space};
+use mast_core::store::partitioned::{OFFLINE, Response, parse_owner_key};
 use mast_core::store::port::Restored;
 use mast_core::store::position::Seq;
 

@@ -1,23 +1,13 @@
 //! Creates the buckets and partitions, or checks that they have the settings that mast relies on.
 
-use super::LogSettings;
-use super::batch::Put;
-use super::batch::{is_conflict, is_transient};
+use super::batch::{Put, is_conflict, is_transient};
 use super::names::Streams;
-use super::records::Epoch;
-use super::records::Generation;
-use super::records::Layout;
-use super::records::parse;
+use super::records::{Epoch, Generation, Layout, parse};
 use super::scan::last_of;
-use super::{migrate, placement};
-use crate::nats::NatsError;
-use crate::nats::NatsOptions;
-use crate::nats::api::Api;
-use crate::nats::api::ApiError;
-use crate::nats::api::Backoff;
-use crate::nats::cluster_record;
-use serde_json::Value;
-use serde_json::json;
+use super::{LogSettings, migrate, placement};
+use crate::nats::api::{Api, ApiError, Backoff};
+use crate::nats::{NatsError, NatsOptions, cluster_record};
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub(super) const NOT_FOUND: u64 = 10059;

@@ -13,8 +13,7 @@ use mast_core::tenant::limits::{Limit, Limits, Row};
 use mast_core::tenant::registry::Registry;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::sleep;
 

@@ -2,18 +2,14 @@
 //! so the result may keep a message too long but never drops one early.
 
 use super::names::Streams;
-use super::scan::Scan;
-use super::scan::latest;
+use super::scan::{Scan, latest};
 use super::sessions::key_of;
 use crate::nats::api::ApiError;
 use bytes::Bytes;
-use mast_core::cluster::records::Owed;
-use mast_core::cluster::records::StoredSubscription;
-use mast_core::store::key::Key;
-use mast_core::store::key::Space;
+use mast_core::cluster::records::{Owed, StoredSubscription};
+use mast_core::store::key::{Key, Space};
 use mast_core::topic::split_share;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The messages that subscribers still need, by tenant and filter.
 pub(super) type Subscribers = BTreeMap<String, BTreeMap<String, Owed>>;

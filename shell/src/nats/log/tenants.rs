@@ -3,14 +3,10 @@
 use super::names::tenant_name;
 use mast_core::ids::TenantId;
 use mast_core::planted::ClusterBug;
-use mast_core::store::key::Key;
-use mast_core::store::key::Space;
-use mast_core::store::port::Expect;
-use mast_core::store::port::Write;
-use mast_core::tenant::registry::OWN;
-use mast_core::tenant::registry::Registry;
-use std::collections::BTreeMap;
-use std::collections::HashMap;
+use mast_core::store::key::{Key, Space};
+use mast_core::store::port::{Expect, Write};
+use mast_core::tenant::registry::{OWN, Registry};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 const PREFIX: &[u8] = b"generation\0";

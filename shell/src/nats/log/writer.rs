@@ -1,39 +1,25 @@
 //! Appends an edge's messages to a partition, one atomic batch at a time. A batch is conditional on the edge's guard and
 //! on the edge's previous batch marker, so a retry cannot apply twice and an abandoned batch cannot apply late.
 
-use super::Log;
-use super::LogSettings;
-use super::batch::Put;
-use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, is_conflict, is_transient};
+use super::batch::{self, INCOMPLETE, MAX_BYTES, MAX_PUTS, Put, is_conflict, is_transient};
 use super::commit::{Completion, Reply};
 use super::names::tenant_name;
-use super::records::Epoch;
-use super::records::Generation;
+use super::records::{Epoch, Generation};
 use super::scan::{last_of, latest};
-use super::{generations, outbox, pack};
-use crate::nats::api::Api;
-use crate::nats::api::ApiError;
-use crate::nats::api::Backoff;
+use super::{Log, LogSettings, generations, outbox, pack};
+use crate::nats::api::{Api, ApiError, Backoff};
 use crate::nats::refusal::classify;
 use crate::nats::shared::lock;
 use crate::nats::wire::Stored;
-use mast_core::store::port::Append;
-use mast_core::store::port::CommitResult;
-use mast_core::store::port::Refusal;
-use mast_core::store::position::Partition;
-use mast_core::store::position::Seq;
+use mast_core::store::port::{Append, CommitResult, Refusal};
+use mast_core::store::position::{Partition, Seq};
 use mast_core::topic::matches;
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::collections::HashSet;
-use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Queued messages that are considered for one batch.
 const MAX_ITEMS: usize = 8192;
