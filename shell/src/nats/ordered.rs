@@ -218,7 +218,7 @@ impl Ordered {
                 }
             };
             if message.as_ref().is_some_and(|message| message.subject.starts_with(STOPPING_PREFIX)) {
-                tracing::info!("store: moving the consumer because its core node is stopping");
+                tracing::info!("store: the consumer moves because its core node is stopping");
                 self.end();
                 if out.is_empty() {
                     continue;
