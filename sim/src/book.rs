@@ -115,7 +115,7 @@ impl Book {
             .collect();
         let retained = retained.into_iter().map(|((tenant, topic), uid)| (tenant, topic, uid)).collect();
         let drops = DROPS.map(|(_, reason)| drops.get(reason).copied().unwrap_or(0));
-        Rest { drops, retained }
+        Rest { drops, retained, ..Rest::default() }
     }
 
     /// The first promise that was broken, and how.

@@ -28,6 +28,7 @@ pub enum Stream {
     ReceiveStill = 93,
     StandStill = 94,
     Busy = 95,
+    Joint = 96,
     Quiet = 100,
     QuietKeepQos0 = 101,
 }

@@ -55,6 +55,8 @@ pub struct Ledger {
     pub store_harmed: bool,
     /// When it last did, µs.
     harmed_at: u64,
+    /// A storage limit has deleted messages, or the log was trimmed without an edge.
+    pub log_was_cut: bool,
     /// Who may do what.
     pub rights: Rights,
     /// By how much the wall clock was set forward, and back, in all, µs.
@@ -88,6 +90,7 @@ impl Ledger {
             worker_filters: clients.iter().map(|_| Vec::new()).collect(),
             store_harmed: false,
             harmed_at: 0,
+            log_was_cut: false,
             rights: Rights::default(),
             clock_forward: 0,
             clock_back: 0,

@@ -1,9 +1,11 @@
 //! Runs the simulation over many seeds, or repeats one; see docs/simulation.md.
 
 use clap::Parser;
-use mast_sim::marks::{Marks, RARELY, SOMETIMES};
+use mast_core::planted::ClusterBug;
+use mast_sim::marks::{JOINT, Marks, RARELY, SOMETIMES};
 use mast_sim::scenario::Scenario;
 use mast_sim::scenario::generate::generate;
+use mast_sim::scenario::joint::joint;
 use mast_sim::scenario::new_groups::new_groups;
 use mast_sim::scenario::pipelined::pipelined;
 use mast_sim::scenario::quiet::quiet;
@@ -48,8 +50,14 @@ struct Options {
     /// Run only the directed scenarios: quiet, pipelined and new groups.
     #[arg(long)]
     quiet: bool,
+    /// Run three edges on the real cluster store, over the JetStream model.
+    #[arg(long, conflicts_with_all = ["nodes", "quiet"])]
+    joint: bool,
+    /// Inject a bug of the cluster, which the run is then expected to find. Needs a debug build or the feature `planted`.
+    #[arg(long, value_name = "NAME", value_parser = cluster_bug)]
+    inject: Option<ClusterBug>,
     /// Run the scenario of a file.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "start", "seed", "nodes", "shards", "jobs", "quiet", "all_marks"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "start", "seed", "nodes", "shards", "jobs", "quiet", "joint", "all_marks"])]
     replay: Option<PathBuf>,
     /// Make the scenario that fails as small as it still does, and write it to sim/regressions/.
     #[arg(long)]
@@ -66,13 +74,20 @@ struct Options {
     plant: Option<mast_core::planted::Planted>,
 }
 
+fn cluster_bug(name: &str) -> Result<ClusterBug, String> {
+    let found = ClusterBug::ALL.iter().find(|bug| format!("{bug:?}") == name);
+    found.copied().ok_or_else(|| format!("expected one of {:?}", ClusterBug::ALL))
+}
+
 fn show(options: &Options, name: &str, failure: &Failure) {
     println!("FAILED {name}: {}: {}", failure.oracle, failure.how);
     for line in &failure.tail {
         println!("    {line}");
     }
     let (feature, fault) = planted(options);
-    println!("repeat with: cargo run --release -p mast-sim {feature}-- {name}{fault}");
+    let bug = options.inject.map(|bug| format!(" --inject {bug:?}")).unwrap_or_default();
+    let feature = if bug.is_empty() { feature } else { "--features planted " };
+    println!("repeat with: cargo run --release -p mast-sim {feature}-- {name}{fault}{bug}");
 }
 
 /// What repeats a planted fault: for cargo, and for this program.
@@ -205,6 +220,9 @@ fn sweep(options: &Options) -> Tally {
 fn runs_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
     let both = options.seed.is_none() && seed.is_multiple_of(QUIET_EVERY);
     let shards = options.shards;
+    if options.joint {
+        return vec![(format!("--joint --shards {shards} --seed {seed}"), joint(seed, shards))];
+    }
     let mut runs = Vec::new();
     for nodes in &options.nodes {
         let name = format!("--nodes {nodes} --shards {shards}");
@@ -239,6 +257,10 @@ fn main() -> ExitCode {
     let options = Options::parse();
     #[cfg(feature = "planted")]
     mast_core::planted::plant(options.plant);
+    if options.inject.is_some_and(|bug| !bug.inject()) {
+        eprintln!("--inject needs a debug build or the feature `planted`");
+        return ExitCode::from(2);
+    }
     if let Some(path) = &options.replay {
         return replay(&options, path).unwrap_or_else(|error| {
             eprintln!("{error}");
@@ -255,7 +277,8 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     println!("{}", all.marks);
-    let never: Vec<_> = SOMETIMES.iter().chain(RARELY).filter(|what| all.marks.count(what) == 0).collect();
+    let wanted = if options.joint { JOINT.to_vec() } else { [SOMETIMES, RARELY].concat() };
+    let never: Vec<_> = wanted.iter().filter(|what| all.marks.count(what) == 0).collect();
     for what in &never {
         println!("    never  {what}");
     }

@@ -74,6 +74,22 @@ pub const SOMETIMES: &[&str] = &[
     "a home shard was asked about limits",
 ];
 
+/// Situations that the fixed seeds of the joint simulation must reach.
+pub const JOINT: &[&str] = &[
+    "a message was delivered from an offline queue",
+    "a gap in the log was counted",
+    "a janitor was killed in mid-trim",
+    "a recreated tenant received a message",
+    "a stream changed its leader",
+    "a link stalled",
+    "a link was disconnected",
+    "a link was slow",
+    "the log was purged",
+    "the log got more partitions",
+    "the log was trimmed without an edge",
+    "the store was full",
+];
+
 /// Situations that only many seeds reach.
 pub const RARELY: &[&str] = &[
     "a group delivery was in doubt",

@@ -54,6 +54,7 @@ pub fn scenario_of(data: &[u8]) -> Scenario {
         rights: Vec::new(),
         limits: Vec::new(),
         quiet: false,
+        joint: None,
     }
 }
 

@@ -29,8 +29,15 @@ impl Oracle for Loss {
             if session.alive != Known::Yes || !session.online || session.blind {
                 continue;
             }
+            let spec = &ledger.clients[client];
+            let mut trimmed = rest.trimmed_for(spec.tenant, &spec.name, ledger);
             for publication in &ledger.publications {
                 if !owed(client, session, publication, ledger) {
+                    continue;
+                }
+                if trimmed > 0 {
+                    // A clean session's loss is counted as one, because its size is unknown.
+                    trimmed -= u64::from(session.expiry > 0);
                     continue;
                 }
                 if session.was_away && rest.dropped(Drop::OfflineLimit) > by_limit {

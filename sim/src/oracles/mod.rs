@@ -22,11 +22,17 @@ use crate::facts::Fact;
 use crate::ledger::Ledger;
 use mast_core::sys::Drop;
 
+/// Messages that were counted as trimmed from the log, by tenant and client ID or ShareName. The empty name has those whose
+/// receiver was not recorded.
+pub type Gaps = std::collections::BTreeMap<(u8, String), u64>;
+
 /// What is known of the node when everything has come to rest.
 #[derive(Clone, Debug, Default)]
 pub struct Rest {
     /// Drops by reason, over all shards and lives of the node.
     pub drops: [u64; mast_core::sys::DROPS.len()],
+    /// The same for the log's limits, in more detail.
+    pub gaps: Gaps,
     /// Retained messages of the store: (tenant, topic, publication or `None` if it is none of ours).
     pub retained: Vec<(u8, String, Option<u32>)>,
 }
@@ -36,6 +42,14 @@ impl Rest {
     #[must_use]
     pub fn dropped(&self, reason: Drop) -> u64 {
         self.drops[reason as usize]
+    }
+
+    /// How many messages a client or group may have lost to a storage limit. A loss counts only if a limit did delete messages
+    /// and the broker counted it for that receiver.
+    #[must_use]
+    pub fn trimmed_for(&self, tenant: u8, name: &str, ledger: &Ledger) -> u64 {
+        let counted = [name, ""].map(|name| self.gaps.get(&(tenant, name.to_owned())).copied().unwrap_or(0));
+        if ledger.log_was_cut { counted.iter().sum() } else { 0 }
     }
 }
 

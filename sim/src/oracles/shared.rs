@@ -73,13 +73,13 @@ impl Oracle for SharedGroups {
         }
     }
 
-    fn at_rest(&mut self, ledger: &Ledger, _: &Rest) -> Result<(), String> {
+    fn at_rest(&mut self, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
         for (client, session) in ledger.sessions.iter().enumerate() {
             if ledger.clients[client].role != Role::Worker || session.alive != Known::Yes || session.blind {
                 continue;
             }
             for sub in session.subs.values().filter(|s| s.shared() && !s.unsure && s.granted > 0) {
-                self.complete(client, sub, ledger)?;
+                self.complete(client, sub, ledger, rest)?;
             }
         }
         Ok(())
@@ -137,8 +137,10 @@ impl SharedGroups {
     }
 
     /// Everything that is owed to a group with a live member was taken by somebody.
-    fn complete(&self, client: usize, sub: &SubFacts, ledger: &Ledger) -> Result<(), String> {
+    fn complete(&self, client: usize, sub: &SubFacts, ledger: &Ledger, rest: &Rest) -> Result<(), String> {
         let tenant = ledger.clients[client].tenant;
+        let mut trimmed =
+            rest.trimmed_for(tenant, sub.spec.filter.split('/').nth(1).unwrap_or_default(), ledger);
         for publication in &ledger.publications {
             let Some(sent) = publication.sent_at else { continue };
             if publication.tenant != tenant
@@ -159,6 +161,10 @@ impl SharedGroups {
             let key = (tenant, sub.spec.filter.clone(), publication.uid);
             if !self.taken.contains_key(&key) && !ledger.may_hold_begun(&sub.spec.filter, tenant, publication)
             {
+                if trimmed > 0 {
+                    trimmed -= 1;
+                    continue;
+                }
                 return Err(format!(
                     "{} lost {publication:?}, though client {client} lives",
                     sub.spec.filter

@@ -150,6 +150,7 @@ impl Oracle for Wills {
                 // A client that is sent away and comes back has no will to be sent, also if its connection broke.
                 && !ledger.sends_away
                 && !too_many
+                && rest.trimmed_for(publication.tenant, "observer", ledger) == 0
                 && !ledger.rights.is_restricted(&publication.topic);
             if will.due == Due::Yes && will.seen == 0 && promised {
                 return Err(format!("will {uid} of client {} never came", will.client));

@@ -3,14 +3,18 @@
 use super::{ClientSpec, Fault, FilterSpec, Op, Role, Scenario, TimedFault, TimedOp};
 use crate::draw::{Draw, Stream};
 
-/// Gives a scenario so many nodes, and takes out of it what a cluster does not do yet: the end of tenants.
-pub fn spread(scenario: &mut Scenario, nodes: u16) {
-    scenario.topology.nodes = nodes;
-    scenario.topology.partitions = 4;
-    scenario.knobs.offline_refuse_new = false;
+/// Removes the deletion of a tenant. In a cluster that needs the real store, so only the joint simulation has it.
+pub fn remove_guests(scenario: &mut Scenario) {
     scenario.faults.retain(|timed| !matches!(timed.fault, Fault::EndTenant { .. }));
     let strangers: Vec<bool> = scenario.topology.clients.iter().map(|c| c.role == Role::Stranger).collect();
     scenario.ops.retain(|timed| !strangers[timed.client]);
+}
+
+/// Turns a single-node scenario into one of a cluster, and adds the faults that only a cluster can have.
+pub fn add_nodes(scenario: &mut Scenario, nodes: u16) {
+    scenario.topology.nodes = nodes;
+    scenario.topology.partitions = 4;
+    scenario.knobs.offline_refuse_new = false;
     send_away(scenario, &mut Draw::of(scenario.seed, Stream::SendAway));
     receive_still(scenario, &mut Draw::of(scenario.seed, Stream::ReceiveStill));
     stand_still(scenario, &mut Draw::of(scenario.seed, Stream::StandStill));

@@ -32,6 +32,14 @@ impl Scenario {
         if *calm_at_ms > LONGEST_MS {
             return Err(format!("`calm_at_ms` is {calm_at_ms}, and may be {LONGEST_MS} at most"));
         }
+        if let Some(joint) = &scenario.joint {
+            if nodes < 2 || topology.partitions == 0 {
+                return Err("`joint` needs at least two nodes and one partition".to_owned());
+            }
+            if joint.recreated_tenant.is_some_and(|tenant| u16::from(tenant) + 2 != u16::from(tenants)) {
+                return Err("`recreated_tenant` must be the second to last tenant".to_owned());
+            }
+        }
         let mut names = BTreeSet::new();
         if let Some(twice) = topology.clients.iter().find(|spec| !names.insert((spec.tenant, &spec.name))) {
             return Err(format!("there are two clients {:?} of tenant {}", twice.name, twice.tenant));
@@ -52,7 +60,12 @@ impl Scenario {
                 return Err(late(fault.at_ms));
             }
             match fault.fault {
-                Fault::StandStill { client, .. } if client >= clients => return Err(nobody(client)),
+                Fault::StandStill { client, .. } | Fault::Link { client, .. } if client >= clients => {
+                    return Err(nobody(client));
+                }
+                _ if fault.fault.needs_joint() && scenario.joint.is_none() => {
+                    return Err(format!("{:?} needs `joint`", fault.fault));
+                }
                 Fault::SendAway { node, .. } if node >= nodes => {
                     return Err(format!("node {node} is named, and there are {nodes}, from 0 on"));
                 }
@@ -68,14 +81,10 @@ impl Scenario {
         let mut scenario = self.clone();
         scenario.topology.clients.remove(client);
         scenario.ops.retain(|op| op.client != client);
-        scenario.faults.retain(|f| !matches!(f.fault, Fault::StandStill { client: of, .. } if of == client));
+        scenario.faults.retain_mut(|timed| timed.fault.client_mut().is_none_or(|of| *of != client));
         let moved = |of: &mut usize| *of -= usize::from(*of > client);
         scenario.ops.iter_mut().for_each(|op| moved(&mut op.client));
-        for fault in &mut scenario.faults {
-            if let Fault::StandStill { client, .. } = &mut fault.fault {
-                moved(client);
-            }
-        }
+        scenario.faults.iter_mut().filter_map(|timed| timed.fault.client_mut()).for_each(moved);
         scenario
     }
 }

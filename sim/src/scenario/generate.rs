@@ -82,6 +82,19 @@ impl Swarm {
 /// The scenario of a seed, with at most `shards` shards a node; with more than one node, they share a store.
 #[must_use]
 pub fn generate(seed: u64, nodes: u16, shards: u16) -> Scenario {
+    let (mut scenario, _) = generate_with_guests(seed, shards);
+    if nodes > 1 {
+        cluster::remove_guests(&mut scenario);
+        cluster::add_nodes(&mut scenario, nodes);
+    }
+    let calm_at_ms = scenario.calm_at_ms;
+    scenario.ops.retain(|op| op.at_ms <= calm_at_ms);
+    scenario.faults.retain(|fault| fault.at_ms <= calm_at_ms);
+    scenario
+}
+
+/// A single-node scenario that may delete a tenant. It can still have operations and faults after `calm_at_ms`.
+pub(super) fn generate_with_guests(seed: u64, shards: u16) -> (Scenario, Swarm) {
     let mut draw = Draw::of(seed, Stream::Scenario);
     let d = &mut draw;
     let swarm = Swarm::draw(d);
@@ -106,6 +119,7 @@ pub fn generate(seed: u64, nodes: u16, shards: u16) -> Scenario {
         rights: Vec::new(),
         limits: Vec::new(),
         quiet: false,
+        joint: None,
     };
     // It costs a tenth of a run.
     scenario.world.foreign = Draw::of(seed, Stream::Foreign).chance(50);
@@ -114,12 +128,7 @@ pub fn generate(seed: u64, nodes: u16, shards: u16) -> Scenario {
     scenario.world.busy = *Draw::of(seed, Stream::Busy).pick(&[0, 0, 20, 80]);
     limits::add(&mut scenario, &mut Draw::of(seed, Stream::Limits));
     guests::add(&mut scenario, &mut Draw::of(seed, Stream::Guests));
-    if nodes > 1 {
-        cluster::spread(&mut scenario, nodes);
-    }
-    scenario.ops.retain(|op| op.at_ms <= calm_at_ms);
-    scenario.faults.retain(|fault| fault.at_ms <= calm_at_ms);
-    scenario
+    (scenario, swarm)
 }
 
 fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {

@@ -5,12 +5,14 @@ mod cluster;
 mod file;
 pub mod generate;
 mod guests;
+pub mod joint;
 mod later;
 mod limits;
 pub mod new_groups;
 pub mod pipelined;
 pub mod quiet;
 
+pub use joint::{JointKnobs, LinkFault};
 pub use limits::TimedLimits;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +43,9 @@ pub struct Scenario {
     /// Nothing goes wrong and nobody is in a hurry: clients get exactly what the reference broker says.
     #[serde(default)]
     pub quiet: bool,
+    /// If set, the nodes run on the real cluster store instead of the model store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joint: Option<JointKnobs>,
 }
 
 const fn one() -> u16 {
@@ -374,6 +379,62 @@ pub enum Fault {
         /// ms.
         by_ms: i64,
     },
+    /// Some streams have no leader for a while. This and the following faults need [`Scenario::joint`].
+    ChangeLeaders {
+        /// How long the election takes.
+        ms: u64,
+        /// The old leader's server has failed, and the consumers with it.
+        server_fails: bool,
+    },
+    /// The cores lose some requests and responses.
+    LoseMessages {
+        /// For how long.
+        ms: u64,
+    },
+    /// The link between an edge and the cores fails.
+    Link {
+        /// It is the edge that has this client's connection.
+        client: usize,
+        /// For how long.
+        ms: u64,
+        /// How it fails.
+        fault: LinkFault,
+    },
+    /// The edge that trims the log dies right after one of its next writes.
+    CrashJanitor {
+        /// The writes that it completes before that one.
+        after_writes: u8,
+        /// How long it stays down.
+        down_ms: u64,
+    },
+    /// An operator raises the number of log partitions.
+    AddPartitions {
+        /// The new number.
+        count: u8,
+    },
+}
+
+impl Fault {
+    /// The client through which the fault chooses its node.
+    const fn client_mut(&mut self) -> Option<&mut usize> {
+        match self {
+            Fault::StandStill { client, .. } | Fault::Link { client, .. } => Some(client),
+            _ => None,
+        }
+    }
+
+    /// Whether only the real cluster store can have it.
+    #[must_use]
+    pub const fn needs_joint(&self) -> bool {
+        matches!(
+            self,
+            Fault::ChangeLeaders { .. }
+                | Fault::LoseMessages { .. }
+                | Fault::Link { .. }
+                | Fault::CrashJanitor { .. }
+                | Fault::AddPartitions { .. }
+        )
+    }
 }
 
 /// When a process dies.

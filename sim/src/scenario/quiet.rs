@@ -147,6 +147,7 @@ pub fn quiet(seed: u64, nodes: u16, shards: u16) -> Scenario {
         rights: Vec::new(),
         limits: Vec::new(),
         quiet: true,
+        joint: None,
     }
 }
 

@@ -46,13 +46,15 @@ impl World {
         }
         let client = state.client;
         let Some(question) = self.links[link].asked.take() else { return };
+        let tenant = self.clients[client].spec.tenant;
         let answer = match &question {
             _ if self.nodes[self.links[link].node].is_none() => {
                 AuthAnswer::Refuse { reason: Reason::SERVER_UNAVAILABLE }
             }
-            _ if !self.is_served(self.clients[client].spec.tenant) => {
-                AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED }
+            _ if self.joint.as_ref().is_some_and(|joint| !joint.accepts(self.links[link].node, tenant)) => {
+                AuthAnswer::Refuse { reason: Reason::SERVER_UNAVAILABLE }
             }
+            _ if !self.is_served(tenant) => AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED },
             AuthQuestion::Password { .. } => {
                 AuthAnswer::Accept { identity: self.identity(client), data: None }
             }

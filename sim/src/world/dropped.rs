@@ -1,8 +1,9 @@
 //! The ledger of drops against what is known otherwise: the counters of the shards, and who is in which tenant.
 
 use super::World;
-use mast_core::sys::DROPS;
+use crate::oracles::Gaps;
 use mast_core::sys::drops::{DropTotals, Dropped, Role};
+use mast_core::sys::{DROPS, Drop};
 
 impl World {
     /// Every drop that was counted is in the ledger of one tenant, and in none is anything of another.
@@ -24,7 +25,7 @@ impl World {
             for (reason, word) in DROPS {
                 let (counted, told) = (shard.counters().drops[reason as usize], all.of(reason));
                 // What a tenant lost that has ended is in the counters alone.
-                if told > counted || told < counted && self.ending.is_empty() {
+                if told > counted || told < counted && !self.deletes_tenant() {
                     wrong = Some(format!("shard {index} counted {counted} of {word}, its ledgers {told}"));
                 }
             }
@@ -32,6 +33,31 @@ impl World {
         self.marks.many("a drop is told with its client", entries);
         if let Some(how) = wrong {
             self.fail("ledger of drops", &how);
+        }
+    }
+
+    fn deletes_tenant(&self) -> bool {
+        !self.ending.is_empty()
+            || self.scenario.joint.as_ref().is_some_and(|joint| joint.recreated_tenant.is_some())
+    }
+
+    /// What the shards of a node have counted as trimmed from the log, by tenant and client ID or ShareName. Drops that are
+    /// missing from the bounded table of details are listed under the empty name.
+    pub(super) fn add_gaps(&self, node: usize, gaps: &mut Gaps) {
+        let recreated = self.scenario.joint.as_ref().and_then(|joint| joint.recreated_tenant);
+        for (name, drops) in
+            self.nodes[node].iter().flat_map(|node| &node.shards).flat_map(|shard| shard.dropped())
+        {
+            let Some(tenant) = name.strip_prefix("tenant").and_then(|n| n.parse::<u8>().ok()) else {
+                continue;
+            };
+            let tenant = tenant + u8::from(Some(tenant) == recreated);
+            let mut rest = drops.totals().of(Drop::LogTrimmed);
+            for entry in drops.iter().filter(|entry| entry.reason == Drop::LogTrimmed) {
+                *gaps.entry((tenant, entry.client.to_string())).or_default() += entry.count;
+                rest -= entry.count;
+            }
+            *gaps.entry((tenant, String::new())).or_default() += rest;
         }
     }
 

@@ -71,6 +71,14 @@ pub enum Event {
     Wake { life: u32, shard: u16, at: u64 },
     /// The end of a tenant goes on.
     EndOn { life: u32, tenant: u8 },
+    /// The real store has output.
+    StoreOutput,
+    /// A fault of the real store or of a link ends.
+    FaultEnds,
+    /// The liveness oracle checks the edges.
+    CheckReady,
+    /// The cluster has had time to recover by itself, so the clients return.
+    Recovered,
     /// A step of the end of the run.
     Final(u8),
 }
@@ -80,10 +88,12 @@ impl Event {
     pub const fn kind(&self) -> &'static str {
         match self {
             Event::Op(_) => "operation",
-            Event::Fault(_) | Event::Crash(_) => "fault",
+            Event::Fault(_) | Event::Crash(_) | Event::FaultEnds => "fault",
             Event::Rights => "rights",
             Event::Limits => "limits",
-            Event::Calm | Event::Restart { .. } | Event::Final(_) => "phase",
+            Event::StoreOutput => "store output",
+            Event::CheckReady => "check",
+            Event::Calm | Event::Recovered | Event::Restart { .. } | Event::Final(_) => "phase",
             Event::ToServer { .. } => "bytes to server",
             Event::FinToServer { .. } => "fin to server",
             Event::ToClient { .. } => "bytes to client",
@@ -148,6 +158,11 @@ impl Agenda {
     pub fn add(&mut self, at: u64, tie: u64, event: Event) {
         self.nth += 1;
         self.heap.push(Entry { at, tie, nth: self.nth, event });
+    }
+
+    /// The time of the next event.
+    pub fn next_at(&self) -> Option<u64> {
+        self.heap.peek().map(|entry| entry.at)
     }
 
     /// Takes the next one.

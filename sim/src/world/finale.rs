@@ -3,6 +3,7 @@
 
 use super::World;
 use super::event::Event;
+use super::joint;
 use crate::facts::Fact;
 use crate::oracles::Rest;
 use crate::scenario::{FilterSpec, Role};
@@ -36,6 +37,15 @@ impl World {
         self.store.mood = Default::default();
         self.note(Fact::Calm);
         self.send_nobody_away();
+        if self.joint.is_some() {
+            self.end_joint_faults();
+            // Traffic could hide an edge that does not recover by itself, so the readiness check comes first.
+            return self.add(self.now + joint::RECOVERY + 2_000_000, Event::Recovered);
+        }
+        self.reconnect_all();
+    }
+
+    pub(super) fn reconnect_all(&mut self) {
         for client in 0..self.clients.len() {
             let state = &mut self.clients[client];
             state.deaf_until = 0;
@@ -50,7 +60,7 @@ impl World {
             self.add(self.now, Event::Unmute { client });
             self.add(self.now + 10_000, Event::Reconnect { client });
         }
-        self.add(self.now + DRAIN, Event::Final(0));
+        self.add(self.now + if self.joint.is_some() { QUIET } else { DRAIN }, Event::Final(0));
     }
 
     pub(super) fn final_step(&mut self, step: u8) {
@@ -106,6 +116,9 @@ impl World {
         }
         let rest = self.rest();
         self.judges.at_rest(&self.ledger, &rest);
+        if self.joint.is_some() {
+            self.check_store_at_rest();
+        }
         self.recount();
         self.judge_places();
         let all =
@@ -132,7 +145,13 @@ impl World {
                 (tenant.0 as u8, topic.clone(), uid)
             })
             .collect();
-        Rest { drops: self.drops, retained }
+        let mut gaps = self.gaps_before.clone();
+        (0..self.nodes.len()).for_each(|node| self.add_gaps(node, &mut gaps));
+        Rest {
+            drops: self.drops,
+            gaps,
+            retained: self.joint.as_ref().map_or(retained, joint::Joint::retained),
+        }
     }
 
     fn say_goodbye(&mut self) {
@@ -170,6 +189,9 @@ impl World {
         }
         self.judge_ledgers();
         self.nothing_of_ended();
+        if self.joint.is_some() {
+            self.check_log_is_trimmed();
+        }
         let mut kept = Vec::new();
         for (index, shard) in self.nodes.iter().flatten().flat_map(|n| &n.shards).enumerate() {
             let census = shard.census();
@@ -198,6 +220,7 @@ impl World {
                 .filter(|(space, _, _)| !matches!(space, Space::Watermark | Space::Node))
                 .map(|(space, tenant, rest)| format!("{space:?} {tenant} {}", String::from_utf8_lossy(rest)))
                 .collect();
+            let left = self.joint.as_ref().map_or(left, joint::Joint::client_keys);
             if !left.is_empty() {
                 self.fail("nothing remains", &format!("the store keeps {left:?}"));
             }
@@ -227,6 +250,9 @@ impl World {
     /// The node is about to die: what it dropped is kept.
     pub(super) fn bank_drops(&mut self, node: usize) {
         self.judge_ledgers();
+        let mut gaps = std::mem::take(&mut self.gaps_before);
+        self.add_gaps(node, &mut gaps);
+        self.gaps_before = gaps;
         for shard in self.nodes[node].iter().flat_map(|n| &n.shards) {
             for (total, n) in self.drops_before.iter_mut().zip(shard.counters().drops) {
                 *total += n;

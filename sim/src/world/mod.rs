@@ -7,6 +7,7 @@ mod ending;
 mod event;
 mod finale;
 mod interest;
+mod joint;
 mod limits;
 mod link;
 mod net;
@@ -103,6 +104,8 @@ struct World {
     /// How often each was started.
     lives: Vec<u32>,
     store: SimStore,
+    /// The real cluster store. With it, `store` only counts faults.
+    joint: Option<joint::Joint>,
     links: Vec<Link>,
     clients: Vec<Client>,
     ledger: Ledger,
@@ -118,6 +121,8 @@ struct World {
     drops: [u64; mast_core::sys::DROPS.len()],
     /// Drops of earlier lives.
     drops_before: [u64; mast_core::sys::DROPS.len()],
+    /// The gaps that nodes counted in their earlier lives.
+    gaps_before: crate::oracles::Gaps,
     /// Counted in this life.
     seen: finale::Seen,
     verbose: bool,
@@ -224,6 +229,8 @@ impl World {
             nodes: (0..scenario.topology.nodes).map(|_| None).collect(),
             lives: vec![0; usize::from(scenario.topology.nodes)],
             store: SimStore::new(scenario.topology.nodes > 1),
+            joint: (scenario.joint.as_ref())
+                .map(|knobs| joint::Joint::new(scenario.seed, knobs, scenario.topology.nodes.into())),
             links: Vec::new(),
             clients: clients.map(|(i, spec)| Client::new(i, spec, scenario.world.foreign)).collect(),
             ledger: Ledger::new(&scenario.topology.clients),
@@ -237,6 +244,7 @@ impl World {
             done: false,
             drops: Default::default(),
             drops_before: Default::default(),
+            gaps_before: Default::default(),
             seen: finale::Seen::default(),
             verbose: std::env::var_os("MAST_SIM_TRACE").is_some(),
             shown: 0,
@@ -268,17 +276,21 @@ impl World {
         world.ledger.quiet = scenario.quiet;
         world.ledger.keeps_qos0 = scenario.knobs.keep_qos0;
         world.ledger.offline_limited = scenario.knobs.offline_messages < 1_000;
-        for node in 0..world.nodes.len() {
-            world.boot(node);
-        }
         world
     }
 
     fn run_through(&mut self) -> Report {
+        let runtime = self.joint.as_ref().map(joint::Joint::runtime);
+        let _context = runtime.as_ref().map(|runtime| runtime.enter());
+        if self.joint.is_some() {
+            self.guarded(World::start_joint);
+        } else {
+            (0..self.nodes.len()).for_each(|node| self.boot(node));
+        }
         let mut events = 0;
         while !self.done
             && self.failure.is_none()
-            && let Some((at, event)) = self.agenda.next()
+            && let Some((at, event)) = self.guarded(World::next_event).flatten()
         {
             self.now = self.now.max(at);
             self.ledger.now = self.now;
@@ -292,23 +304,15 @@ impl World {
                 self.fail("liveness", &counts);
             }
             *self.kinds.entry(event.kind()).or_default() += 1;
-            let happened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                self.happen(event);
-                self.probe();
-            }));
-            if let Err(cause) = happened {
-                let text = cause
-                    .downcast_ref::<String>()
-                    .map(String::as_str)
-                    .or_else(|| cause.downcast_ref::<&str>().copied())
-                    .unwrap_or("?");
-                self.fail("panic", text);
-                break;
-            }
+            self.guarded(|world| {
+                world.happen(event);
+                world.probe();
+            });
             self.judge();
         }
         self.collect_drops();
         self.final_marks();
+        self.finish_joint();
         let deliveries = self.facts.iter().filter(|(_, f)| matches!(f, Fact::Delivered(_))).count() as u64;
         Report {
             failure: self.failure.take(),
@@ -317,6 +321,25 @@ impl World {
             events,
             publications: self.ledger.publications.len(),
             deliveries,
+        }
+    }
+
+    /// Runs a step, and turns a panic into a failure.
+    fn guarded<T>(&mut self, step: impl FnOnce(&mut World) -> T) -> Option<T> {
+        let cause = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| step(self))) {
+            Ok(value) => return Some(value),
+            Err(cause) => cause,
+        };
+        let text = cause.downcast_ref::<String>().map(String::as_str);
+        self.fail("panic", text.or_else(|| cause.downcast_ref::<&str>().copied()).unwrap_or("?"));
+        None
+    }
+
+    fn next_event(&mut self) -> Option<(u64, Event)> {
+        let until = self.agenda.next_at()?;
+        match self.joint.as_ref().and_then(|joint| joint.run_until(until)) {
+            Some(at) => Some((at, Event::StoreOutput)),
+            None => self.agenda.next(),
         }
     }
 
@@ -371,6 +394,11 @@ impl World {
             | Event::Tell { .. }
             | Event::Wake { .. } => {}
             Event::CatchUp { node, partition } => self.catch_up(node, partition),
+            Event::StoreOutput => self.take_store_output(),
+            Event::FaultEnds if self.calm => {}
+            Event::FaultEnds => self.fault_changed(),
+            Event::CheckReady => self.check_ready(),
+            Event::Recovered => self.reconnect_all(),
             Event::Final(step) => self.final_step(step),
         }
     }

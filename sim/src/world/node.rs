@@ -26,7 +26,7 @@ use mast_core::time::{Mono, Now, Wall};
 use std::collections::VecDeque;
 
 /// Virtual wall clock at time 0, ms.
-const WALL_START: u64 = 1_700_000_000_000;
+pub const WALL_START: u64 = 1_700_000_000_000;
 /// How long a closing socket is waited for, µs.
 const LINGER: u64 = 5_000_000;
 
@@ -100,9 +100,11 @@ impl World {
         Now { mono: Mono(self.now), wall: Wall(wall) }
     }
 
-    /// The tenants, and the rules of this time.
-    pub(super) fn tenancy(&self) -> Tenancy {
-        self.tenancy_of(self.served())
+    /// The tenants that a node serves, with their current rules and limits.
+    pub(super) fn tenancy(&self, node: usize) -> Tenancy {
+        self.tenancy_of(
+            self.joint.as_ref().and_then(|joint| joint.served(node)).unwrap_or_else(|| self.served()),
+        )
     }
 
     fn tenancy_of(&self, registry: Registry) -> Tenancy {
@@ -110,8 +112,8 @@ impl World {
         Tenancy { registry, rules, limits: self.limits() }
     }
 
-    /// Starts the process: shards are made, then told what the store holds, in any order.
-    pub(super) fn boot(&mut self, node: usize) {
+    /// Creates a node's shards, which then wait for the stored records.
+    pub(super) fn create_node(&mut self, node: usize, tenants: &Registry) -> NodeId {
         let now = self.clock();
         let count = self.scenario.topology.shards;
         let interest_seed = self.draw.bits();
@@ -128,15 +130,16 @@ impl World {
                 seed: self.draw.bits(),
                 interest_seed,
                 settings: Settings::clone(&self.settings),
-                tenancy: self.tenancy_of(self.known()),
+                tenancy: self.tenancy_of(tenants.clone()),
                 cluster,
             };
             let record = self.probe.record.filter(|_| self.probe.segment == 0);
             shards.push(Recorded::new(config, now, record));
         }
         self.lives[node] += 1;
+        let id = cluster.map_or(NodeId(0), |c| c.node);
         self.nodes[node] = Some(Node {
-            id: cluster.map_or(NodeId(0), |c| c.node),
+            id,
             shards,
             slots: (0..count).map(|_| Vec::new()).collect(),
             told: (0..count).map(|_| [(); 2].map(|()| (VecDeque::new(), self.now))).collect(),
@@ -146,7 +149,15 @@ impl World {
             feeds: super::partitions::Feeds::default(),
         });
         self.limits_unsettled();
-        let first = node as u16 * count;
+        id
+    }
+
+    /// Starts a node's process. Its shards get the model store's records in a random order.
+    pub(super) fn boot(&mut self, node: usize) {
+        if self.joint.is_some() {
+            return self.open_edge(node);
+        }
+        self.create_node(node, &self.known());
         let mut records = self.store.state.records();
         let shared = |key: &Key| key.split().is_some_and(|(space, ..)| space.is_shared());
         if self.is_clustered() {
@@ -158,13 +169,21 @@ impl World {
             let other = self.draw.below(i as u64 + 1) as usize;
             records.swap(i, other);
         }
-        let end = Restored::End { head };
-        for shard in first..first + count {
-            for record in &records {
+        records.push(Restored::End { head });
+        self.restore_shards(node, &records);
+    }
+
+    pub(super) fn restore_shards(&mut self, node: usize, records: &[Restored]) {
+        for shard in self.shards_of(node) {
+            for record in records {
                 self.feed(shard, Input::Restore(record.clone()));
             }
-            self.feed(shard, Input::Restore(end.clone()));
         }
+    }
+
+    pub(super) fn shards_of(&self, node: usize) -> std::ops::Range<u16> {
+        let count = self.scenario.topology.shards;
+        node as u16 * count..(node as u16 + 1) * count
     }
 
     /// One input, and all that follows from it at once.
@@ -189,12 +208,16 @@ impl World {
 
     fn poll(&mut self, shard: u16) {
         let now = self.clock();
-        let mut idle_polls = 0;
+        let (is_joint, mut idle_polls) = (self.joint.is_some(), 0);
         loop {
             let mut out = Outbox::default();
             let Some((node, at)) = self.at(shard) else { return };
             let step = node.shards[at].poll(now, &mut out);
-            node.interest[at].update(out.interest);
+            if !is_joint {
+                node.interest[at].update(out.interest);
+            } else if !out.interest.is_empty() {
+                self.set_store_interest(shard, out.interest);
+            }
             let quiet = out.effects.is_empty() && out.dirty.is_empty();
             for effect in out.effects {
                 self.execute(shard, effect);
@@ -304,7 +327,13 @@ impl World {
     }
 
     fn execute(&mut self, shard: u16, effect: Effect) {
+        self.trace_effect(shard, &effect);
         match effect {
+            Effect::Cast(_) | Effect::Letter { .. } | Effect::Commit { .. } | Effect::Read { .. }
+                if self.joint.is_some() =>
+            {
+                self.execute_on_store(shard, effect);
+            }
             Effect::Close { conn, flush } => {
                 if let Some(link) = self.link_of(shard, conn) {
                     self.close(link, flush);
@@ -331,21 +360,10 @@ impl World {
             Effect::Cast(cast) => self.cast(shard, &cast),
             Effect::Letter { to, shard: receiver, letter } => self.letter(shard, (to, receiver), letter),
             Effect::Commit { op, writes, class } => {
-                for write in &writes {
-                    self.hash.write(write);
-                }
-                if self.verbose {
-                    let asked: Vec<String> = writes.iter().map(asked).collect();
-                    self.remark(format!("shard {shard} commits {op:?}: {}", asked.join(", ")));
-                }
-                if self.is_clustered() && names_behind_write(&writes) {
-                    self.fail("store", "a commit names a key behind its write: JetStream cannot do that");
-                }
                 self.store.submit(shard, op, writes, class);
                 self.begin_batch();
             }
             Effect::Read { op, read: Read::Barrier } => {
-                self.marks.read(&Read::Barrier);
                 self.store.barrier(shard, op);
                 self.begin_batch();
             }
@@ -359,7 +377,6 @@ impl World {
                 self.begin_batch();
             }
             Effect::Read { op, read } => {
-                self.marks.read(&read);
                 let at = self.now + self.draw.delay(self.scenario.world.store_delay_us);
                 let life = self.life_of(shard);
                 self.add(at, Event::Look { life, shard, op, read: Box::new(read) });
@@ -382,8 +399,42 @@ impl World {
                 let shards = self.scenario.topology.shards;
                 self.store.floor(shard, shards, tenant, Some(floor));
             }
-            Effect::Answer { token, answer } => self.answered(token, &answer),
+            Effect::Answer { token, answer } => match &mut self.joint {
+                Some(joint) => joint.respond(token, answer),
+                None => self.answered(token, &answer),
+            },
             Effect::Log(event) => self.logged(&event),
+        }
+    }
+
+    /// Adds a commit to the run's hash and trace, and a read to its marks.
+    fn trace_effect(&mut self, shard: u16, effect: &Effect) {
+        match effect {
+            Effect::Commit { op, writes, .. } => {
+                writes.iter().for_each(|write| self.hash.write(write));
+                if self.verbose {
+                    let asked: Vec<String> = writes.iter().map(asked).collect();
+                    self.remark(format!("shard {shard} commits {op:?}: {}", asked.join(", ")));
+                }
+                if self.is_clustered() && names_behind_write(writes) {
+                    self.fail(
+                        "store",
+                        "a commit uses a key after writing it, which a JetStream batch cannot do",
+                    );
+                }
+            }
+            Effect::Read { op, read } => {
+                self.marks.read(read);
+                if self.verbose && self.joint.is_some() {
+                    self.remark(format!("shard {shard} reads {op:?}: {read:?}"));
+                }
+            }
+            Effect::Letter { to, shard: receiver, letter: Letter { msg: Some(msg), .. } }
+                if self.verbose && self.joint.is_some() =>
+            {
+                self.remark(format!("shard {shard} to {to:?} {receiver:?}: {msg:?}"));
+            }
+            _ => {}
         }
     }
 

@@ -143,10 +143,19 @@ impl World {
             Fault::StoreDown { ms } => self.store.mood.down_until = self.now + ms * 1000,
             Fault::StoreSilent { ms } => self.store.mood.silent_until = self.now + ms * 1000,
             Fault::SlowSync { ms } => self.store.mood.slow_sync = ms * 1000,
-            Fault::EndTenant { tenant } => self.end_tenant(*tenant),
+            Fault::EndTenant { tenant } if self.joint.is_none() => self.end_tenant(*tenant),
             Fault::SendAway { node, on } => self.send_away(*node, *on),
             Fault::StandStill { client, ms } => self.stand_still(*client, *ms),
             Fault::SetClock { by_ms } => self.set_clock(*by_ms),
+            Fault::EndTenant { .. }
+            | Fault::ChangeLeaders { .. }
+            | Fault::LoseMessages { .. }
+            | Fault::Link { .. }
+            | Fault::CrashJanitor { .. }
+            | Fault::AddPartitions { .. } => {}
+        }
+        if self.joint.is_some() {
+            self.joint_fault(&scenario.faults[index].fault);
         }
         self.remark(format!("fault: {:?}", scenario.faults[index].fault));
     }
@@ -194,9 +203,13 @@ impl World {
 
     /// Tells the shards what holds now.
     pub(super) fn reconfigure(&mut self) {
-        for shard in 0..self.shards() {
+        (0..self.nodes.len()).for_each(|node| self.reconfigure_node(node));
+    }
+
+    pub(super) fn reconfigure_node(&mut self, node: usize) {
+        for shard in self.shards_of(node) {
             let settings = Box::new(Settings::clone(&self.settings));
-            let tenancy = self.tenancy();
+            let tenancy = self.tenancy(node);
             self.tell(Told { shard, input: Input::Reconfigure { settings, tenancy } });
         }
     }
@@ -205,7 +218,7 @@ impl World {
     pub(super) fn crash_between(&mut self, took: u64) {
         let Some(index) = self.crash_due else { return };
         let Fault::Crash { moment, .. } = self.scenario.faults[index].fault else { return };
-        if moment == Moment::Commit || self.store.passed_watermark {
+        if moment == Moment::Commit || self.joint.is_some() || self.store.passed_watermark {
             self.crash_due = None;
             let at = self.now + self.draw.below(took + 1);
             self.add(at, Event::Crash(index));
@@ -224,6 +237,10 @@ impl World {
 
     fn crash(&mut self, power: bool, down_ms: u64) {
         let node = if self.is_clustered() { self.draw.below(self.nodes.len() as u64) as usize } else { 0 };
+        self.crash_node(node, power, down_ms);
+    }
+
+    pub(super) fn crash_node(&mut self, node: usize, power: bool, down_ms: u64) {
         if self.nodes[node].is_none() {
             return;
         }
@@ -236,9 +253,11 @@ impl World {
         self.lives[node] += 1;
         if self.is_clustered() {
             self.marks.hit("a node of a cluster died");
-            let per_node = self.scenario.topology.shards;
-            let first = node as u16 * per_node;
-            self.store.forget(first..first + per_node, &mut self.draw);
+            if self.joint.is_some() {
+                self.stop_edge(node);
+            } else {
+                self.store.forget(self.shards_of(node), &mut self.draw);
+            }
         } else {
             if power {
                 self.marks.hit("a crash with power cut");
@@ -277,7 +296,9 @@ impl World {
             return;
         }
         self.boot(node);
-        self.end_tenants_again();
-        self.note(Fact::Restarted);
+        if self.joint.is_none() {
+            self.end_tenants_again();
+            self.note(Fact::Restarted);
+        }
     }
 }

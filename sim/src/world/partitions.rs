@@ -81,7 +81,7 @@ fn page<T>(mut all: Vec<(u64, T)>, after: Seq) -> (Vec<T>, Option<Seq>) {
 impl World {
     pub(super) fn layout(&self) -> Option<Layout> {
         let (count, seed) = (u16::from(self.scenario.topology.partitions.min(64)), self.scenario.seed);
-        (self.is_clustered() && count > 0)
+        (self.is_clustered() && self.joint.is_none() && count > 0)
             .then_some(Layout { count, grows_at: if seed % 3 == 0 { 50 + seed % 500 } else { u64::MAX } })
     }
 

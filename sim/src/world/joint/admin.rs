@@ -1,0 +1,430 @@
+//! Deletes a tenant and creates another with the same name, in the steps of the broker's administration
+//! (`shell/src/admin/tenant_deletion`). The steps on the store and on the shards are the real ones; only the requests between
+//! edges are direct calls.
+//!
+//! To the clients and oracles, the second tenant has the next number, so anything that it inherits is another tenant's data.
+
+use super::{Output, Outputs, lock};
+use crate::jetstream::{LinkId, Model};
+use arc_swap::ArcSwap;
+use mast::admin::records::{TenantObject, decode, encode, key, tenant_of};
+use mast::nats::NatsClient;
+use mast::store::{AdminRecord, Event, Sink};
+use mast_core::ask::{Answer, Ask};
+use mast_core::ids::{NodeId, OpId, ShardIx, TenantId};
+use mast_core::store::port::{Durability, Expect, Write};
+use mast_core::store::position::Seq;
+use mast_core::tenant::registry::Registry;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the leading edge waits for another edge.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than any delay between an edge's administration and its shards.
+const SHARD_DELAY: Duration = Duration::from_millis(100);
+/// The creation times that tell the two tenants apart.
+const FIRST: u64 = 1;
+const SECOND: u64 = 2;
+
+/// What the edges share about the deletion.
+pub(super) struct Deletion {
+    /// The number of the first tenant, if the scenario has one.
+    tenant: Option<u8>,
+    /// The first tenant's record has been stored.
+    created: AtomicBool,
+    requested: AtomicBool,
+    /// The running edges, by node.
+    edges: Mutex<Vec<Option<Arc<Admin>>>>,
+}
+
+impl Deletion {
+    pub fn new(tenant: Option<u8>, nodes: usize) -> Deletion {
+        let (created, requested) = Default::default();
+        Deletion { tenant, created, requested, edges: Mutex::new(vec![None; nodes]) }
+    }
+
+    pub fn request(&self) {
+        self.requested.store(true, Ordering::Relaxed);
+    }
+
+    /// Breaks the reference cycle with the edges.
+    pub fn clear(&self) {
+        lock(&self.edges).clear();
+    }
+}
+
+/// The tenant's record.
+#[derive(Clone, Copy, Debug)]
+struct Record {
+    created: u64,
+    deleting: bool,
+    revision: Seq,
+}
+
+impl Record {
+    fn of(value: &[u8], revision: Seq) -> Record {
+        let object: TenantObject = decode(value).expect("written by this module");
+        Record { created: object.created, deleting: object.ending, revision }
+    }
+}
+
+/// How far an edge is with the first tenant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    #[default]
+    Serving,
+    Closed,
+    SessionsEnded,
+    Forgotten,
+}
+
+#[derive(Default)]
+struct State {
+    /// The latest that the store has announced.
+    record: Option<Record>,
+    /// Announced, but not applied yet.
+    changes: VecDeque<Option<Record>>,
+    stage: Stage,
+    /// Since when the second tenant is served.
+    recreated: Option<Instant>,
+    tasks: Vec<AbortHandle>,
+}
+
+/// The administration of one edge.
+pub(super) struct Admin {
+    node: usize,
+    life: u32,
+    shards: u16,
+    /// The world's tenants, which include both of the same name under different names.
+    base: Registry,
+    known: Arc<ArcSwap<Registry>>,
+    state: Mutex<State>,
+    changed: Notify,
+    committed: Notify,
+    store: OnceLock<NatsClient>,
+    deletion: Arc<Deletion>,
+    model: Model,
+    outputs: Outputs,
+}
+
+struct AdminSink(std::sync::Weak<Admin>);
+
+impl Sink for AdminSink {
+    fn deliver(&mut self, events: Vec<Event>) {
+        let Some(admin) = self.0.upgrade() else { return };
+        for event in events {
+            let Event::Committed(batch) = event else {
+                admin.committed.notify_one();
+                continue;
+            };
+            for record in batch.records.iter().filter(|record| tenant_of(&record.key).is_some()) {
+                let mut state = lock(&admin.state);
+                let change = record.value.as_ref().map(|value| Record::of(value, record.seq));
+                state.record = change;
+                state.changes.push_back(change);
+                admin.changed.notify_one();
+            }
+        }
+    }
+}
+
+impl Admin {
+    pub fn new(
+        (node, life): (usize, u32),
+        shards: u16,
+        base: Registry,
+        deletion: &Arc<Deletion>,
+        model: &Model,
+        outputs: &Outputs,
+    ) -> Arc<Admin> {
+        Arc::new(Admin {
+            node,
+            life,
+            shards,
+            known: Arc::new(ArcSwap::from_pointee(base.clone())),
+            base,
+            state: Mutex::default(),
+            changed: Notify::new(),
+            committed: Notify::new(),
+            store: OnceLock::new(),
+            deletion: Arc::clone(deletion),
+            model: model.clone(),
+            outputs: outputs.clone(),
+        })
+    }
+
+    pub fn sink(self: &Arc<Admin>) -> Box<dyn Sink> {
+        Box::new(AdminSink(Arc::downgrade(self)))
+    }
+
+    fn first_id(&self) -> TenantId {
+        TenantId(self.deletion.tenant.map_or(u32::MAX, u32::from))
+    }
+
+    fn name(&self) -> &str {
+        self.base.name(self.first_id()).expect("the scenario has the tenant")
+    }
+
+    /// The tenants while the one with this creation time holds the name.
+    fn registry(&self, created: Option<u64>) -> Registry {
+        let Some(first) = self.deletion.tenant.map(|tenant| TenantId(tenant.into())) else {
+            return self.base.clone();
+        };
+        let earlier = self.base.ids().filter(|id| *id <= first);
+        let names =
+            Vec::from_iter(earlier.filter_map(|id| Some((self.base.name(id)?, self.base.is_spread(id)))));
+        let with_first = Registry::placed(&names).expect("the names are valid");
+        match created {
+            Some(FIRST) => with_first,
+            Some(_) => {
+                let spread = self.base.is_spread(TenantId(first.0 + 1));
+                with_first.without(first).with_placed(self.name(), spread).expect("the name is free")
+            }
+            None => with_first.without(first),
+        }
+    }
+
+    /// Reads the tenant's record at startup, and returns the edge's tenants.
+    pub fn restore(&self, records: &[AdminRecord]) -> Registry {
+        let record = records.first().map(|record| Record::of(&record.value, record.revision));
+        let is_new = !self.deletion.created.load(Ordering::Relaxed);
+        let created = record.map(|record| record.created).or(is_new.then_some(FIRST));
+        let mut state = lock(&self.state);
+        state.record = record;
+        state.changes.extend(record.map(Some));
+        state.stage = if created == Some(FIRST) { Stage::Serving } else { Stage::Forgotten };
+        self.known.store(Arc::new(self.registry(created)));
+        self.known()
+    }
+
+    /// The edge's tenants, including one that is being deleted.
+    pub fn known(&self) -> Registry {
+        Registry::clone(&self.known.load())
+    }
+
+    pub fn shared_registry(&self) -> Arc<ArcSwap<Registry>> {
+        Arc::clone(&self.known)
+    }
+
+    pub fn served(&self) -> Registry {
+        if lock(&self.state).stage == Stage::Serving {
+            self.known()
+        } else {
+            self.known().without(self.first_id())
+        }
+    }
+
+    pub fn accepts(&self, tenant: u8) -> bool {
+        let state = lock(&self.state);
+        match self.deletion.tenant {
+            Some(first) if tenant == first => state.stage == Stage::Serving,
+            Some(first) if tenant > first => {
+                state.recreated.is_some_and(|since| since.elapsed() > SHARD_DELAY)
+            }
+            _ => true,
+        }
+    }
+
+    /// To be called once the shards are restored.
+    pub fn start(self: &Arc<Admin>, store: NatsClient) {
+        if self.deletion.tenant.is_some() && self.store.set(store).is_ok() {
+            lock(&self.deletion.edges)[self.node] = Some(Arc::clone(self));
+            self.spawn(Arc::clone(self).apply_changes());
+            self.spawn(Arc::clone(self).drive());
+        }
+    }
+
+    pub fn stop(&self) {
+        lock(&self.deletion.edges)[self.node] = None;
+        lock(&self.state).tasks.drain(..).for_each(|task| task.abort());
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = tokio::spawn(task).abort_handle();
+        lock(&self.state).tasks.push(task);
+    }
+
+    fn store(&self) -> &NatsClient {
+        self.store.get().expect("the edge has started")
+    }
+
+    async fn ask(&self, shard: u16, ask: Ask) -> Option<Answer> {
+        let (sender, response) = oneshot::channel();
+        self.outputs.push(self.node, self.life, Output::Ask(shard, ask, sender));
+        response.await.ok()
+    }
+
+    fn set_tenants(&self, created: Option<u64>) {
+        let registry = self.registry(created);
+        self.store().set_tenants(&registry);
+        self.known.store(Arc::new(registry));
+        self.outputs.push(self.node, self.life, Output::Reconfigure);
+    }
+
+    /// Applies each change of the tenant's record.
+    async fn apply_changes(self: Arc<Admin>) {
+        loop {
+            let Some(change) = lock(&self.state).changes.pop_front() else {
+                self.changed.notified().await;
+                continue;
+            };
+            match change {
+                Some(Record { created: FIRST, deleting: false, .. }) => {
+                    self.deletion.created.store(true, Ordering::Relaxed)
+                }
+                Some(Record { created: FIRST, .. }) => self.close(),
+                Some(_) => {
+                    self.set_tenants(Some(SECOND));
+                    lock(&self.state).recreated = Some(Instant::now());
+                }
+                None => {
+                    self.close();
+                    self.set_tenants(None);
+                    self.spawn(Arc::clone(&self).forget_late());
+                }
+            }
+        }
+    }
+
+    /// Refuses the tenant's clients and ends their sessions.
+    fn close(self: &Arc<Admin>) {
+        if !self.advance(Stage::Closed) {
+            return;
+        }
+        self.outputs.push(self.node, self.life, Output::Reconfigure);
+        let admin = Arc::clone(self);
+        self.spawn(async move {
+            // Twice, because a client of a later shard may leave a retained message on an earlier one.
+            for shard in (0..admin.shards).chain(0..admin.shards) {
+                let request = Ask::EndTenant { tenant: admin.first_id() };
+                while !matches!(admin.ask(shard, request.clone()).await, Some(Answer::Left { count: 0 })) {
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
+            admin.advance(Stage::SessionsEnded);
+        });
+    }
+
+    /// Returns false if the edge had already reached the stage.
+    fn advance(&self, stage: Stage) -> bool {
+        let mut state = lock(&self.state);
+        let previous = state.stage;
+        state.stage = previous.max(stage);
+        previous < stage
+    }
+
+    fn has_reached(&self, stage: Stage) -> bool {
+        lock(&self.state).stage >= stage
+    }
+
+    async fn forget(&self) {
+        for shard in 0..self.shards {
+            self.ask(shard, Ask::ForgetTenant { tenant: self.first_id() }).await;
+        }
+        self.advance(Stage::Forgotten);
+    }
+
+    /// The name was released while this edge was disconnected.
+    async fn forget_late(self: Arc<Admin>) {
+        while !self.has_reached(Stage::SessionsEnded) {
+            sleep(RETRY_INTERVAL).await;
+        }
+        if !self.has_reached(Stage::Forgotten) {
+            self.forget().await;
+        }
+    }
+
+    async fn commit(&self, write: Write) {
+        let op = OpId { idx: 0, generation: 0 };
+        if self.store().commit(ShardIx(self.shards), op, vec![write], Durability::Synced).is_ok() {
+            self.committed.notified().await;
+        }
+    }
+
+    fn object(&self, created: u64, ending: bool) -> TenantObject {
+        TenantObject { name: self.name().to_owned(), description: String::new(), created, ending }
+    }
+
+    async fn put(&self, created: u64, deleting: bool, expect: Expect) {
+        let object = self.object(created, deleting);
+        self.commit(Write::Put { key: key(&object), value: encode(&object).expect("plain JSON"), expect })
+            .await;
+    }
+
+    /// Takes the record from step to step. All edges try, and the conditions let one succeed.
+    async fn drive(self: Arc<Admin>) {
+        loop {
+            let (record, requested) =
+                (lock(&self.state).record, self.deletion.requested.load(Ordering::Relaxed));
+            match record {
+                None if !self.deletion.created.load(Ordering::Relaxed) => {
+                    self.put(FIRST, false, Expect::Absent).await
+                }
+                Some(Record { created: FIRST, deleting: false, revision }) if requested => {
+                    self.put(FIRST, true, Expect::Revision(revision)).await;
+                }
+                Some(Record { deleting: true, revision, .. }) => drop(self.lead(revision).await),
+                None if requested => self.put(SECOND, false, Expect::Absent).await,
+                Some(Record { created: SECOND, .. }) => return,
+                _ => {}
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// This node, and all that have a lease.
+    async fn nodes(&self) -> Option<(NodeId, Vec<NodeId>)> {
+        let Answer::Nodes { own, there } = self.ask(0, Ask::Nodes).await? else { return None };
+        Some((own, there))
+    }
+
+    fn is_deleting(&self) -> bool {
+        lock(&self.state).record.is_some_and(|record| record.deleting)
+    }
+
+    /// Completes the deletion, if this edge leads and all edges with a lease are ready.
+    async fn lead(self: &Arc<Admin>, revision: Seq) -> Option<()> {
+        self.nodes().await.filter(|(own, leased)| leased.iter().min() == Some(own))?;
+        self.all_reach(Stage::SessionsEnded).await?;
+        self.store().fence_lanes(&self.all_reach(Stage::Forgotten).await?).await.ok()?;
+        let before = self.store().barrier().await.filter(|_| self.is_deleting())?;
+        self.store().purge(self.name(), before).await.ok()?;
+        self.store().keys_of(self.name()).await.ok().filter(Vec::is_empty)?;
+        let key = key(&self.object(FIRST, true));
+        self.commit(Write::Delete { key, expect: Expect::Revision(revision) }).await;
+        Some(())
+    }
+
+    /// The names of the edges that have reached a stage, once all edges with a lease have.
+    async fn all_reach(self: &Arc<Admin>, stage: Stage) -> Option<BTreeSet<String>> {
+        let (mut nodes, mut names) = (BTreeSet::from([self.reach(stage).await?]), BTreeSet::new());
+        let edges = Vec::from_iter(lock(&self.deletion.edges).iter().flatten().cloned());
+        for edge in edges.iter().filter(|edge| edge.node != self.node) {
+            let connected =
+                [self.node, edge.node].iter().all(|node| self.model.read().is_link_up(LinkId(*node)));
+            if connected && let Ok(Some(node)) = timeout(REQUEST_TIMEOUT, edge.reach(stage)).await {
+                nodes.insert(node);
+                names.insert(format!("edge{}", edge.node));
+            }
+        }
+        self.nodes().await?.1.iter().all(|node| nodes.contains(node)).then_some(names)
+    }
+
+    /// Does this edge's part of a stage, and returns its node ID if that is complete.
+    async fn reach(&self, stage: Stage) -> Option<NodeId> {
+        self.store()
+            .barrier()
+            .await
+            .filter(|_| self.is_deleting() && self.has_reached(Stage::SessionsEnded))?;
+        if stage == Stage::Forgotten {
+            self.forget().await;
+        }
+        Some(self.nodes().await?.0)
+    }
+}

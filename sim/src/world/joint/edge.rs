@@ -1,0 +1,283 @@
+//! One edge's store and bus: opens them, executes the shards' effects on them, and brings their mail to the shards.
+
+use super::admin::Admin;
+use super::{Output, lock};
+use crate::facts::{Fact, parse_payload};
+use crate::jetstream::LinkId;
+use crate::world::World;
+use crate::world::event::Event;
+use crate::world::node::{LEASE_MS, WALL_START};
+use crate::world::store::Told;
+use futures_util::FutureExt as _;
+use mast::driver::mailbox::{Mail, Mailbox, StoreSink};
+use mast::nats::bus::Bus;
+use mast::nats::{LogSettings, NatsClient, NatsError, NatsOptions, open_in_memory};
+use mast::store::{self, Sink};
+use mast_core::ask::{Answer, Ask};
+use mast_core::cluster::wire;
+use mast_core::ids::{OpId, ShardIx, TenantId};
+use mast_core::shard::input::{Effect, Input};
+use mast_core::store::partitioned::Response;
+use mast_core::store::port::{CommitResult, LogEntry, ReadResult, Refusal, Restored, Write};
+use mast_core::time::Wall;
+use mast_core::topic::Shapes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The pause before an edge that could not open the store starts again, in µs.
+const RESTART_DELAY: u64 = 1_000_000;
+
+/// The process of an edge, from its start on.
+pub(super) struct Edge {
+    pub admin: Arc<Admin>,
+    mailboxes: Vec<Arc<Mailbox>>,
+    /// Set once the store is open.
+    running: Option<(NatsClient, Arc<Bus>)>,
+    /// The operations that the store has not completed, by shard, each with whether it deletes a key.
+    pending: BTreeMap<(u16, u32, u32), bool>,
+}
+
+impl Edge {
+    pub fn store(&self) -> Option<&NatsClient> {
+        self.running.as_ref().map(|(store, _)| store)
+    }
+
+    pub fn pending_operations(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub fn is_deleting(&self) -> bool {
+        self.pending.values().any(|deletes| *deletes)
+    }
+}
+
+const fn key_of(shard: u16, op: OpId) -> (u16, u32, u32) {
+    (shard, op.idx, op.generation)
+}
+
+impl World {
+    /// Starts an edge's process. Its shards are created when the store is open.
+    pub(in crate::world) fn open_edge(&mut self, node: usize) {
+        let (topology, base) = (self.scenario.topology.clone(), self.registry.clone());
+        let joint = self.joint();
+        if joint.edges[node].is_some() {
+            return;
+        }
+        let (knobs, started, shift) = (&joint.knobs, joint.started, Arc::clone(&joint.wall_shift));
+        let clock = move || {
+            Wall((WALL_START + started.elapsed().as_millis() as u64).saturating_add_signed(*lock(&shift)))
+        };
+        let options = NatsOptions {
+            replicas: 1,
+            max_bytes: knobs.max_bytes,
+            tenant_bytes: knobs.tenant_bytes,
+            max_age: Duration::from_millis(knobs.max_age_ms),
+            ring_bytes: knobs.ring_bytes,
+            ..NatsOptions::new(&["model"], &format!("edge{node}"), Arc::new(clock))
+        };
+        let settings = LogSettings {
+            partitions: topology.partitions.into(),
+            shards: topology.shards.into(),
+            lease: Duration::from_millis(LEASE_MS),
+            trim_interval: Duration::from_millis(knobs.trim_interval_ms),
+            telemetry: [(String::new(), knobs.telemetry.clone())].into(),
+            ..LogSettings::default()
+        };
+        let life = joint.faults.life_of(node);
+        let admin =
+            Admin::new((node, life), topology.shards, base, &joint.deletion, &joint.model, &joint.outputs);
+        let mailboxes: Vec<Arc<Mailbox>> = (0..topology.shards).map(|_| Arc::default()).collect();
+        let sinks = mailboxes.iter().map(|mailbox| Box::new(StoreSink(Arc::clone(mailbox))) as Box<dyn Sink>);
+        let sinks = sinks.chain([admin.sink()]).collect();
+        let transports = [(); 2].map(|()| joint.model.connect(LinkId(node)));
+        let (outputs, restoring) = (joint.outputs.clone(), Arc::clone(&admin));
+        tokio::spawn(async move {
+            let tenants = |records: &[store::AdminRecord]| Ok(restoring.restore(records));
+            outputs.push(
+                node,
+                life,
+                Output::Opened(open_in_memory(transports, options, settings, tenants, sinks).await),
+            );
+        });
+        joint.edges[node] = Some(Edge { admin, mailboxes, running: None, pending: BTreeMap::new() });
+    }
+
+    pub(super) fn store_opened(
+        &mut self,
+        node: usize,
+        result: Result<(NatsClient, Vec<Restored>), NatsError>,
+    ) {
+        let (store, restored) = match result {
+            Ok(opened) => opened,
+            Err(error) => {
+                self.remark(format!("edge {node} could not open the store: {error}"));
+                self.stop_edge(node);
+                return self.add(self.now + RESTART_DELAY, Event::Restart { node });
+            }
+        };
+        let admin = Arc::clone(&self.edge(node).admin);
+        let id = self.create_node(node, &admin.known());
+        let (ready, edge) = (Arc::clone(&self.joint().outputs.ready), self.edge(node));
+        let bus = Bus::open_on_current_runtime(
+            store.clone(),
+            id,
+            admin.shared_registry(),
+            (edge.mailboxes.clone(), Arc::default()),
+        );
+        let bus = bus.now_or_never().expect("in-memory subscriptions do not wait").expect("nor do they fail");
+        edge.running = Some((store.clone(), bus));
+        for mailbox in edge.mailboxes.iter().cloned() {
+            let ready = Arc::clone(&ready);
+            tokio::spawn(async move {
+                loop {
+                    mailbox.wait().await;
+                    ready.notify_one();
+                }
+            });
+        }
+        self.restore_shards(node, &restored);
+        admin.start(store);
+        if self.now > self.started {
+            self.note(Fact::Restarted);
+        }
+    }
+
+    /// Ends an edge's process.
+    pub(in crate::world) fn stop_edge(&mut self, node: usize) {
+        let joint = self.joint();
+        joint.model.edit().kill(LinkId(node));
+        joint.faults.end_life(node);
+        let Some(edge) = joint.edges[node].take() else { return };
+        edge.admin.stop();
+        self.store.harmed_deletes += u64::from(edge.is_deleting());
+        self.store.cut_off += edge.pending_operations() as u64;
+    }
+
+    fn edge(&mut self, node: usize) -> &mut Edge {
+        self.joint().edges[node].as_mut().expect("the edge is running")
+    }
+
+    /// A running shard's edge and its number there.
+    fn edge_of(&mut self, shard: u16) -> (&mut Edge, ShardIx) {
+        let per_node = self.scenario.topology.shards;
+        (self.edge(usize::from(shard / per_node)), ShardIx(shard % per_node))
+    }
+
+    pub(in crate::world) fn set_store_interest(&mut self, shard: u16, changes: Vec<(TenantId, Shapes)>) {
+        let (edge, local) = self.edge_of(shard);
+        let store = edge.store().expect("shards run on an open store");
+        changes.into_iter().for_each(|(tenant, shapes)| store.set_interest(local, tenant, shapes));
+    }
+
+    /// Executes an effect on the store or the bus, as the broker's driver does.
+    pub(in crate::world) fn execute_on_store(&mut self, shard: u16, effect: Effect) {
+        let (edge, local) = self.edge_of(shard);
+        let (store, bus) = edge.running.as_ref().expect("shards run on an open store");
+        let failed = match effect {
+            Effect::Cast(cast) => return bus.send(None, &wire::Mail::Cast(cast)),
+            Effect::Letter { to, shard, letter } => {
+                return bus.send(Some(to), &wire::Mail::Letter { from: local, to: shard, letter });
+            }
+            Effect::Commit { op, writes, class } => {
+                edge.pending.insert(
+                    key_of(shard, op),
+                    writes.iter().any(|write| matches!(write, Write::Delete { .. })),
+                );
+                let refusal = store.commit(local, op, writes, class).err();
+                refusal.map(|refusal| store::Event::CommitDone { op, result: CommitResult::Refused(refusal) })
+            }
+            Effect::Read { op, read } => {
+                edge.pending.insert(key_of(shard, op), false);
+                let refusal = store.read(local, op, read).err();
+                refusal.map(|refusal| store::Event::ReadDone { op, result: ReadResult::Failed(refusal) })
+            }
+            other => unreachable!("{other:?} does not concern the store"),
+        };
+        failed.into_iter().for_each(|event| self.store_event(shard, event));
+    }
+
+    pub(super) fn take_mail(&mut self, node: usize) {
+        let Some(edge) = self.joint().edges[node].as_ref().filter(|edge| edge.running.is_some()) else {
+            return;
+        };
+        let mut all = Vec::new();
+        for (local, mailbox) in edge.mailboxes.iter().enumerate().filter(|(_, mailbox)| !mailbox.is_empty()) {
+            let mut mail = Vec::new();
+            mailbox.take(&mut mail);
+            all.extend(mail.into_iter().map(|mail| (local as u16, mail)));
+        }
+        for (local, mail) in all {
+            let shard = node as u16 * self.scenario.topology.shards + local;
+            match mail {
+                Mail::Store(event) => self.store_event(shard, event),
+                Mail::Cast(from, cast) => self.tell(Told { shard, input: Input::Cast { from, cast } }),
+                Mail::Letter(from, sender, letter) => {
+                    letter.msg.iter().for_each(|message| self.marks.peer(message));
+                    self.tell(Told { shard, input: Input::Letter { from, shard: sender, letter } });
+                }
+                other => unreachable!("neither the store nor the bus sends {other:?}"),
+            }
+        }
+    }
+
+    fn store_event(&mut self, shard: u16, event: store::Event) {
+        if self.verbose
+            && !matches!(&event, store::Event::Committed(batch) if batch.entries.is_empty() && batch.records.is_empty())
+        {
+            self.remark(format!("the store sends shard {shard} {event:?}"));
+        }
+        let input = match event {
+            store::Event::Committed(batch) => Input::Committed(batch),
+            store::Event::CommitDone { op, result } => {
+                let deletes = self.edge_of(shard).0.pending.remove(&key_of(shard, op));
+                match result {
+                    CommitResult::Done { .. } => {}
+                    CommitResult::Refused(Refusal::Conflict { .. }) => self.store.conflicts += 1,
+                    CommitResult::Refused(_) | CommitResult::Unknown => {
+                        self.marks.many(
+                            "the store was full",
+                            u64::from(result == CommitResult::Refused(Refusal::Full)),
+                        );
+                        self.store.harmed += 1;
+                        self.store.harmed_deletes += u64::from(deletes == Some(true));
+                        self.ledger.harm();
+                    }
+                }
+                Input::CommitDone { op, result }
+            }
+            store::Event::ReadDone { op, result } => {
+                self.edge_of(shard).0.pending.remove(&key_of(shard, op));
+                match &result {
+                    ReadResult::Page(page) => self.note_queued(&page.entries),
+                    ReadResult::Partitioned(response) if let Response::Log { entries, .. } = &**response => {
+                        self.note_queued(entries);
+                    }
+                    _ => {}
+                }
+                Input::ReadDone { op, result }
+            }
+        };
+        self.tell(Told { shard, input });
+    }
+
+    /// Notes the messages that can only have come from an offline queue.
+    fn note_queued(&mut self, entries: &[LogEntry]) {
+        let joint = self.joint();
+        let queued = entries.iter().filter(|entry| joint.is_purged(entry.seq));
+        let uids = Vec::from_iter(queued.filter_map(|entry| Some(parse_payload(entry.message.payload())?.2)));
+        joint.read_from_queues.extend(uids);
+    }
+
+    pub(super) fn ask_shard(&mut self, node: usize, local: u16, ask: Ask, response: oneshot::Sender<Answer>) {
+        let joint = self.joint();
+        joint.last_token += 1;
+        let token = joint.last_token;
+        joint.requests.insert(token, response);
+        self.tell(Told {
+            shard: node as u16 * self.scenario.topology.shards + local,
+            input: Input::Ask { token, ask },
+        });
+    }
+}
