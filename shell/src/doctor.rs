@@ -10,12 +10,12 @@ use std::{
 use mast_core::tenant::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 
+use crate::clock::Clock;
 use crate::{
     auth::Checked,
     banner,
     cluster::{binary, credentials::Credentials},
     config::{Config, Endpoint, Listener, Role, Sources},
-    driver::clock::Clock,
     listen::bind,
     obs::process,
     serve,

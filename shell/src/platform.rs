@@ -1,15 +1,36 @@
 //! What a broker stands on. In a process that is [`Machine`]: threads, the system's clocks and random source, a disk. A
 //! simulation brings another one, and everything above stays as it is.
 
-use crate::driver::clock::Clock;
-use crate::driver::{Life, on_thread};
+use crate::clock::Clock;
 use crate::store::files::os::OsFiles;
 use crate::store::{Sink, Store, StoreClient, StoreError, StoreOptions, TenantsOf};
 use mast_core::store::port::Restored;
 use std::io;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+
+/// All that a shard does from its start to its end, to be begun where it is to live: on a `LocalSet`.
+pub type Life = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+
+/// Gives a shard a thread and a runtime of its own.
+///
+/// # Errors
+/// The operating system refuses the thread.
+pub fn on_thread(name: String, life: Life) -> std::io::Result<JoinHandle<()>> {
+    std::thread::Builder::new().name(name).spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .enable_time()
+            .event_interval(61)
+            .build_local(Default::default());
+        match runtime {
+            Ok(runtime) => runtime.block_on(life()),
+            Err(error) => tracing::error!(%error, "a shard's runtime did not start"),
+        }
+    })
+}
 
 /// See the module.
 pub trait Platform {

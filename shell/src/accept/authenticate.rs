@@ -6,9 +6,10 @@ use crate::auth::certificate::{self, CertificateNames};
 use crate::auth::refused::Said;
 use crate::auth::scram::{self, Exchange};
 use crate::auth::{
-    Attempt, AuthState, Ban, Banned, Circumstances, Credentials, Denial, Identity as Name, LoginGate, Owner,
-    Suspect, Trail, User,
+    Attempt, AuthState, Circumstances, Credentials, Denial, Identity as Name, LoginGate, Owner, Suspect,
+    Trail, User,
 };
+use crate::config::bans::{Ban, Banned};
 use crate::config::{Authenticator as Link, Config, Listener};
 use crate::obs::log::{ClientText, RateLimited};
 use arc_swap::ArcSwap;

@@ -1,9 +1,9 @@
 //! An MQTT 5 connection from inside the process, for connectors and for callers that the admin API has authenticated.
 
 use super::Acceptor;
-use crate::driver::mailbox::{Arrival, LastLook, Mail, Permit};
-use crate::driver::socket::Socket;
-use crate::driver::transport::Transport;
+use crate::listen::socket::Socket;
+use crate::listen::transport::Transport;
+use crate::mailbox::{Arrival, LastLook, Mail, Permit};
 use bytes::{Bytes, BytesMut};
 use mast_core::codec::{self, Connect};
 use mast_core::codec::{Packet, Props, Version};

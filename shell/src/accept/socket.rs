@@ -1,7 +1,7 @@
 //! The socket of a connection before CONNACK. It is registered with the acceptor's runtime only if it has to be waited for;
 //! a CONNECT that has already arrived costs no registration.
 
-use crate::driver::socket::{Got, Registered, Socket};
+use crate::listen::socket::{Got, Registered, Socket};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 

@@ -8,7 +8,7 @@ use super::api::{self, nodes};
 use super::shard_rpc::ShardRpc;
 use crate::cluster::members::{Answerer, Member, Members, Part, Question, Whom};
 use crate::config::Config;
-use crate::driver::mailbox::Mail;
+use crate::mailbox::Mail;
 use crate::nats::NatsClient;
 use crate::obs::Health;
 use crate::obs::health::Component;

@@ -3,13 +3,13 @@
 use super::state::State;
 use crate::admin::Admin;
 use crate::admin::tokens::digest_of;
-use crate::auth::KeyedRate;
 use crate::auth::hash::StoredHash;
 use crate::config::console::parse_mapping;
 use crate::model::operators::{LoginObject, LoginSource, OperatorObject, Role};
 use crate::model::problem::Problem;
 use crate::model::records::{Object, TokenObject};
 use crate::nats::shared::lock;
+use crate::rate::KeyedRate;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

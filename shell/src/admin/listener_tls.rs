@@ -1,8 +1,8 @@
 //! The TLS settings of a listener that was created through the API: their stored form, partial updates, and what is shown.
 
 use super::problem::Problem;
+use crate::config::transport::{MAX_RECORD_SIZE, MIN_RECORD_SIZE, PemPair};
 use crate::config::{TlsFiles, UsernameFrom};
-use crate::listen::tls::{MAX_RECORD_SIZE, MIN_RECORD_SIZE, PemPair};
 use crate::user_file::pki::Pem;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

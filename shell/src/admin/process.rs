@@ -46,8 +46,12 @@ impl Process {
             let first_other = registry.ids().nth(admin.control.config().limits.max_tenant_labels);
             let label_of = |name: &str| {
                 registry.id(name).map(|id| {
-                    if first_other.is_none_or(|first| id < first) { name } else { crate::obs::broker::OTHER }
-                        .to_owned()
+                    if first_other.is_none_or(|first| id < first) {
+                        name
+                    } else {
+                        crate::driver::metrics::OTHER
+                    }
+                    .to_owned()
                 })
             };
             admin.history.write_metrics(label_of, out);

@@ -1,6 +1,6 @@
 //! The RPC client through which admin code sends requests to this node's shards and awaits their responses.
 
-use crate::driver::mailbox::{Mail, Mailbox};
+use crate::mailbox::{Mail, Mailbox};
 use mast_core::ask::{Answer, Ask};
 use mast_core::conn::handshake::shard_of;
 use mast_core::ids::{ShardIx, TenantId};

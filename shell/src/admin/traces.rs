@@ -1,8 +1,8 @@
 //! This node's packet traces.
 
-use crate::driver::trace::Trace;
 use crate::model::problem::Problem;
 use crate::nats::shared::lock;
+use crate::recording::packet_trace::Trace;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

@@ -1,7 +1,8 @@
 //! Commits admin changes to the store and waits until they are durable.
 
 use super::remote_changes::PendingChanges;
-use crate::store::{Event, Sink, StoreHandle};
+use crate::store::{Event, Sink};
+use crate::store_handle::StoreHandle;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{CommitResult, Durability, Write};
 use std::collections::HashMap;

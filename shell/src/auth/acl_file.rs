@@ -3,10 +3,12 @@
 
 use crate::user_file::invisible::{self, Invisible};
 use crate::user_file::{self, LineError};
-use mast_core::topic;
 use std::path::{Path, PathBuf};
 
 use mast_core::authz::{Acl, Grant, Rule, Subject};
+
+// Released path.
+pub use crate::config::rules::is_filter;
 
 /// Why an ACL file is refused.
 #[derive(Debug, thiserror::Error)]
@@ -179,12 +181,6 @@ fn check_value(value: &str) -> Result<(), Mistake> {
         return Err(Mistake::Quoted(shorten(value)));
     }
     Ok(())
-}
-
-/// Whether `filter` is empty or a valid topic filter. Only the protocol's size limits apply.
-pub fn is_filter(filter: &str) -> bool {
-    let limits = topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
-    filter.is_empty() || topic::check_filter(filter, &limits).is_ok()
 }
 
 fn shorten(text: &str) -> String {

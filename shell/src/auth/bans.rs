@@ -16,60 +16,16 @@ use std::{
 
 use arc_swap::ArcSwap;
 
-use mast_core::{authz::Network, time::Wall};
+use mast_core::time::Wall;
 
 use super::certificate::matches;
 use crate::obs::Metrics;
 
+// Released path.
+pub use crate::config::bans::{Ban, Banned};
+
 /// Maximum number of flapping bans. Any client can cause one, so at the limit a new ban evicts an old one.
 const MAX_FLAPPING: usize = 1000;
-
-/// The target of a ban.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Banned {
-    /// A client id.
-    Client(String),
-    /// A client id pattern; `*` matches any text.
-    Pattern(String),
-    User(String),
-    Address(Network),
-}
-
-impl Banned {
-    /// Builds the target from exactly one of the three fields. A client id that contains `*` is a pattern.
-    ///
-    /// # Errors
-    /// Returns the name of the invalid field and a description of the problem.
-    pub fn named(
-        client_id: Option<&str>,
-        user: Option<&str>,
-        address: Option<&str>,
-    ) -> Result<Banned, (&'static str, String)> {
-        match (client_id, user, address) {
-            (Some(pattern), None, None) if pattern.contains('*') => Ok(Banned::Pattern(pattern.to_owned())),
-            (Some(id), None, None) => Ok(Banned::Client(id.to_owned())),
-            (None, Some(user), None) => Ok(Banned::User(user.to_owned())),
-            (None, None, Some(text)) => {
-                Network::parse(text).map(Banned::Address).map_err(|e| ("address", format!("\"{text}\": {e}")))
-            }
-            _ => Err(("client_id", "specify exactly one of client_id, user and address".to_owned())),
-        }
-    }
-}
-
-/// One ban.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ban {
-    /// Unique among the active bans.
-    pub id: String,
-    /// `None`: all tenants.
-    pub tenant: Option<String>,
-    pub who: Banned,
-    /// Expiry time; `None` for a permanent ban.
-    pub until: Option<Wall>,
-    /// Free text for operators.
-    pub reason: String,
-}
 
 /// The type of a ban's target; the `kind` label of `mast_banned_total`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -276,6 +232,7 @@ impl Bans {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mast_core::authz::Network;
 
     const NOW: Wall = Wall(1000);
 

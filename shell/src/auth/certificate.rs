@@ -1,26 +1,15 @@
 //! Maps a verified client certificate to a user: extracts its names and evaluates the `[[certificate]]` rules in order.
 
-use mast_core::identity::{Claims, ClientType};
+use mast_core::identity::Claims;
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
 use super::chain::{Denial, User};
-use crate::config::{CertificateKeys, UsernameFrom};
+use crate::config::{UsernameFrom, certificate_rule::SUBJECT_ATTRIBUTES};
 
 pub use mast_core::authz::glob_matches as matches;
 
-/// Subject attributes that a rule can match, with their object identifiers.
-const SUBJECT_ATTRIBUTES: [(&str, &str); 10] = [
-    ("CN", "2.5.4.3"),
-    ("O", "2.5.4.10"),
-    ("OU", "2.5.4.11"),
-    ("C", "2.5.4.6"),
-    ("ST", "2.5.4.8"),
-    ("L", "2.5.4.7"),
-    ("serialNumber", "2.5.4.5"),
-    ("UID", "0.9.2342.19200300.100.1.1"),
-    ("DC", "0.9.2342.19200300.100.1.25"),
-    ("emailAddress", "1.2.840.113549.1.9.1"),
-];
+// Released path.
+pub use crate::config::certificate_rule::{CertificateRule, rule};
 
 /// Maximum length of a user name or client id pattern derived from a certificate.
 const MAX_NAME_BYTES: usize = 256;
@@ -101,70 +90,7 @@ impl CertificateNames {
     }
 }
 
-/// A validated `[[certificate]]` rule.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CertificateRule {
-    cn: Option<String>,
-    san: Option<String>,
-    subject: Vec<(&'static str, String)>,
-    tenant: Option<String>,
-    user: String,
-    client_id: Option<String>,
-    client_type: Option<ClientType>,
-}
-
-/// Validates a rule's settings. The error holds the invalid key and a description of the problem.
-pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, String)> {
-    let mut subject = Vec::new();
-    for text in &keys.subject {
-        let part = text.split_once('=').and_then(|(word, pattern)| {
-            let known =
-                SUBJECT_ATTRIBUTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(word.trim()))?;
-            Some((known.0, pattern.trim().to_owned()))
-        });
-        let words = || SUBJECT_ATTRIBUTES.map(|(word, _)| word).join(", ");
-        let problem = || {
-            (
-                "subject",
-                format!(
-                    "\"{text}\" is not an attribute and a pattern, such as \"O=acme\"; attributes: {}",
-                    words()
-                ),
-            )
-        };
-        subject.push(part.ok_or_else(problem)?);
-    }
-    if keys.cn.is_none() && keys.san.is_none() && subject.is_empty() {
-        return Err((
-            "cn",
-            "a rule needs a condition: cn, san or subject; cn = \"*\" matches every common name".into(),
-        ));
-    }
-    if keys.user.is_empty() {
-        return Err(("user", "a rule needs a user name".into()));
-    }
-    let client_type = |name: &str| {
-        ClientType::parse(name)
-            .ok_or_else(|| ("client_type", format!("expected device or application, not \"{name}\"")))
-    };
-    let rule = CertificateRule {
-        cn: keys.cn.clone(),
-        san: keys.san.clone(),
-        subject,
-        tenant: keys.tenant.clone(),
-        user: keys.user.clone(),
-        client_id: keys.client_id.clone(),
-        client_type: keys.client_type.as_deref().map(client_type).transpose()?,
-    };
-    Ok(rule)
-}
-
 impl CertificateRule {
-    /// Whether the rule matches every certificate that has a common name.
-    pub fn matches_all(&self) -> bool {
-        self.cn.as_deref() == Some("*") && self.san.is_none() && self.subject.is_empty()
-    }
-
     fn is_match(&self, names: &CertificateNames) -> bool {
         self.cn.as_ref().is_none_or(|p| names.cn().is_ok_and(|cn| matches(p, cn)))
             && self.san.as_ref().is_none_or(|p| names.sans.iter().any(|san| matches(p, san)))
@@ -238,6 +164,7 @@ fn fill(template: &str, values: &[(&str, Option<&str>)]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::CertificateKeys;
 
     fn keys(cn: &str, subject: &[&str], user: &str, client_id: &str) -> CertificateKeys {
         let some = |t: &str| (!t.is_empty()).then(|| t.to_owned());

@@ -126,7 +126,7 @@ fn for_topics(rule: &CredentialRule, topics: &[String]) -> Result<Vec<Credential
             }
         }
         let is_filter =
-            Template::parse(&topic).is_ok_and(|template| super::acl_file::is_filter(&template.sample()));
+            Template::parse(&topic).is_ok_and(|template| crate::config::rules::is_filter(&template.sample()));
         if topic.is_empty() || !is_filter || topic.matches("${").count() != attributes {
             return Err(AclError::Unsupported("topic", text.clone()));
         }

@@ -14,7 +14,7 @@ use std::{
 
 use mast_core::time::Now;
 
-use super::KeyedRate;
+use crate::rate::KeyedRate;
 use crate::{config::Limits, listen::admission::source_of};
 
 /// Maximum number of sources, and of users, that are tracked.

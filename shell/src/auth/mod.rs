@@ -17,21 +17,19 @@ pub mod login_rate;
 pub mod logins;
 pub mod password_file;
 pub mod permissions;
-pub mod rate;
 pub mod refused;
 pub(crate) mod scram;
 pub mod state;
 pub mod success_cache;
 pub mod verifier;
 
-pub use acl_file::{AclFileError, is_filter};
-pub use bans::{Ban, BanSource, Banned, Bans, Suspect};
-pub use certificate::{CertificateNameError, CertificateNames, CertificateRule};
+pub use acl_file::AclFileError;
+pub use bans::{BanSource, Bans, Suspect};
+pub use certificate::{CertificateNameError, CertificateNames};
 pub use chain::{Circumstances, Credentials, Denial, Identity, LoginGate, User};
 pub use flapping::FlapDetector;
 pub use logins::Logins;
 pub use password_file::{PasswordFile, PasswordFileError};
-pub use rate::KeyedRate;
 pub use refused::{Attempt, Attempts, Owner, RefusedLogins, Trail};
 pub use state::{AuthError, AuthState, Checked, StoredUser};
 pub use verifier::{Login, PasswordVerifier, VerifierLimits};
@@ -42,3 +40,9 @@ pub use chain as gate;
 pub use permissions as rights;
 // Released path.
 pub use success_cache as successes;
+// Released path.
+pub use crate::config::bans::{Ban, Banned};
+// Released path.
+pub use crate::config::{certificate_rule::CertificateRule, rules::is_filter};
+// Released path.
+pub use crate::rate::{self, KeyedRate};

@@ -1,7 +1,8 @@
 //! Commits the contents of a backup to a store on which no broker runs.
 
 use crate::store::export::Logged;
-use crate::store::{Event, Sink, StoreHandle};
+use crate::store::{Event, Sink};
+use crate::store_handle::StoreHandle;
 use bytes::Bytes;
 use mast_core::cluster::{node_key, records::owner};
 use mast_core::ids::{NodeId, OpId, SessionUid, ShardIx, TenantId};

@@ -5,9 +5,9 @@
 pub(crate) mod file;
 pub(crate) mod load;
 
-use crate::driver::clock::Clock;
-use crate::store::StoreHandle;
+use crate::clock::Clock;
 use crate::store::export::Logged;
+use crate::store_handle::StoreHandle;
 use bytes::Bytes;
 use file::{Frame, Manifest, Writer};
 use mast_core::ids::TenantId;

@@ -25,15 +25,13 @@ use tokio::sync::Notify;
 
 pub use report::Report;
 
-use crate::{
-    client::{
-        ClientError,
-        args::{ClientArgs, Target},
-        link::Link,
-        properties,
-    },
-    driver::clock::Clock,
+use crate::client::{
+    ClientError,
+    args::{ClientArgs, Target},
+    link::Link,
+    properties,
 };
+use crate::clock::Clock;
 use histogram::Histogram;
 use tracker::DeliveryTracker;
 

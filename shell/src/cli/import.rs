@@ -31,7 +31,7 @@ pub enum ImportCommand {
 
 pub fn run(command: ImportCommand) -> Result<(), Failure> {
     let ImportCommand::Mosquitto { conf, out, dry_run } = command;
-    let clock = crate::driver::clock::Clock::new();
+    let clock = crate::clock::Clock::new();
     let mut due = clock.mono().after(PROGRESS_INTERVAL);
     let mut progress = |Progress { what, done, total }| {
         if clock.mono() >= due {

@@ -1,7 +1,7 @@
 //! Forwards nats-server's log to mast's. Repeated lines are rate-limited, and known problems get a hint in terms of
 //! mast's configuration.
 
-use crate::driver::clock::Clock;
+use crate::clock::Clock;
 use crate::obs::log::RateLimited;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

@@ -2,11 +2,57 @@
 
 use std::time::Duration;
 
-use mast_core::time::Wall;
+use mast_core::{authz::Network, time::Wall};
 use toml_datetime::{Datetime, Offset};
 
 use super::{invalid, kind::Kind, layers::Layers, table::section};
-use crate::auth::{Ban, Banned};
+
+/// The clients that a ban applies to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Banned {
+    /// One client ID.
+    Client(String),
+    /// A pattern of client IDs, in which `*` matches any text.
+    Pattern(String),
+    User(String),
+    Address(Network),
+}
+
+impl Banned {
+    /// Builds it from exactly one of the three fields. A client ID with `*` is a pattern.
+    ///
+    /// # Errors
+    /// The name of the invalid field, and a message.
+    pub fn named(
+        client_id: Option<&str>,
+        user: Option<&str>,
+        address: Option<&str>,
+    ) -> Result<Banned, (&'static str, String)> {
+        match (client_id, user, address) {
+            (Some(pattern), None, None) if pattern.contains('*') => Ok(Banned::Pattern(pattern.to_owned())),
+            (Some(id), None, None) => Ok(Banned::Client(id.to_owned())),
+            (None, Some(user), None) => Ok(Banned::User(user.to_owned())),
+            (None, None, Some(text)) => {
+                Network::parse(text).map(Banned::Address).map_err(|e| ("address", format!("\"{text}\": {e}")))
+            }
+            _ => Err(("client_id", "specify exactly one of client_id, user and address".to_owned())),
+        }
+    }
+}
+
+/// One ban. [`crate::auth::bans`] enforces it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ban {
+    /// Unique among the active bans.
+    pub id: String,
+    /// `None` applies to all tenants.
+    pub tenant: Option<String>,
+    pub who: Banned,
+    /// When the ban expires; `None` for a permanent ban.
+    pub until: Option<Wall>,
+    /// Free text for operators.
+    pub reason: String,
+}
 
 section! {
     /// Client bans, as an array of tables (`[[ban]]`). Each sets one of `client_id`, `user` and `address`. Bans added

@@ -62,7 +62,7 @@ impl Admin {
             require_client_cert: false,
             username_from: UsernameFrom::Cn,
             alpn_required: false,
-            max_record_size: crate::listen::tls::MAX_RECORD_SIZE,
+            max_record_size: crate::config::transport::MAX_RECORD_SIZE,
             allow_v1_client_certs: false,
         })
     }

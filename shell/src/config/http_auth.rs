@@ -59,7 +59,7 @@ section! {
 
 /// Validates the section. Errors are added to `layers`.
 pub(super) fn check(layers: &mut Layers, http: &HttpAuth) {
-    use crate::auth::http::template::sample;
+    use crate::config::http_request::sample;
     const PLACEHOLDERS: &str =
         "clientid, username, password, peerhost, listener, cert_common_name and proto_ver";
     if let Some(url) = &http.url {

@@ -6,6 +6,7 @@ use jsonwebtoken::Algorithm;
 use mast_core::tenant::registry::{NameError, check_name};
 
 use super::{
+    certificate_rule::{self, CertificateRule},
     invalid,
     keys::{Auth, Tenants},
     kind::{Kind, Switch},
@@ -13,7 +14,6 @@ use super::{
     nearest::nearest,
     table::{choice, section},
 };
-use crate::auth::certificate::{self, CertificateRule};
 
 choice! {
     /// An authentication method in a listener's chain.
@@ -207,7 +207,7 @@ pub(super) fn certificate_rules(layers: &mut Layers, tenants: &[String]) -> Vec<
             );
             invalid(layers, &["certificate", &name], what);
         }
-        match certificate::rule(&keys) {
+        match certificate_rule::rule(&keys) {
             Ok(rule) => rules.push(rule),
             Err((key, problem)) => invalid(layers, &at(key), problem),
         }

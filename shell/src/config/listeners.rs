@@ -13,8 +13,8 @@ use super::{
     keys::{Auth, ListenerKeys, ListenerKind, Proxy, ProxyMode, Tls, UsernameFrom},
     kind::Switch,
     layers::Layers,
+    transport::{PemPair, ProxyPolicy},
 };
-use crate::listen::{proxy::ProxyPolicy, tls::PemPair};
 use mast_core::authz::Network;
 
 /// A listener's TLS files and options, including those inherited from `[tls]`.

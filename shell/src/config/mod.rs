@@ -2,6 +2,7 @@
 //! errors, and each value records its origin.
 
 pub mod bans;
+pub(crate) mod certificate_rule;
 pub mod cluster;
 pub(crate) mod connector;
 pub(crate) mod console;
@@ -10,6 +11,7 @@ pub(crate) mod destinations;
 pub mod error;
 pub mod given;
 pub mod http_auth;
+pub(crate) mod http_request;
 pub mod identity;
 pub mod keys;
 pub mod kind;
@@ -24,6 +26,7 @@ pub mod table;
 pub mod tenant_limits;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transport;
 
 use std::{
     collections::BTreeMap,
@@ -45,7 +48,8 @@ pub use listeners::{Endpoint, Listener, TlsFiles, WsSettings};
 pub use place::Place;
 pub use rules::{DefaultAccess, RuleLists};
 
-use crate::auth::{Ban, CertificateRule};
+use bans::Ban;
+use certificate_rule::CertificateRule;
 use keys::{Tenants, Tls};
 use kind::Switch;
 use mast_core::tenant::limits::{Limit, Row, TenantLimits};

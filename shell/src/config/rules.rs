@@ -13,7 +13,6 @@ use super::{
     layers::Layers,
     table::{choice, section},
 };
-use crate::auth::is_filter;
 
 /// Maximum length of a rule's name.
 const MAX_NAME_BYTES: usize = 64;
@@ -238,3 +237,9 @@ fn qos(levels: &[String]) -> QosSet {
 #[cfg(test)]
 #[path = "rules_tests.rs"]
 mod tests;
+
+/// Whether `filter` is empty or a valid MQTT topic filter.
+pub fn is_filter(filter: &str) -> bool {
+    let limits = mast_core::topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
+    filter.is_empty() || mast_core::topic::check_filter(filter, &limits).is_ok()
+}

@@ -3,8 +3,8 @@
 use super::batches::{Request, Sink, send_concurrently};
 use super::record::{Record, is_json};
 use super::{Failure, Target, dial};
+use crate::clock::Clock;
 use crate::config::connector::Address;
-use crate::driver::clock::Clock;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,8 +1,8 @@
 //! A connector's session with this broker, shared between the socket's task and the target's.
 
 use super::status::{State, Status};
+use crate::clock::Clock;
 use crate::config::connector::Connector;
-use crate::driver::clock::Clock;
 use bytes::{Buf, Bytes, BytesMut};
 use mast_core::connector::{Session, SessionError, SessionOptions};
 use mast_core::time::Mono;

@@ -2,11 +2,11 @@
 //! writability when the socket is full.
 
 use crate::driver::flush::wake;
-use crate::driver::mailbox::{Arrival, Permit};
 use crate::driver::revocation::Revocable;
-use crate::driver::socket::{Got, Registered};
-use crate::driver::transport::{Flow, Transport};
 use crate::driver::{Driver, EARLY_FLUSH, READ_BLOCK};
+use crate::listen::socket::{Got, Registered};
+use crate::listen::transport::{Flow, Transport};
+use crate::mailbox::{Arrival, Permit};
 use mast_core::codec::Reason;
 use mast_core::ids::{ConnId, TenantId};
 use mast_core::shard::input::Input;

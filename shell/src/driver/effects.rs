@@ -2,7 +2,7 @@
 
 use crate::auth::refused::{Attempt, Said};
 use crate::driver::Driver;
-use crate::driver::mailbox::Mail;
+use crate::mailbox::Mail;
 use mast_core::ask::{Answer, SessionInfo};
 use mast_core::cluster::wire;
 use mast_core::ids::OpId;

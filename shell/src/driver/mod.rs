@@ -5,11 +5,7 @@
 //! flusher task that runs behind all ready tasks, so that a socket is written once per turn however many
 //! readers fed it.
 
-pub mod clock;
-pub mod mailbox;
-pub mod socket;
-pub(crate) mod trace;
-pub mod transport;
+pub mod metrics;
 
 mod conn;
 mod effects;
@@ -19,15 +15,23 @@ mod revocation;
 mod tasks;
 mod thread;
 mod threads;
+mod trace;
 
-pub use thread::{Life, ShardHandle, ShardSetup, TenantLogins, on_thread, spawn};
+pub use thread::{ShardHandle, ShardSetup, TenantLogins, spawn};
 pub(crate) use {thread::spawn_among, threads::Threads};
 
-use crate::driver::clock::Clock;
+// Released path.
+pub use crate::listen::{socket, transport};
+// Released path.
+pub use crate::platform::{Life, on_thread};
+// Released path.
+pub use crate::{clock, mailbox};
+
+use crate::clock::Clock;
 use crate::driver::conn::ConnIo;
-use crate::driver::mailbox::{Mail, Mailbox};
+use crate::mailbox::{Mail, Mailbox};
 use crate::recording::tape::Tape;
-use crate::store::StoreHandle;
+use crate::store_handle::StoreHandle;
 use mast_core::ids::ConnId;
 use mast_core::recording::{End, Recorded};
 use mast_core::shard::input::{Input, Outbox, Step};

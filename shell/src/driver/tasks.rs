@@ -114,7 +114,7 @@ impl Tasks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::thread::on_thread;
+    use crate::platform::on_thread;
     use std::panic::resume_unwind;
 
     #[test]

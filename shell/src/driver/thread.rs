@@ -1,14 +1,15 @@
 //! A shard's thread: its runtime, and the tasks that are not connections.
 
-use crate::driver::clock::Clock;
-use crate::driver::mailbox::{Mail, Mailbox};
+use crate::clock::Clock;
 use crate::driver::tasks::Tasks;
 use crate::driver::{Driver, Shared, Threads};
+use crate::mailbox::{Mail, Mailbox};
 use crate::nats::bus::Bus;
 use crate::obs::memory::{self, Pressure};
 use crate::platform::Platform;
 use crate::recording::tape::Tape;
-use crate::store::{Event, StoreHandle};
+use crate::store::Event;
+use crate::store_handle::StoreHandle;
 use mast_core::ask::Answer;
 use mast_core::conn::handshake::AuthQuestion;
 use mast_core::ids::{ConnId, OpId, ShardIx, TenantId};
@@ -21,7 +22,6 @@ use mast_core::sys::{Counters, TenantCounters, TenantUsage};
 use mast_core::time::Now;
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
@@ -99,9 +99,6 @@ pub struct ShardHandle {
     pub thread: Option<JoinHandle<()>>,
 }
 
-/// All that a shard does from its start to its end, to be begun where it is to live: on a `LocalSet`.
-pub type Life = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
-
 /// Starts a shard.
 ///
 /// # Errors
@@ -133,24 +130,6 @@ pub(crate) fn spawn_among(
     let life = move || live(config, for_life, store, restored, tape, threads, (restored_tx, drained_tx));
     let thread = platform.run_shard(name, Box::new(move || Box::pin(life())))?;
     Ok(ShardHandle { setup, drained, restored: restored_rx, thread })
-}
-
-/// Gives a shard a thread and a runtime of its own.
-///
-/// # Errors
-/// The operating system refuses the thread.
-pub fn on_thread(name: String, life: Life) -> std::io::Result<JoinHandle<()>> {
-    std::thread::Builder::new().name(name).spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_io()
-            .enable_time()
-            .event_interval(61)
-            .build_local(Default::default());
-        match runtime {
-            Ok(runtime) => runtime.block_on(life()),
-            Err(error) => tracing::error!(%error, "a shard's runtime did not start"),
-        }
-    })
 }
 
 async fn live(

@@ -1,87 +1,16 @@
 //! Records the packets of one client for a limited time.
 
 use super::Driver;
-use crate::nats::shared::lock;
+use crate::recording::packet_trace::Trace;
 use mast_core::codec;
 use mast_core::codec::{Packet, Version};
 use mast_core::conn::handshake::Admission;
-use mast_core::ids::{ConnId, TenantId};
-use serde::Serialize;
-use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
-use utoipa::ToSchema;
+use mast_core::ids::ConnId;
+use std::collections::HashMap;
+use std::sync::Arc;
 
-/// A trace keeps this many of the newest packets, and this many bytes of each text.
-const MAX_PACKETS: usize = 1000;
+/// A trace keeps this many bytes of each text.
 const MAX_TEXT: usize = 256;
-
-/// A packet. Passwords and authentication data are omitted.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct TracedPacket {
-    /// Counts from 1 on each node.
-    number: u64,
-    node: Option<String>,
-    /// Milliseconds since the epoch.
-    at: u64,
-    /// `in` from the client, or `out`.
-    direction: &'static str,
-    /// The packet type, or `CLOSED` for the end of the connection.
-    packet: &'static str,
-    size: usize,
-    detail: String,
-}
-
-/// The packets of a client, shared by its shard and the admin API.
-#[derive(Debug)]
-pub struct Trace {
-    tenant: TenantId,
-    client: String,
-    node: Option<String>,
-    until_ms: AtomicU64,
-    packets: Mutex<VecDeque<TracedPacket>>,
-}
-
-impl Trace {
-    pub(crate) fn new(tenant: TenantId, client: &str, node: Option<String>, until_ms: u64) -> Trace {
-        Trace {
-            tenant,
-            client: client.to_owned(),
-            node,
-            until_ms: until_ms.into(),
-            packets: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn until_ms(&self) -> u64 {
-        self.until_ms.load(Relaxed)
-    }
-
-    pub(crate) fn stop(&self, now_ms: u64) {
-        self.until_ms.fetch_min(now_ms, Relaxed);
-    }
-
-    pub(crate) fn packets(&self) -> Vec<TracedPacket> {
-        lock(&self.packets).iter().cloned().collect()
-    }
-
-    fn push(&self, at: u64, inbound: bool, size: usize, (packet, detail): (&'static str, String)) {
-        let mut packets = lock(&self.packets);
-        let number = packets.back().map_or(1, |last| last.number + 1);
-        if packets.len() == MAX_PACKETS {
-            packets.pop_front();
-        }
-        packets.push_back(TracedPacket {
-            number,
-            node: self.node.clone(),
-            at,
-            direction: if inbound { "in" } else { "out" },
-            packet,
-            size,
-            detail,
-        });
-    }
-}
 
 fn quoted(text: impl AsRef<[u8]>) -> String {
     let text = text.as_ref();

@@ -1,9 +1,9 @@
 //! The role edge, alone or with a core in the same process: the broker on the cluster's store.
 
+use crate::clock::Clock;
 use crate::cluster::conf::server_name;
 use crate::cluster::{Guard, link::Link, start_link};
 use crate::config::{Cluster, Config, kind::Value, table::is_default};
-use crate::driver::clock::Clock;
 use crate::engine::{AllInOne, Clustered};
 use crate::nats::NatsOptions;
 use crate::nats::options::Resize;

@@ -2,9 +2,9 @@
 
 use crate::accept::authenticate::Authenticator;
 use crate::auth::Attempt;
+use crate::clock::Clock;
 use crate::driver::TenantLogins;
-use crate::driver::clock::Clock;
-use crate::driver::mailbox::{Mail, Mailbox};
+use crate::mailbox::{Mail, Mailbox};
 use mast_core::conn::handshake::AuthQuestion;
 use mast_core::ids::{OpId, TenantId};
 use std::sync::Arc;

@@ -3,12 +3,13 @@
 use super::Clustered;
 use crate::admin::control::registry_of;
 use crate::admin::state::State;
+use crate::clock::Clock;
 use crate::config::Config;
-use crate::driver::clock::Clock;
 use crate::nats::NatsStore;
 use crate::obs::{budget::Budget, memory};
 use crate::platform::{Platform, RunningStore};
-use crate::store::{AdminRecord, Sink, StoreError, StoreHandle, StoreOptions, TenantsOf};
+use crate::store::{AdminRecord, Sink, StoreError, StoreOptions, TenantsOf};
+use crate::store_handle::StoreHandle;
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use std::io;

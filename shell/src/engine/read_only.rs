@@ -1,7 +1,8 @@
 //! Opens a store on a disk that is too full to start a segment or write a checkpoint. All writes stay in memory.
 
+use crate::clock::Clock;
 use crate::config::Config;
-use crate::driver::{Life, clock::Clock};
+use crate::platform::Life;
 use crate::platform::{Machine, Platform, RunningStore};
 use crate::store::files::{Files, Lock, os::OsFiles, overlay::OverlayFiles};
 use crate::store::{Sink, Store, StoreClient, StoreError, StoreOptions, TenantsOf, state};

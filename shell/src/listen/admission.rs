@@ -19,8 +19,8 @@ use std::{
 
 use tokio::sync::oneshot;
 
+use crate::rate::KeyedRate;
 use crate::{
-    auth::KeyedRate,
     config::Limits,
     obs::{Metrics, memory::Pressure},
 };

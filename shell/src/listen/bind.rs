@@ -15,10 +15,8 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 
 use tokio::sync::mpsc::Receiver;
 
-use crate::{
-    config::{Endpoint, Listener},
-    driver::socket::Stream,
-};
+use crate::config::{Endpoint, Listener};
+use crate::listen::socket::Stream;
 
 /// An address that cannot be listened on, why, and the way out.
 #[derive(Debug, thiserror::Error)]

@@ -9,9 +9,11 @@ pub(crate) mod outbound;
 pub mod proxy;
 pub(crate) mod revocation;
 mod rotation;
+pub mod socket;
 pub mod tls;
 #[cfg(test)]
 mod tls_tests;
+pub mod transport;
 pub mod ws;
 pub mod ws_codec;
 #[cfg(test)]

@@ -10,15 +10,8 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use mast_core::authz::Network;
-
-/// What a listener that requires the header accepts.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProxyPolicy {
-    pub trusted: Vec<Network>,
-    /// Greatest length of a version 2 body, in bytes.
-    pub max_body: usize,
-}
+// Released path.
+pub use crate::config::transport::ProxyPolicy;
 
 impl ProxyPolicy {
     /// Whether a header from this peer is believed.

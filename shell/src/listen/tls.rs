@@ -26,9 +26,9 @@ use tokio_rustls::{StartHandshake, server::TlsStream};
 
 use crate::config::{TlsFiles, UsernameFrom};
 
-/// The most plaintext that TLS allows in a record.
-pub(crate) const MAX_RECORD_SIZE: u32 = 16_384;
-pub(crate) const MIN_RECORD_SIZE: u32 = 512;
+// Released path.
+pub use crate::config::transport::PemPair;
+
 /// rustls counts the record header in its fragment size.
 const RECORD_HEADER: usize = 5;
 /// How often the files of an open listener are checked for changes.
@@ -43,19 +43,6 @@ pub enum TlsError {
     Pair { cert: PathBuf, key: PathBuf, problem: String },
     #[error("TLS: {0}")]
     Setup(String),
-}
-
-/// A certificate chain and its private key as text (PEM).
-#[derive(Clone, PartialEq, Eq)]
-pub struct PemPair {
-    pub cert: String,
-    pub key: String,
-}
-
-impl fmt::Debug for PemPair {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PemPair")
-    }
 }
 
 /// The verification of client certificates.

@@ -20,8 +20,8 @@ use mast_core::time::Wall;
 
 use super::tls::TlsListener;
 use crate::auth::{CertificateNameError, CertificateNames};
+use crate::clock::Clock;
 use crate::config::{TlsFiles, UsernameFrom};
-use crate::driver::clock::Clock;
 
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -104,7 +104,7 @@ impl Setup {
             crl: crl.then(|| self.path("crl.pem")),
             require_client_cert: true,
             username_from: UsernameFrom::Cn,
-            max_record_size: super::tls::MAX_RECORD_SIZE,
+            max_record_size: crate::config::transport::MAX_RECORD_SIZE,
             allow_v1_client_certs: false,
             alpn_required: false,
         }

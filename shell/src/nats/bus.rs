@@ -7,7 +7,7 @@ use super::deletions::Deletions;
 use super::packs::{Pack, Packs, unpack};
 use super::peers::Notice;
 use super::shared::{Shared, lock};
-use crate::driver::mailbox::{Mail, Mailbox};
+use crate::mailbox::{Mail, Mailbox};
 use crate::obs::memory::Pressure;
 use arc_swap::ArcSwap;
 use futures_util::StreamExt as _;

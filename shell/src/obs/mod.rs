@@ -1,6 +1,5 @@
 //! Observability: logs, metrics, health, their HTTP endpoint, the service manager and signals.
 
-pub mod broker;
 pub(crate) mod budget;
 pub mod health;
 pub mod http_door;
@@ -11,6 +10,8 @@ pub mod notify;
 pub mod process;
 pub mod signals;
 
+// Released path.
+pub use crate::driver::metrics as broker;
 // Released path.
 pub use crate::serve::http;
 

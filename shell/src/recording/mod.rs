@@ -2,6 +2,7 @@
 //! core's to say ([`mast_core::recording`]); here are the files.
 
 pub mod file;
+pub(crate) mod packet_trace;
 pub mod shelf;
 pub mod tape;
 pub mod trace;

@@ -1,7 +1,7 @@
 //! Where recordings are: their directory, how much room there is in it, and which of them goes on.
 
+use crate::clock::Clock;
 use crate::config::Config;
-use crate::driver::clock::Clock;
 use crate::recording::file::{EXTENSION, Head, write_head};
 use crate::recording::tape::{Progress, Tape};
 use crate::timestamp::iso;

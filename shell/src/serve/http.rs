@@ -73,7 +73,7 @@ pub(super) fn secure(tls: Arc<crate::listen::tls::TlsListener>) -> Secure {
     Box::new(move |stream| {
         let tls = Arc::clone(&tls);
         Box::pin(async move {
-            Ok(Box::new(tls.accept(stream, crate::driver::clock::Clock::wall()).await?) as Box<dyn Stream>)
+            Ok(Box::new(tls.accept(stream, crate::clock::Clock::wall()).await?) as Box<dyn Stream>)
         })
     })
 }

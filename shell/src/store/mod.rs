@@ -21,7 +21,6 @@ pub mod engine;
 pub mod error;
 pub(crate) mod export;
 pub mod files;
-pub mod handle;
 pub mod index;
 pub mod inline;
 pub mod journal;
@@ -46,12 +45,14 @@ pub use maintenance as keeper;
 
 pub use client::{LogUse, StoreClient};
 pub use error::StoreError;
-pub use handle::StoreHandle;
 pub use inline::InlineStore;
 pub use open::{AdminRecord, TenantsOf};
 pub use options::{Clock, StoreOptions};
 pub use shared::{Event, Room, Sink, StoreHealth};
 pub use stats::StoreStats;
+
+// Released path.
+pub use crate::store_handle::{self as handle, StoreHandle};
 
 use engine::Engine;
 use files::{Files, Lock};

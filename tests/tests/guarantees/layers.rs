@@ -10,9 +10,6 @@ const CORE_EXCEPTIONS: &str = "
     ask>shard cluster>shard group>shard publish>shard subscribe>shard quota>shard session>shard conn>shard sys>shard
     publish>cluster quota>cluster session>quota session>subscribe
     conn>publish conn>quota conn>session conn>subscribe";
-const SHELL_EXCEPTIONS: &str = "
-    nats>driver platform>driver recording>driver listen>driver obs>driver store>nats obs>store
-    listen>auth obs>auth config>auth config>listen";
 
 /// The modules in the first column of the table under `heading`, highest first.
 fn documented_order(heading: &str) -> Vec<String> {
@@ -98,7 +95,7 @@ fn core_modules_import_only_lower_layers() {
 
 #[test]
 fn shell_modules_import_only_lower_layers() {
-    check("shell/src", "### Shell layers", SHELL_EXCEPTIONS);
+    check("shell/src", "### Shell layers", "");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::wire::{Body, Caller, answer, done};
 use crate::admin::problem::Problem;
-use crate::driver::mailbox::Mail;
+use crate::mailbox::Mail;
 use crate::recording::shelf::{Kept, Refused, Wanted};
 use crate::recording::tape::{Progress, Tape, TooLarge};
 use axum::response::Response;

@@ -7,8 +7,8 @@ use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, ch
 use crate::admin::problem::Problem;
 use crate::admin::records::{TenantObject, UserObject};
 use crate::admin::{Admin, tenant_deletion};
+use crate::driver::metrics::{add_tenant, drop_samples, tenant_samples};
 use crate::obs::Metrics;
-use crate::obs::broker::{add_tenant, drop_samples, tenant_samples};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_core::ask::{Answer, Ask};

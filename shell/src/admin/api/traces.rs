@@ -3,9 +3,9 @@
 use super::wire::{AdminHandle, Caller, Names, Params, answer};
 use super::{Routes, nodes};
 use crate::admin::Admin;
-use crate::driver::mailbox::Mail;
-use crate::driver::trace::{Trace, TracedPacket};
+use crate::mailbox::Mail;
 use crate::model::problem::Problem;
+use crate::recording::packet_trace::{Trace, TracedPacket};
 use axum::Extension;
 use axum::extract::Request;
 use axum::extract::State;

@@ -83,19 +83,16 @@ pub struct HttpAuthenticator {
     pub counts: Arc<HttpCounts>,
 }
 
-/// Parses a header of the form `name: value`.
-pub fn header(text: &str) -> Option<(HeaderName, HeaderValue)> {
-    let (name, value) = text.split_once(':')?;
-    let mut value: HeaderValue = value.trim().parse().ok()?;
-    value.set_sensitive(true);
-    Some((name.trim().parse().ok()?, value))
-}
+// Released path.
+pub use crate::config::http_request::header;
 
 impl HttpAuthenticator {
     /// Builds the authenticator and reads the files named in `settings`. Returns `None` if no URL is configured.
     pub fn new(settings: &HttpAuth) -> Result<Option<Self>, HttpAuthError> {
         let Some(url) = &settings.url else { return Ok(None) };
-        template::sample(url).and_then(|url| url.parse::<Uri>().ok()).ok_or(HttpAuthError::Url)?;
+        crate::config::http_request::sample(url)
+            .and_then(|url| url.parse::<Uri>().ok())
+            .ok_or(HttpAuthError::Url)?;
         let mut headers: Vec<_> = settings.headers.iter().filter_map(|h| header(h)).collect();
         if let Some(path) = &settings.headers_file {
             let bad = |problem: String| HttpAuthError::Headers { path: path.display().to_string(), problem };

@@ -5,6 +5,7 @@ use super::wire::AuthRequest;
 use crate::config::{
     HttpAuth,
     http_auth::{BodyFormat, HttpMethod},
+    http_request::{Placeholder, expand, sample},
 };
 use bytes::Bytes;
 use http_body_util::Full;
@@ -18,46 +19,19 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b
 
 /// The value of a placeholder. `None` if it is unknown, or if the password is not text.
 fn value<'a>(name: &str, client: &AuthRequest<'a>) -> Option<Cow<'a, str>> {
-    Some(match name {
-        "clientid" | "client_id" | "clientId" => client.client_id.into(),
-        "username" => client.user.unwrap_or_default().into(),
-        "password" => std::str::from_utf8(client.password.unwrap_or_default()).ok()?.into(),
-        "peerhost" => client.address.map(|address| address.to_string()).unwrap_or_default().into(),
-        "listener" => client.listener.into(),
-        "cert_common_name" | "commonName" => client.certificate_cn.unwrap_or_default().into(),
-        "proto_ver" => (client.version as u8).to_string().into(),
-        _ => return None,
+    Some(match Placeholder::parse(name)? {
+        Placeholder::ClientId => client.client_id.into(),
+        Placeholder::Username => client.user.unwrap_or_default().into(),
+        Placeholder::Password => std::str::from_utf8(client.password.unwrap_or_default()).ok()?.into(),
+        Placeholder::PeerHost => client.address.map(|address| address.to_string()).unwrap_or_default().into(),
+        Placeholder::Listener => client.listener.into(),
+        Placeholder::CommonName => client.certificate_cn.unwrap_or_default().into(),
+        Placeholder::ProtocolVersion => (client.version as u8).to_string().into(),
     })
-}
-
-/// Replaces each `${name}` by what `insert` returns for it.
-fn expand(template: &str, mut insert: impl FnMut(&str) -> Option<String>) -> Option<String> {
-    let (mut out, mut rest) = (String::new(), template);
-    while let Some((text, tail)) = rest.split_once("${") {
-        let (name, tail) = tail.split_once('}')?;
-        out.extend([text, &insert(name)?]);
-        rest = tail;
-    }
-    Some(out + rest)
 }
 
 fn escape(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
-}
-
-/// Fills each placeholder with a sample value, for validation. `None` if a placeholder is unknown or not closed.
-pub(crate) fn sample(template: &str) -> Option<String> {
-    let client = AuthRequest {
-        client_id: "",
-        user: None,
-        password: None,
-        address: None,
-        version: mast_core::codec::Version::V5,
-        clean_start: true,
-        listener: "",
-        certificate_cn: None,
-    };
-    expand(template, |name| value(name, &client).map(|_| "x".to_owned()))
 }
 
 pub(super) struct Template {

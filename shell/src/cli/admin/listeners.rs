@@ -4,7 +4,7 @@ use super::{Access, Job, escape, print, show};
 use crate::cli::Failure;
 use crate::config::UsernameFrom;
 use crate::config::kind::{self, Kind, Raw};
-use crate::listen::tls::{MAX_RECORD_SIZE, MIN_RECORD_SIZE};
+use crate::config::transport::{MAX_RECORD_SIZE, MIN_RECORD_SIZE};
 use crate::user_file::{self, pki::Pem};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};

@@ -8,7 +8,7 @@ use super::TENANT;
 use super::line::Line;
 use super::plan::Plan;
 use crate::auth::hash::StoredHash;
-use crate::driver::clock::Clock;
+use crate::clock::Clock;
 use crate::import::report::{Outcome, Place};
 use crate::model::records::UserObject;
 use file::{Client, File};

@@ -2,7 +2,7 @@
 
 use super::Text;
 use super::file::{Acl, AclType, File, Role};
-use crate::auth::acl_file::is_filter;
+use crate::config::rules::is_filter;
 use crate::import::mosquitto::TENANT;
 use crate::import::mosquitto::plan::Plan;
 use crate::import::report::Outcome;

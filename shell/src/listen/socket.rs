@@ -115,7 +115,7 @@ impl Registered {
     }
 
     /// Moves the registration to the calling thread's runtime. After an error it is unchanged.
-    pub(super) fn register_here(&mut self) -> io::Result<()> {
+    pub(crate) fn register_here(&mut self) -> io::Result<()> {
         *self = match self {
             Registered::Tcp(s) => Socket::Tcp(s.as_fd().try_clone_to_owned()?.into()),
             Registered::Unix(s) => Socket::Unix(s.as_fd().try_clone_to_owned()?.into()),
@@ -181,7 +181,7 @@ impl Registered {
     }
 
     /// Reads input that the runtime may not have reported yet. `None` if there is none.
-    pub(super) fn read_pending(&self, room: &mut [u8]) -> Option<usize> {
+    pub(crate) fn read_pending(&self, room: &mut [u8]) -> Option<usize> {
         let read = match self {
             Registered::Tcp(s) => recv(s, room).ok()?,
             Registered::Unix(s) => recv(s, room).ok()?,

@@ -37,7 +37,7 @@ impl Transport {
         Transport { certificate: certificate.map(Box::new), ..self }
     }
 
-    pub(super) fn take_certificate(&mut self) -> Option<Box<TrackedCertificate>> {
+    pub(crate) fn take_certificate(&mut self) -> Option<Box<TrackedCertificate>> {
         self.certificate.take()
     }
 

@@ -1,7 +1,7 @@
 //! A common handle to the two stores: the embedded store, and the NATS store that a cluster's nodes share.
 
-use super::{LogUse, StoreClient, StoreHealth, StoreStats};
 use crate::nats::NatsClient;
+use crate::store::{LogUse, StoreClient, StoreHealth, StoreStats};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::port::{Durability, Read, Refusal, Write};
@@ -144,7 +144,7 @@ impl StoreHandle {
         }
     }
 
-    pub(crate) fn export(&self) -> &dyn super::export::Export {
+    pub(crate) fn export(&self) -> &dyn crate::store::export::Export {
         match self {
             StoreHandle::Own(store) => store,
             StoreHandle::Shared(store) => store,

@@ -1,8 +1,9 @@
 //! A shard's mailbox: what other threads have for it. One lock and one wake-up per batch, however much
 //! is in it. Senders look at how full it is and slow down their own inputs; nothing in it may be dropped.
 
-use crate::driver::socket::Socket;
-use crate::driver::transport::Transport;
+use crate::listen::socket::Socket;
+use crate::listen::transport::Transport;
+use crate::recording::packet_trace::Trace;
 use crate::recording::tape::Tape;
 use crate::store::{Event, Room, Sink};
 use futures_util::task::AtomicWaker;
@@ -87,7 +88,7 @@ pub enum Mail {
     /// Clients go to other nodes, or no longer.
     Move(Option<MoveOrder>),
     /// Starts a packet trace.
-    Trace(std::sync::Arc<super::trace::Trace>),
+    Trace(Arc<Trace>),
     /// Be recorded from now on, or no longer.
     Record(Option<Box<Tape>>),
     /// Say goodbye to all clients.
@@ -208,7 +209,7 @@ impl Mailbox {
     }
 
     /// Like [`Mailbox::take`], and wakes `waker` when more arrives.
-    pub(super) fn take_and_listen(&self, into: &mut Vec<Mail>, waker: &std::task::Waker) {
+    pub(crate) fn take_and_listen(&self, into: &mut Vec<Mail>, waker: &std::task::Waker) {
         // The queue's lock orders this before any push that the take misses.
         self.has_listener.store(true, Ordering::Relaxed);
         self.listener.register(waker);
