@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs one fuzz target: fuzz/run.sh TARGET [SECONDS]; or all, one per CPU: fuzz/run.sh SECONDS. New inputs go to
-# target/fuzz/TARGET, so that the committed corpus stays small. The code is free of unsafe, so no sanitizer is needed.
+# target/fuzz/TARGET, so that the committed corpus stays small. No target reaches unsafe code of mast, so no sanitizer is needed.
 # MAST_FUZZ_SEED fixes libFuzzer's seed.
 # A target is built with most dependencies as the tests built them; fuzz/instrumented.sh compiles mast's own crates.
 set -eu

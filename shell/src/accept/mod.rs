@@ -22,11 +22,13 @@ use crate::mailbox::Mailbox;
 use crate::obs::log::RateLimited;
 use arc_swap::ArcSwap;
 use mast_core::conn::handshake::HandshakeConfig;
+use rustix::net::{SocketFlags, acceptfrom_with};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::io::Interest;
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
@@ -87,7 +89,7 @@ impl Acceptor {
         match sockets {
             Bound::Tcp(sockets) => {
                 for socket in sockets {
-                    let socket = register(socket)?;
+                    let socket = AcceptSocket::register(socket)?;
                     loops.push(tokio::spawn(Acceptor::tcp_loop(
                         Arc::clone(self),
                         Arc::clone(&greeter),
@@ -117,9 +119,9 @@ impl Acceptor {
         Ok(loops)
     }
 
-    async fn tcp_loop(self: Arc<Self>, greeter: Arc<Greeter>, socket: AsyncFd<TcpListener>) {
+    async fn tcp_loop(self: Arc<Self>, greeter: Arc<Greeter>, socket: AcceptSocket) {
         loop {
-            match socket.async_io(Interest::READABLE, accept).await {
+            match socket.accept().await {
                 Ok((stream, address)) => {
                     let (ip, peer) = (Some(canonical(address.ip())), address.to_string());
                     self.admit(&greeter, Accepted { socket: Socket::Tcp(stream), ip, peer });
@@ -183,19 +185,23 @@ impl Acceptor {
     }
 }
 
-#[expect(unsafe_code, reason = "tokio cannot check that a descriptor stays open")]
-fn register(listener: TcpListener) -> io::Result<AsyncFd<TcpListener>> {
-    // Small packets must not wait for acknowledgements of earlier ones. Accepted sockets inherit this.
-    socket2::SockRef::from(&listener).set_tcp_nodelay(true)?;
-    // SAFETY: the listener owns its descriptor, and is never replaced.
-    Ok(unsafe { AsyncFd::register_with_interest(listener, Interest::READABLE) }?)
-}
+/// A listening socket that is registered with the runtime. Tokio's own listener would also register every accepted socket,
+/// and `AsyncFd` has no safe constructor. So the descriptor is wrapped as a stream, which is used only to wait for readiness.
+struct AcceptSocket(tokio::net::TcpStream);
 
-/// Accepts a non-blocking socket. Unlike tokio's, it is not registered with the runtime.
-fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
-    use rustix::net::{SocketFlags, acceptfrom_with};
-    let (socket, address) = acceptfrom_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?;
-    Ok((socket.into(), address.ok_or(io::ErrorKind::NotConnected)?.try_into()?))
+impl AcceptSocket {
+    fn register(listener: TcpListener) -> io::Result<AcceptSocket> {
+        // Small packets must not wait for acknowledgements of earlier ones. Accepted sockets inherit this.
+        socket2::SockRef::from(&listener).set_tcp_nodelay(true)?;
+        tokio::net::TcpStream::from_std(OwnedFd::from(listener).into()).map(AcceptSocket)
+    }
+
+    /// Accepts a non-blocking socket, without registering it with the runtime.
+    async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let accept = || Ok(acceptfrom_with(&self.0, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?);
+        let (socket, address) = self.0.async_io(Interest::READABLE, accept).await?;
+        Ok((socket.into(), address.ok_or(io::ErrorKind::NotConnected)?.try_into()?))
+    }
 }
 
 fn unix_peer(listener: &Listener) -> String {

@@ -5,7 +5,8 @@ use crate::driver::tasks::Tasks;
 use crate::driver::{Driver, Shared, Threads};
 use crate::mailbox::{Mail, Mailbox};
 use crate::nats::bus::Bus;
-use crate::obs::memory::{self, Pressure};
+use crate::obs::memory::Pressure;
+use crate::obs::reclaim::release_free_memory;
 use crate::platform::Platform;
 use crate::recording::tape::Tape;
 use crate::store::Event;
@@ -202,7 +203,7 @@ async fn live(
 async fn give_back_when_tight(pressure: &Pressure) -> std::convert::Infallible {
     loop {
         pressure.tight().await;
-        memory::give_back();
+        release_free_memory();
     }
 }
 
@@ -370,7 +371,7 @@ fn take_mail(driver: &mut Driver, now: Now, mail: Mail) -> Option<ConnId> {
             if cut {
                 driver.hand(now, Input::Relieve);
             }
-            memory::give_back();
+            release_free_memory();
         }
         Mail::Trace(trace) => driver.start_trace(trace),
         Mail::Move(order) => driver.hand(now, Input::Move(order)),

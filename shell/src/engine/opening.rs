@@ -6,7 +6,7 @@ use crate::admin::state::State;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::nats::NatsStore;
-use crate::obs::{budget::Budget, memory};
+use crate::obs::{budget::Budget, reclaim};
 use crate::platform::{Platform, RunningStore};
 use crate::store::{AdminRecord, Sink, StoreError, StoreOptions, TenantsOf};
 use crate::store_handle::StoreHandle;
@@ -126,7 +126,7 @@ pub(super) fn open_directory(
         io::Error::new(kind, format!("store {}: {error}", dir.display()))
     })?;
     // Makes room for what the shards are about to restore.
-    memory::give_back();
-    memory::release_code();
+    reclaim::release_free_memory();
+    reclaim::release_code();
     Ok((OpenStore::Own(store), restored))
 }

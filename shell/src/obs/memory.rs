@@ -13,12 +13,12 @@ use std::{
     time::Duration,
 };
 
-// Linked also where another allocator is in use, which then has nothing to give back here.
-use mimalloc as _;
-use rustix::mm::{Advice, madvise};
-
+use super::reclaim::release_code;
 use super::{Metrics, process};
 use crate::config::Limits;
+
+// Released path.
+pub use super::reclaim::release_free_memory as give_back;
 
 /// Time between two looks.
 const BEAT: Duration = Duration::from_millis(500);
@@ -57,7 +57,7 @@ impl Pressure {
         self.level.load(Ordering::Relaxed) >= 2
     }
 
-    /// Waits until threads are next asked to [`give_back`] their free memory.
+    /// Waits until threads are next asked to release their free memory.
     pub(crate) async fn tight(&self) {
         self.tight.notified().await;
     }
@@ -78,26 +78,6 @@ impl Pressure {
             );
         });
     }
-}
-
-/// Gives back to the system what this thread has freed.
-#[expect(unsafe_code, reason = "the allocator offers it to C alone")]
-pub fn give_back() {
-    unsafe extern "C" {
-        fn mi_collect(force: bool);
-    }
-    // SAFETY: it takes no pointer and may be called at any time, on any thread.
-    unsafe { mi_collect(true) }
-}
-
-/// Unmaps the pages of the program's code. Most were needed only at startup; the rest return from the page cache when they run.
-#[expect(unsafe_code, reason = "madvise has no safe interface")]
-pub(crate) fn release_code() {
-    let Some(code) = process::mapping_of(release_code as *const () as usize) else { return };
-    // SAFETY: the mapping is read-only and comes from a file, so every page returns with the same content.
-    let released = unsafe { madvise(code.start as *mut _, code.len(), Advice::LinuxDontNeed) };
-    // It fails for locked memory, which is meant to stay.
-    released.unwrap_or_default();
 }
 
 /// Looks at the memory for as long as it is polled. `limits` gives those in force, `relieve` has shards give memory back,
@@ -135,7 +115,7 @@ pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve
             }
             if level > last || tight && beat % GIVE_BACK_BEATS == 0 {
                 pressure.tight.notify_waiters();
-                give_back();
+                super::reclaim::release_free_memory();
             }
             if std::mem::replace(&mut last, level) != level
                 && log_limit.permit(level, started.elapsed()).is_some()

@@ -8,6 +8,7 @@ pub mod memory;
 pub mod metrics;
 pub mod notify;
 pub mod process;
+pub(crate) mod reclaim;
 pub mod signals;
 
 // Released path.

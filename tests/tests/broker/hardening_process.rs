@@ -2,6 +2,7 @@
 //! privileges. `store_faults.rs` tests store faults (H25) in more depth.
 
 use std::io::Write;
+use std::path::Path;
 
 use mast_core::codec::SubOptions;
 use mast_tests::{
@@ -162,29 +163,99 @@ fn h26_core_dumps_are_disabled() {
     assert_eq!(line.split_whitespace().nth(4), Some("0"), "{line}");
 }
 
+/// The files that may contain unsafe code, and why. Only the first is part of a shipped crate.
+const UNSAFE_FILES: [(&str, &str); 4] = [
+    ("shell/src/obs/reclaim.rs", "mi_collect and madvise have no safe interface"),
+    ("benches/benches/topic_index.rs", "a benchmark's global allocator counts bytes"),
+    ("benches/load/src/sys.rs", "the load generator's exact system calls are part of what is measured"),
+    ("core/tests/topic_memory.rs", "a test's global allocator counts bytes"),
+];
+
+/// The length of the comment or literal at the start of `rest`, if there is one.
+fn text_len(rest: &str) -> Option<usize> {
+    let through =
+        |from: usize, end: &str| rest[from..].find(end).map_or(rest.len(), |at| from + at + end.len());
+    if let Some(raw) = rest.strip_prefix('r').filter(|raw| raw.trim_start_matches('#').starts_with('"')) {
+        let hashes = raw.find('"')?;
+        Some(through(hashes + 2, &format!("\"{}", &raw[..hashes])))
+    } else if let Some(string) = rest.strip_prefix('"') {
+        let mut escaped = false;
+        let closes = |c: char| {
+            let closes = c == '"' && !escaped;
+            escaped = c == '\\' && !escaped;
+            closes
+        };
+        string.find(closes).map(|at| at + 2)
+    } else if rest.starts_with("//") {
+        Some(through(2, "\n"))
+    } else if rest.starts_with("/*") {
+        Some(through(2, "*/"))
+    } else {
+        // Only the characters that could be mistaken for the start of a string matter.
+        ["'\"'", "'\\\"'"].into_iter().find(|quote| rest.starts_with(quote)).map(str::len)
+    }
+}
+
+/// Whether the code contains the keyword `unsafe`, or names its lint anywhere but in `deny` or `forbid`.
+fn has_unsafe(mut source: &str) -> bool {
+    let mut code = String::new();
+    while let Some(next) = source.chars().next() {
+        let skipped = text_len(source);
+        code.push(if skipped.is_some() { ' ' } else { next });
+        source = &source[skipped.unwrap_or(next.len_utf8())..];
+    }
+    let code = code.replace("deny(unsafe_code)", "").replace("forbid(unsafe_code)", "");
+    code.split(|c: char| !c.is_alphanumeric() && c != '_')
+        .any(|word| word == "unsafe" || word == "unsafe_code")
+}
+
 #[test]
-fn h27_at_most_one_module_allows_unsafe_code() {
-    let mut found = Vec::new();
-    for name in ["core", "shell", "sim", "tests", "benches"] {
-        let mut dirs = vec![workspace().join(name)];
-        while let Some(dir) = dirs.pop() {
-            for entry in std::fs::read_dir(dir).expect("a directory").map(|e| e.expect("an entry").path()) {
-                if entry.is_dir() {
-                    dirs.push(entry);
-                } else if entry.extension().is_some_and(|e| e == "rs") {
-                    let text = std::fs::read_to_string(&entry).expect("a source");
-                    let allowed = concat!("allow(unsafe", "_code)");
-                    if text.contains(allowed) {
-                        found.push(entry);
-                    }
-                }
+fn h27_the_search_for_unsafe_code_finds_every_form_and_ignores_text() {
+    for source in [
+        "fn f() { let x = unsafe{g()}; }",
+        "pub unsafe\nfn f() {}",
+        "unsafe impl Send for T {}",
+        "unsafe trait T {}",
+        "unsafe extern \"C\" {}",
+        "#[unsafe(no_mangle)] fn f() {}",
+        "macro_rules! m { () => { unsafe {} } }",
+        "#![allow(unused, unsafe_code)]",
+        "#[cfg_attr(unix, expect(unsafe_code))] mod m;",
+        r##"f('"', "//\\", r#"a"b\"#, /* " */ '\"'); unsafe {} "end""##,
+    ] {
+        assert!(has_unsafe(source), "{source}");
+    }
+    assert!(!has_unsafe("#![forbid(unsafe_code)]\n/// unsafe\nfn unsafe_name() { \"unsafe {\"; } // unsafe"));
+}
+
+#[test]
+fn h27_unsafe_code_is_only_in_the_listed_files() {
+    let (root, mut found) = (workspace(), Vec::new());
+    let read = |path: &Path| std::fs::read_to_string(path).expect("a text file");
+    let mut pending = vec![root.clone()];
+    while let Some(path) = pending.pop() {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if path.is_dir() {
+            // Cargo marks its build directories with this file.
+            let generated = path.join("CACHEDIR.TAG").exists() || path == root.join("target");
+            if path == root || !(generated || name.starts_with('.') || name == "node_modules") {
+                pending.extend(path.read_dir().expect("a directory").map(|e| e.expect("an entry").path()));
             }
+        } else if name.ends_with(".rs") && has_unsafe(&read(&path)) {
+            found.push(path.strip_prefix(&root).expect("below the root").display().to_string());
+        } else if name == "Cargo.toml" {
+            assert!(
+                read(&path).contains("[lints]\nworkspace = true") || path == root.join(&*name),
+                "{path:?}"
+            );
         }
     }
-    assert!(found.len() <= 1, "{found:?}");
-    let manifest = std::fs::read_to_string(workspace().join("Cargo.toml")).expect("the manifest");
-    assert!(manifest.contains("unsafe_code = \"deny\""));
-    assert!(workspace().join("deny.toml").is_file());
+    let mut allowed = UNSAFE_FILES.map(|(file, _reason)| file);
+    allowed.sort_unstable();
+    found.sort();
+    assert_eq!(found, allowed);
+    assert!(read(&root.join("Cargo.toml")).contains("unsafe_code = \"deny\""));
+    assert!(root.join("deny.toml").is_file());
 }
 
 #[test]
