@@ -156,7 +156,7 @@ mod tests {
             token: None,
             door: Door::default(),
         };
-        super::super::process::register(&state.metrics, "n1");
+        crate::obs::process::register(&state.metrics, "n1");
         let answer = ask(&state, "GET /metrics HTTP/1.1").await;
         assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("mast_build_info"), "{answer}");
         state.token = Some("t0ken".into());

@@ -1,0 +1,102 @@
+//! Reloads the configuration and the files that it names while the broker runs.
+
+use super::lifecycle::{Host, Prepared, log_warnings};
+use super::{Engine, ServeError, TlsByName};
+use crate::admin::process::ADMIN_LISTENER;
+use crate::auth::{AuthState, Checked};
+use crate::config::{Config, Listener};
+use crate::listen::tls::{PreparedTls, TlsListener};
+use crate::obs::notify::Phase;
+use std::sync::Arc;
+
+/// The state that a reload replaces.
+pub(super) struct Reloader {
+    pub config: Arc<Config>,
+    /// The configuration at startup, to which settings that need a restart are compared.
+    started: Arc<Config>,
+    auth: Arc<AuthState>,
+    tls: TlsByName,
+}
+
+impl Reloader {
+    pub fn new(Prepared { config, auth, tls }: Prepared) -> Reloader {
+        Reloader { started: Arc::clone(&config), config, auth, tls }
+    }
+
+    /// Logs and returns the outcome: the warnings, or the error.
+    pub fn reload(&mut self, host: &impl Host, engine: &mut impl Engine) -> Result<Vec<String>, ServeError> {
+        host.report(Phase::Reloading);
+        let result =
+            self.load_and_apply(host).map(|(config, remarks)| [remarks, engine.reload(&config)].concat());
+        match &result {
+            Ok(remarks) => {
+                log_warnings(remarks);
+                tracing::info!("the configuration was reloaded");
+            }
+            Err(error) => tracing::error!(%error, "the reload failed; keeping the previous configuration"),
+        }
+        host.report(Phase::Ready);
+        result
+    }
+
+    /// Reads and validates everything before it changes anything. Returns the new configuration and the warnings.
+    fn load_and_apply(&mut self, host: &impl Host) -> Result<(Arc<Config>, Vec<String>), ServeError> {
+        let config = Arc::new(host.load_config()?);
+        let checked = Checked::read(&config)?;
+        let mut prepared: Vec<(&TlsListener, PreparedTls)> = Vec::new();
+        for listener in &config.listeners {
+            if let (Some(files), Some(tls)) = (&listener.tls, self.tls.get(&listener.name)) {
+                prepared.push((tls, tls.prepare(files)?));
+            }
+        }
+        if let (Some(files), Some(tls)) = (config.admin.tls(), self.tls.get(ADMIN_LISTENER)) {
+            prepared.push((tls, tls.prepare(&files)?));
+        }
+        let mut remarks = [checked.remarks(), needs_restart(&self.started, &config)].concat();
+        // Tenants can be added by a reload, so their removal shows only against the previous one.
+        for remark in needs_restart(&self.config, &config) {
+            if remark.contains("tenant") && !remarks.contains(&remark) {
+                remarks.push(remark);
+            }
+        }
+        self.auth.replace(checked)?;
+        for (tls, prepared) in prepared {
+            tls.apply(prepared);
+        }
+        host.set_log_level(config.node.log_level)?;
+
+        self.config = Arc::clone(&config);
+        Ok((config, remarks))
+    }
+}
+
+/// A warning for each changed setting that needs a restart.
+fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
+    let place = |l: &Listener| (l.name.clone(), l.endpoint.clone(), l.tls.is_some(), l.ws.is_some());
+    let places = |c: &Config| c.listeners.iter().map(place).collect::<Vec<_>>();
+    let mut fixed = new.cluster.clone();
+    (fixed.telemetry, fixed.trim_interval) = (old.cluster.telemetry.clone(), old.cluster.trim_interval);
+    let changed = [
+        ("listener.*", places(old) != places(new)),
+        ("node.shards", old.node.shards != new.node.shards),
+        ("node.share_threads", old.node.share_threads != new.node.share_threads),
+        ("node.data_dir", old.data_dir != new.data_dir),
+        (
+            "admin",
+            (&old.admin.bind, &old.admin.token, old.admin.scheme())
+                != (&new.admin.bind, &new.admin.token, new.admin.scheme()),
+        ),
+        ("store", old.store != new.store),
+        ("the caches sized from limits.memory_budget", old.limits.memory_budget != new.limits.memory_budget),
+        (
+            "mqtt.max_packet_size (increases, with a memory budget)",
+            old.limits.memory_budget > 0 && old.mqtt.max_packet_size < new.mqtt.max_packet_size,
+        ),
+        ("record", old.record != new.record),
+        ("cluster", old.cluster != fixed),
+        ("the tenant list (removals)", old.tenants.iter().any(|name| !new.tenants.contains(name))),
+        ("tenant.*.spread", old.tenants == new.tenants && old.placed_tenants() != new.placed_tenants()),
+    ];
+    let message = |key: &str| format!("changes to {key} require a restart");
+    changed.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| message(key)).collect()
+}
