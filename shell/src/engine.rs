@@ -98,6 +98,8 @@ struct Shared {
     pressure: Arc<Pressure>,
     clock: Clock,
     was_well: bool,
+    /// See [`Platform::owns_process`].
+    owns_process: bool,
 }
 
 /// What all shards of the process share.
@@ -249,6 +251,7 @@ impl AllInOne {
             pressure,
             clock: common.clock,
             was_well: true,
+            owns_process: platform.owns_process(),
         };
         Ok(AllInOne {
             shards: handles,
@@ -259,6 +262,11 @@ impl AllInOne {
             context,
             store: Some(store),
         })
+    }
+
+    /// The parts that outlive this engine and its runtime, for a caller whose process does not end with the broker.
+    pub(crate) fn background_parts(&self) -> (Arc<Admin>, Vec<Arc<Mailbox>>) {
+        (Arc::clone(&self.context.admin), self.mailboxes.clone())
     }
 
     /// Tells health, and the log at every change, how the store is.
@@ -471,7 +479,13 @@ impl Engine for AllInOne {
         let shards = self.mailboxes.clone();
         let relieve = move |cut| shards.iter().for_each(|shard| shard.push(Mail::Relieve { cut }));
         self.loops.push(tokio::spawn(drops::keep(Arc::clone(&self.context.admin))));
-        self.loops.push(tokio::spawn(memory::watch(Arc::clone(&self.context.pressure), limits, relieve)));
+        let pressure = Arc::clone(&self.context.pressure);
+        self.loops.push(tokio::spawn(memory::watch_process(
+            pressure,
+            limits,
+            relieve,
+            self.context.owns_process,
+        )));
         Ok(())
     }
 

@@ -20,16 +20,21 @@ pub type Life = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 /// The operating system refuses the thread.
 pub fn on_thread(name: String, life: Life) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name(name).spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_io()
-            .enable_time()
-            .event_interval(61)
-            .build_local(Default::default());
-        match runtime {
-            Ok(runtime) => runtime.block_on(life()),
-            Err(error) => tracing::error!(%error, "a shard's runtime did not start"),
+        if let Some(runtime) = shard_runtime() {
+            runtime.block_on(life());
         }
     })
+}
+
+/// Builds the runtime of the calling shard thread. A failure is logged; the thread then ends, which fails the start.
+pub(crate) fn shard_runtime() -> Option<tokio::runtime::LocalRuntime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .enable_time()
+        .event_interval(61)
+        .build_local(Default::default())
+        .inspect_err(|error| tracing::error!(%error, "a shard's runtime did not start"))
+        .ok()
 }
 
 /// See the module.
@@ -52,6 +57,12 @@ pub trait Platform {
     /// Whether [`Platform::run_shard`] gives each shard a thread of the operating system, as [`on_thread`] does.
     fn has_threads(&self) -> bool {
         false
+    }
+
+    /// Whether the broker may unmap the program's code to save memory. That discards a debugger's breakpoints, so a broker
+    /// inside another program does not.
+    fn owns_process(&self) -> bool {
+        true
     }
 
     /// Opens the embedded store of a directory; see [`Store::open_with`].

@@ -15,32 +15,23 @@ mod record;
 #[cfg(feature = "kafka")]
 mod socks;
 mod status;
+mod threads;
 
 pub(crate) use dial::Reach;
 pub(crate) use link::{Link, LinkError};
 pub(crate) use status::{Snapshot, State, Status};
+pub(crate) use threads::Threads;
 
 use crate::config::connector::{Address, Connector, ConnectorType};
 use batches::Sink;
 use std::convert::Infallible;
 use std::fmt::Display;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
 /// The error of a Kafka connector in a build without Kafka. The connector keeps its backlog.
 const NO_KAFKA: &str = "this build of mast has no Kafka client: rebuild it with the `kafka` feature";
-
-/// Connectors have their own threads, so that a large backlog does not delay logins.
-static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4);
-    Builder::new_multi_thread().worker_threads(threads).thread_name("mast-connector").enable_all().build()
-});
-
-pub(crate) fn runtime() -> Result<&'static Runtime, &'static std::io::Error> {
-    RUNTIME.as_ref()
-}
 
 /// A connector with the node's settings that it depends on.
 #[derive(Clone, Debug, PartialEq)]

@@ -127,6 +127,8 @@ pub(super) fn open_directory(
     })?;
     // Makes room for what the shards are about to restore.
     reclaim::release_free_memory();
-    reclaim::release_code();
+    if platform.owns_process() {
+        reclaim::release_code();
+    }
     Ok((OpenStore::Own(store), restored))
 }

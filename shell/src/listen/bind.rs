@@ -27,6 +27,15 @@ pub struct BindError {
     pub problem: String,
 }
 
+/// The start of [`BindError::problem`] if the address is taken.
+const IN_USE: &str = "another process listens there";
+
+impl BindError {
+    pub(crate) fn is_address_in_use(&self) -> bool {
+        self.problem.starts_with(IN_USE)
+    }
+}
+
 /// The bound sockets of one listener; all are non-blocking. They take connections from [`Bound::listen`] on.
 #[derive(Debug)]
 pub enum Bound {
@@ -186,7 +195,7 @@ fn tcp_problem(e: &io::Error, listener: &Listener, address: SocketAddr) -> Strin
     let key = format!("listener.{}.port", listener.name);
     match e.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "another process listens there (`ss -ltnp sport = :{port}` names it); stop it, or choose another port \
+            "{IN_USE} (`ss -ltnp sport = :{port}` names it); stop it, or choose another port \
              with --port or {key}"
         ),
         io::ErrorKind::PermissionDenied => format!(
@@ -201,7 +210,7 @@ fn tcp_problem(e: &io::Error, listener: &Listener, address: SocketAddr) -> Strin
 
 fn unix_problem(e: &io::Error) -> String {
     match e.kind() {
-        io::ErrorKind::AddrInUse => "another process listens there; stop it or choose another path".into(),
+        io::ErrorKind::AddrInUse => format!("{IN_USE}; stop it or choose another path"),
         io::ErrorKind::AlreadyExists => format!("{e}; remove it or choose another path"),
         io::ErrorKind::NotFound => "the directory does not exist; create it".into(),
         io::ErrorKind::PermissionDenied => "no permission to create a file in this directory".into(),

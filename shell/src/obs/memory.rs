@@ -83,6 +83,16 @@ impl Pressure {
 /// Looks at the memory for as long as it is polled. `limits` gives those in force, `relieve` has shards give memory back,
 /// and cut connections if it is told to.
 pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve: impl Fn(bool)) {
+    watch_process(pressure, limits, relieve, true).await;
+}
+
+/// Like [`watch`], but unmaps the program's code only if the broker owns the process.
+pub(crate) async fn watch_process(
+    pressure: Arc<Pressure>,
+    limits: impl Fn() -> Limits,
+    relieve: impl Fn(bool),
+    owns_process: bool,
+) {
     let (mut last, mut beat, mut settings, mut budget) = (0, 0, limits(), None);
     let (log_limit, started) =
         (super::log::RateLimited::new(Duration::from_secs(5), 4), tokio::time::Instant::now());
@@ -99,7 +109,7 @@ pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve
             let mut percent = used.saturating_mul(100) / budget;
             let (refuse, pause) = (settings.memory_refuse_percent, settings.memory_pause_percent);
             let due = released.is_none_or(|at| started.elapsed() > at + RELEASE_INTERVAL);
-            if percent >= u64::from(refuse) || percent >= TIGHT_PERCENT && due {
+            if owns_process && (percent >= u64::from(refuse) || percent >= TIGHT_PERCENT && due) {
                 released = Some(started.elapsed());
                 release_code();
                 // The kernel maps code in large pieces, which are no reason to refuse a client.

@@ -67,6 +67,7 @@ impl Entry {
 pub(crate) struct Connectors {
     entries: Mutex<BTreeMap<Name, Entry>>,
     started: AtomicBool,
+    pub threads: crate::connector::Threads,
 }
 
 impl Connectors {

@@ -41,7 +41,10 @@ pub(super) fn spawn(
     start: watch::Sender<Start>,
 ) -> Option<JoinHandle<bool>> {
     let tenant = admin.control.tenant(&target.connector.tenant)?;
-    let runtime = connector::runtime()
+    let runtime = admin
+        .connectors
+        .threads
+        .handle()
         .map_err(|error| status.stop(Some((format!("cannot start a thread: {error}"), admin.now()))))
         .ok()?;
     let (admin, target, status) = (Arc::clone(admin), Arc::clone(target), Arc::clone(status));
