@@ -13,10 +13,13 @@ fi
 
 # Describes both crates of a source tree in a directory. One target directory serves all trees, so dependencies build once.
 # Hidden and private items are included because the checker follows re-exports through them.
+# The checker ignores what is hidden from the documentation, so a tree that hides its internals has to show them.
 describe() {
+  local features=()
+  if grep -q '^document-internals' "$1/shell/Cargo.toml"; then features=(--features mast/document-internals); fi
   (cd "$1" && RUSTC_BOOTSTRAP=1 RUSTFLAGS="" \
     RUSTDOCFLAGS="-Zunstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow" \
-    cargo doc --quiet --locked --lib --no-deps --package mast --package mast-core --target-dir "$work/target" \
+    cargo doc --quiet --locked --lib --no-deps --package mast --package mast-core "${features[@]}" --target-dir "$work/target" \
     --config profile.dev.package.aws-lc-sys.opt-level=0)
   mkdir -p "$2"
   mv "$work"/target/doc/mast{,_core}.json "$2"

@@ -24,34 +24,57 @@ pub mod embed;
 
 pub use embed::{Broker, Builder, Error};
 
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod accept;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod admin;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod auth;
 pub(crate) mod backup;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod banner;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod bench;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod cli;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod client;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod clock;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod cluster;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod config;
 pub(crate) mod connector;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod doctor;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod driver;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod engine;
 pub(crate) mod entropy;
 #[doc(hidden)]
 pub mod import;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod listen;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod mailbox;
 pub(crate) mod model;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod nats;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod obs;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod platform;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod rate;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod recording;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod serve;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod store;
+#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod store_handle;
 pub(crate) mod timestamp;
 pub(crate) mod user_file;

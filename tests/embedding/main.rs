@@ -2,6 +2,7 @@
 
 mod client;
 mod process;
+mod surface;
 
 use client::{Client, http};
 use mast::{Broker, Error};
