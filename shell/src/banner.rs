@@ -1,4 +1,4 @@
-//! What the broker says of itself when it starts.
+//! The log lines and advice at startup.
 
 use crate::{
     config::{Config, Durability},
@@ -8,7 +8,7 @@ use crate::{
 const IN_CONTAINER: &str = "in a container, published ports do not reach these listeners. To let clients in, start it with \
     -e MAST__AUTH__ALLOW_ANONYMOUS=false and create a user with `mast user create`, or with =true to admit anyone";
 
-/// Logs one line for the broker, and what a newcomer should know.
+/// Logs the broker's version and main settings, and the addresses of the admin endpoint.
 pub fn starts(config: &Config) {
     let role = config.cluster.role;
     tracing::info!(
@@ -43,7 +43,7 @@ pub struct Door {
     access: &'static str,
 }
 
-/// The addresses of listeners, to be told when they are open.
+/// The listeners' addresses, to be logged once they accept clients.
 pub fn doors(listeners: &[OpenListener]) -> Vec<Door> {
     let of = |listener: &OpenListener| {
         let settings = &listener.settings;
@@ -56,14 +56,14 @@ pub fn doors(listeners: &[OpenListener]) -> Vec<Door> {
 }
 
 impl Door {
-    /// Logs that it is open.
+    /// Logs that the address accepts clients.
     pub fn log(&self) {
         let Door { listener, kind, address, access } = self;
         tracing::info!(%listener, kind, %address, access, "listening");
     }
 }
 
-/// Remarks on settings that are easy to get wrong.
+/// Warnings about settings that are easy to get wrong.
 pub fn advice(config: &Config) -> Vec<String> {
     advice_for(config, false)
 }

@@ -1,14 +1,14 @@
-//! The one place that reads the clocks.
+//! The only module that reads the system's clocks.
 
 use mast_core::time::{Mono, Now, Wall};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
-/// Clocks of a thread, with a common origin.
+/// A monotonic clock and a wall clock. Copies share the monotonic clock's origin.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: Instant,
-    /// The wall clock at the origin, where it is not the system's.
+    /// The simulated wall time at the origin. `None` uses the system's wall clock.
     wall: Option<Wall>,
 }
 
@@ -20,20 +20,20 @@ impl Default for Clock {
 
 #[expect(clippy::disallowed_methods, reason = "this is where time enters")]
 impl Clock {
-    /// A clock that begins now.
+    /// A clock whose monotonic time starts now.
     #[must_use]
     pub fn new() -> Clock {
         Clock { origin: Instant::now(), wall: None }
     }
 
-    /// A clock that begins now and takes the wall clock to be at `wall`. Both then go by the time of the runtime, which a
-    /// simulation holds still and moves.
+    /// A clock that starts now, with the wall time `wall`. Both times then follow the runtime's clock, which a simulation
+    /// controls.
     #[must_use]
     pub fn simulated(wall: Wall) -> Clock {
         Clock { origin: Instant::now(), wall: Some(wall) }
     }
 
-    /// Both times.
+    /// The monotonic time and the wall time.
     #[must_use]
     pub fn now(&self) -> Now {
         let mono = self.mono();
@@ -47,13 +47,13 @@ impl Clock {
         Mono(self.origin.elapsed().as_micros() as u64)
     }
 
-    /// Milliseconds since 1970 by the system; 0 for a clock that is set before it.
+    /// The system's wall time in milliseconds since 1970; 0 if its clock is set earlier than that.
     #[must_use]
     pub fn wall() -> Wall {
         Wall(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64))
     }
 
-    /// The instant of a core time.
+    /// Converts a monotonic time of `mast-core` to a tokio instant.
     #[must_use]
     pub fn instant(&self, at: Mono) -> Instant {
         self.origin + Duration::from_micros(at.0.min(u64::from(u32::MAX) * 1_000_000))

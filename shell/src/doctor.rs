@@ -1,4 +1,4 @@
-//! Examines what the broker needs: configuration, files it names, limits of the system, ports, the store.
+//! The checks of `mast doctor`: the configuration, the files that it names, system limits, ports and the store.
 
 pub(crate) use crate::listen::holder;
 
@@ -23,29 +23,29 @@ use crate::{
 };
 use holder::holder_of;
 
-/// A certificate that ends sooner is worth a remark.
+/// A certificate that expires within this time gets a warning.
 const SOON: Duration = Duration::from_secs(30 * 86_400);
-/// Fewer open files than this are a default that nobody chose for a broker.
+/// A lower limit on open files is probably a system default that nobody chose for a broker.
 const FEW_FILES: u64 = 4096;
-/// Less free space is worth a remark, in journal files.
+/// Free space for fewer journal files than this gets a warning.
 const SPARE_SEGMENTS: u64 = 16;
 
-/// How it stands with one thing.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grade {
     Good,
-    /// It works, but perhaps not as wanted.
+    /// The broker works, but perhaps not as intended.
     Remark,
-    /// The broker would not start, or not serve.
+    /// The broker would not start, or could not serve clients.
     Bad,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     pub grade: Grade,
     pub topic: &'static str,
-    /// What was found, and the way out.
+    /// What was found, and how to fix it.
     pub text: String,
 }
 
@@ -58,7 +58,7 @@ impl Findings {
     }
 }
 
-/// Looks at everything. Nothing is changed, except that a lock file may appear in the store's directory.
+/// Runs all checks. It changes nothing, except that a lock file may appear in the store's directory.
 pub fn examine(sources: &Sources) -> Vec<Finding> {
     let mut found = Findings::default();
     let config = match sources.load() {
@@ -137,7 +137,7 @@ fn certificates(config: &Config, found: &mut Findings) {
     }
 }
 
-/// Tells for how long the certificates of a file are good.
+/// Checks the validity period of each certificate in a file.
 fn dates(path: &Path, found: &mut Findings) {
     let place = path.display();
     let now = i64::try_from(Clock::wall().0 / 1000).unwrap_or(i64::MAX);
@@ -314,7 +314,7 @@ fn store(config: &Config, found: &mut Findings) {
         .map_err(|source| StoreError::Io { place: place.to_string(), what: "use", source })
         .and_then(|files| {
             let names: Vec<&str> = config.tenants.iter().map(String::as_str).collect();
-            // A bad name is a finding of its own, at the configuration.
+            // An invalid tenant name is already reported as a configuration error.
             let registry =
                 Registry::new(&names).map_err(|_| StoreError::Options("a tenant's name is invalid"))?;
             check_with_tail(&(Arc::new(files) as Arc<dyn Files>), &registry)

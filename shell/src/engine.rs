@@ -1,4 +1,5 @@
-//! The engine of the all-in-one role: store, shard threads, acceptors, and their metrics.
+//! Assembles a broker from its store, shard threads, acceptor, admin API and metrics. An edge uses the same engine with the
+//! cluster's store.
 
 use crate::accept::authenticate::Authenticator;
 use crate::accept::{Acceptor, InForce};
@@ -61,13 +62,13 @@ pub use crate::config::core_settings::{limits_of, settings_of};
 pub use crate::entropy::entropy;
 use opening::{OpenStore, open_store, open_stream};
 
-/// A shard that was not heard of for so long hangs: the service manager's watchdog is to know.
+/// A shard without a heartbeat for this long counts as hung, and the service manager's watchdog is no longer fed.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 
 /// The running broker.
 pub struct AllInOne {
     shards: Vec<ShardHandle>,
-    /// Open, but not yet accepting.
+    /// Bound, but not yet accepting connections.
     closed_doors: Vec<OpenListener>,
     acceptor: Arc<Acceptor>,
     loops: Vec<JoinHandle<()>>,
@@ -76,18 +77,18 @@ pub struct AllInOne {
     store: Option<OpenStore>,
 }
 
-/// How this process is one of several nodes.
+/// The settings of a node in a cluster.
 #[derive(Clone, Debug)]
 pub struct Clustered {
-    /// The stream that they share.
+    /// How to open the cluster's store.
     pub stream: NatsOptions,
-    /// A node that was not heard of for so long is gone.
+    /// A node without a heartbeat for this long counts as dead.
     pub lease: Duration,
-    /// How long its sessions wait for it or their clients.
+    /// How long a dead node's sessions wait for that node or their clients to return.
     pub grace: Duration,
 }
 
-/// What reload and health need.
+/// The state that reloads and health checks use.
 struct Shared {
     admin: Arc<Admin>,
     door: Door,
@@ -102,7 +103,7 @@ struct Shared {
     owns_process: bool,
 }
 
-/// What all shards of the process share.
+/// The state that all shards share.
 struct Common<'a> {
     mailboxes: &'a [Arc<Mailbox>],
     log_limit: Arc<RateLimited<&'static str>>,
@@ -110,7 +111,7 @@ struct Common<'a> {
     clock: Clock,
     questions: Arc<Questions>,
     authenticator: Arc<Authenticator>,
-    /// Where what takes its time is done for shards.
+    /// The main runtime, which runs slow work such as re-authentication for the shards.
     runtime: tokio::runtime::Handle,
     bus: Option<Arc<Bus>>,
     cluster: Option<ClusterConfig>,
@@ -118,35 +119,34 @@ struct Common<'a> {
 }
 
 impl AllInOne {
-    /// The whole broker in one process.
+    /// Starts a single-node broker.
     ///
     /// # Errors
-    /// What failed, with the way out.
+    /// A message with the cause and a hint.
     pub fn start(context: Context) -> Result<AllInOne, String> {
         AllInOne::start_as(context, None, &Machine)
     }
 
-    /// One of several nodes that share a stream.
+    /// Starts an edge of a cluster.
     ///
     /// # Errors
-    /// What failed, with the way out.
+    /// A message with the cause and a hint.
     pub fn start_edge(context: Context, clustered: Clustered) -> Result<AllInOne, String> {
         AllInOne::start_as(context, Some(clustered), &Machine)
     }
 
-    /// The whole broker on something else than this machine.
+    /// Starts a single-node broker on another platform, such as a simulation.
     ///
     /// # Errors
-    /// What failed, with the way out.
+    /// A message with the cause and a hint.
     pub fn start_on(context: Context, platform: &dyn Platform) -> Result<AllInOne, String> {
         AllInOne::start_as(context, None, platform)
     }
 
-    /// Opens the store and starts the shards. It blocks on the disk; the doors are opened by
-    /// [`Engine::ready`].
+    /// Opens the store and starts the shards. It blocks on the disk. The listeners start accepting in [`Engine::ready`].
     ///
     /// # Errors
-    /// What failed, with the way out.
+    /// A message with the cause and a hint.
     fn start_as(
         context: Context,
         clustered: Option<Clustered>,
@@ -269,12 +269,12 @@ impl AllInOne {
         (Arc::clone(&self.context.admin), self.mailboxes.clone())
     }
 
-    /// Tells health, and the log at every change, how the store is.
+    /// Updates the store's health status, and logs each change.
     fn look_at_store(&mut self) {
         let store = self.context.store.health();
         let well = store.writable && !store.full;
         let reason = store.reason.as_deref().unwrap_or("not accepting writes");
-        // Where edges share the store none of them is better off.
+        // All edges share the store, so sending clients to another edge would not help: stay ready.
         let serves = store.writable && self.context.admin.edge.get().is_some();
         if let (true, Some(damaged)) = (well, &store.damaged) {
             let text = format!("{damaged}; damaged data is skipped (mast_store_damage_total)");
@@ -296,7 +296,7 @@ impl AllInOne {
         self.context.was_well = well;
     }
 
-    /// Why the broker cannot go on, if one of its parts ended.
+    /// The reason why the broker cannot continue, if a task or shard has ended or an older node has its name.
     fn dead_part(&mut self) -> Option<String> {
         if self.loops.iter().any(JoinHandle::is_finished) {
             return Some("a task that accepts connections ended".to_owned());
@@ -324,7 +324,7 @@ impl AllInOne {
     }
 }
 
-/// What a reload puts in force at the doors.
+/// The acceptor's settings for a configuration.
 fn in_force(config: &Arc<Config>) -> InForce {
     let handshake = HandshakeConfig {
         max_connect_packet: config.limits.max_connect_packet,
@@ -335,12 +335,12 @@ fn in_force(config: &Arc<Config>) -> InForce {
     InForce { config: Arc::clone(config), handshake: Arc::new(handshake) }
 }
 
-/// Tenants and what holds for them, as the shards are told.
+/// The tenants with their rules and limits, as the shards need them.
 fn tenancy(registry: &Registry, auth: &crate::auth::AuthState, config: &Config) -> Tenancy {
     Tenancy { registry: registry.clone(), rules: auth.rules(registry), limits: limits_of(registry, config) }
 }
 
-/// One for each shard, and one for administration.
+/// The store's event sinks: one for each shard, and one for the admin API.
 fn sinks_of(mailboxes: &[Arc<Mailbox>], answers: AnswerSink) -> Vec<Box<dyn Sink>> {
     let mut sinks: Vec<Box<dyn Sink>> =
         mailboxes.iter().map(|m| Box::new(StoreSink(Arc::clone(m))) as Box<dyn Sink>).collect();
@@ -348,14 +348,14 @@ fn sinks_of(mailboxes: &[Arc<Mailbox>], answers: AnswerSink) -> Vec<Box<dyn Sink
     sinks
 }
 
-/// This node among the others.
+/// This node's ID and timeouts in the cluster.
 fn cluster_of(clustered: &Clustered) -> Result<ClusterConfig, String> {
     let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let node = handover::node_id(&clustered.stream.node, entropy().map_err(|e| e.to_string())?);
     Ok(ClusterConfig { node, lease_ms: millis(clustered.lease), grace_ms: millis(clustered.grace) })
 }
 
-/// For a recording of all shards from their beginning, if there is to be one.
+/// Opens a recording for each shard if `record.dir` is set.
 fn tapes(config: &Config, shelf: &Shelf, shards: u16) -> Result<Vec<Tape>, String> {
     let record = &config.record;
     let Some(dir) = &record.dir else { return Ok(Vec::new()) };
@@ -458,7 +458,7 @@ impl Engine for AllInOne {
         }
         self.context.shards_health.ready();
         self.look_at_store();
-        // Before anyone is let in: what administration had changed, and the tenants that are being deleted.
+        // Before any client connects, apply the stored admin changes and resume unfinished tenant deletions.
         self.context.admin.control.tell_shards();
         if let Err(problem) = self.context.admin.begin().await {
             return Err(format!("administration: {}; {}", problem.what, problem.way_out));
@@ -518,7 +518,7 @@ impl Engine for AllInOne {
 
     async fn drain(&mut self) {
         let edge = self.context.admin.edge.get().cloned();
-        // Where the cluster takes nothing the clients would not be better off elsewhere.
+        // If the cluster's store accepts no writes, moving the clients to other edges would not help them.
         if let Some(edge) = edge.as_ref().filter(|_| self.context.store.health().writable) {
             edge.leave(&self.context.admin.control.config()).await;
         }
@@ -530,7 +530,7 @@ impl Engine for AllInOne {
             mailbox.push(Mail::Drain(Reason::SERVER_SHUTTING_DOWN));
         }
         for shard in &mut self.shards {
-            // An error: the shard's thread has ended, so there is nothing to wait for.
+            // An error means that the shard's thread has ended, so there is nothing to wait for.
             (&mut shard.drained).await.unwrap_or_default();
         }
         handover::leave(&self.context.admin).await;
@@ -541,7 +541,7 @@ impl Engine for AllInOne {
             edge.members.say_goodbye().await;
         }
         if let Some(store) = self.store.take() {
-            // Off this thread: it waits for the disk.
+            // Closing the store blocks on the disk.
             tokio::task::spawn_blocking(move || store.shutdown()).await.unwrap_or_default();
         }
     }

@@ -6,7 +6,7 @@ use std::io;
 /// 64 bits from the operating system's random source.
 ///
 /// # Errors
-/// It has none to give.
+/// The random source fails.
 pub fn entropy() -> io::Result<u64> {
     let mut bytes = [0; 8];
     SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("no random bytes from the system"))?;

@@ -1,5 +1,5 @@
-//! A shard's mailbox: what other threads have for it. One lock and one wake-up per batch, however much
-//! is in it. Senders look at how full it is and slow down their own inputs; nothing in it may be dropped.
+//! A shard's mailbox: the queue of messages from other threads. A batch of any size costs one lock and one wakeup. No
+//! message may be dropped, so senders check how full the queue is and slow down their own inputs.
 
 use crate::listen::socket::Socket;
 use crate::listen::transport::Transport;
@@ -21,9 +21,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 
-/// Messages above which other shards read publishers no further, and a store that can wait tells of no more.
+/// Above this many queued messages, other shards stop reading from publishers, and a store that can wait stops sending
+/// events.
 const BACKLOG: usize = 16 * 1024;
-/// ... and above which other shards read nobody, and what other nodes send without a promise is left out.
+/// Above this many, other shards stop reading from all clients, and QoS 0 messages from other nodes are dropped.
 const CROWD: usize = 4 * BACKLOG;
 
 /// A connection on its way from the acceptor to its shard.
@@ -31,22 +32,22 @@ const CROWD: usize = 4 * BACKLOG;
 pub struct Arrival {
     /// The socket, not registered with any runtime.
     pub socket: Socket,
-    /// Layers between socket and MQTT.
+    /// The TLS and WebSocket state.
     pub transport: Transport,
-    /// Who it is.
+    /// The authenticated client and its CONNECT.
     pub admission: Box<Admission>,
-    /// Bytes that must be written first (WebSocket answer, TLS records).
+    /// Bytes that must be written first, such as the WebSocket response or TLS records.
     pub unwritten: Vec<u8>,
-    /// For log lines.
+    /// The client's address and ID, for log lines.
     pub peer: Box<str>,
-    /// Gives its place under the connection limits back when the connection is gone.
+    /// Counts the connection against the connection limits until it is dropped.
     pub permit: Option<Permit>,
-    /// Whether it may still come in.
+    /// Decides whether the client may still connect.
     pub last_look: LastLook,
 }
 
-/// Asked by the shard itself, at the moment at which it takes the client in: who was banned since the login is not yet
-/// among the sessions that are looked through for the ban, and later nobody would look.
+/// A check that the shard runs as it admits a client. A ban that was added after the login would otherwise miss the client,
+/// because it has no session yet when the ban disconnects the matching ones.
 pub struct LastLook(pub Box<dyn Fn(&Admission) -> bool + Send>);
 
 impl std::fmt::Debug for LastLook {
@@ -55,7 +56,7 @@ impl std::fmt::Debug for LastLook {
     }
 }
 
-/// A place under the connection limits, given back when dropped.
+/// A slot under the connection limits, released when it is dropped.
 pub struct Permit(pub Box<dyn Send>);
 
 impl std::fmt::Debug for Permit {
@@ -64,39 +65,39 @@ impl std::fmt::Debug for Permit {
     }
 }
 
-/// One piece of mail.
+/// A message to a shard.
 #[derive(Debug)]
 pub enum Mail {
-    /// From the acceptor.
+    /// A new connection from the acceptor.
     Arrival(Box<Arrival>),
-    /// From the store.
+    /// An event from the store.
     Store(Event),
-    /// From another shard.
+    /// A message from another shard of this node.
     Peer(ShardIx, PeerMsg),
-    /// From another node, to all.
+    /// A broadcast from another node.
     Cast(NodeId, Cast),
-    /// From a shard of another node.
+    /// A sequenced message from a shard of another node.
     Letter(NodeId, ShardIx, Letter),
-    /// From authentication.
+    /// The result of a re-authentication.
     Auth(OpId, AuthAnswer),
     /// New settings and tenants.
     Reconfigure(Box<Settings>, Tenancy),
-    /// A question of administration.
+    /// An admin request, with the token for its response.
     Ask(u64, Ask),
-    /// Memory is short: what was freed goes back to the system, and consumers are cut if `cut`.
+    /// Memory is short: return freed memory to the system and, if `cut` is set, disconnect consumers.
     Relieve { cut: bool },
-    /// Clients go to other nodes, or no longer.
+    /// Starts moving clients to other nodes; `None` stops it.
     Move(Option<MoveOrder>),
     /// Starts a packet trace.
     Trace(Arc<Trace>),
-    /// Be recorded from now on, or no longer.
+    /// Starts a recording; `None` stops it.
     Record(Option<Box<Tape>>),
-    /// Say goodbye to all clients.
+    /// Disconnects all clients with this reason.
     Drain(Reason),
 }
 
 impl Mail {
-    /// Messages in it, for the measure of a backlog. Large ones count once for every `unit` bytes.
+    /// How many messages this counts as in the backlog. A large message counts once for every `unit` bytes.
     fn weight(&self, unit: usize) -> usize {
         let by_size = |bytes: usize| bytes.checked_div(unit).unwrap_or(0);
         match self {
@@ -127,15 +128,15 @@ impl Mail {
 #[derive(Debug, Default)]
 pub struct Mailbox {
     queue: Mutex<Vec<Mail>>,
-    /// By weight.
+    /// The sum of the queued messages' weights.
     len: AtomicUsize,
-    /// See [`Mail::weight`]; 0 if size does not count.
+    /// The bytes per unit of [`Mail::weight`]; 0 if size does not count.
     unit: usize,
     bell: Notify,
-    /// The task that [`Mailbox::take_and_listen`] last ran on. It is woken instead of `bell`.
+    /// The task that last called [`Mailbox::take_and_listen`]. It is woken instead of `arrived`.
     listener: AtomicWaker,
     has_listener: AtomicBool,
-    /// Rung when a backlog was taken out.
+    /// Notified when a congested queue is emptied.
     relief: Notify,
 }
 
@@ -148,12 +149,12 @@ impl Mailbox {
         Mailbox { unit: bytes / BACKLOG, ..Mailbox::default() }
     }
 
-    /// Adds mail.
+    /// Adds a message.
     pub fn push(&self, mail: Mail) {
         self.push_all(std::iter::once(mail));
     }
 
-    /// Adds several pieces with one wake-up.
+    /// Adds several messages with one wakeup.
     pub fn push_all(&self, mail: impl IntoIterator<Item = Mail>) {
         let was_empty = {
             let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
@@ -170,25 +171,25 @@ impl Mailbox {
         }
     }
 
-    /// True if nothing waits, about.
+    /// Whether the queue is empty. The result may be slightly out of date.
     pub fn is_empty(&self) -> bool {
         self.len.load(Ordering::Relaxed) == 0
     }
 
-    /// True if whoever can wait should send no more for now.
+    /// Whether senders that can wait should pause.
     pub fn is_congested(&self) -> bool {
         self.len.load(Ordering::Relaxed) > BACKLOG
     }
 
-    /// True if there is no room for what nobody needs.
+    /// Whether the queue is so long that messages without a delivery guarantee should be dropped.
     pub fn is_crowded(&self) -> bool {
         self.len.load(Ordering::Relaxed) > CROWD
     }
 
-    /// Returns once it is not congested.
+    /// Waits until the mailbox is not congested.
     pub async fn room(&self) {
         loop {
-            // Made before the look, or the relief could fall in between.
+            // Created before the check, so that a notification in between is not missed.
             let relief = self.relief.notified();
             if !self.is_congested() {
                 return;
@@ -197,7 +198,7 @@ impl Mailbox {
         }
     }
 
-    /// Takes all mail; `into` is swapped in as the next buffer.
+    /// Takes all messages by swapping the queue with `into`, which should be empty.
     pub fn take(&self, into: &mut Vec<Mail>) {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::swap(&mut *queue, into);
@@ -216,13 +217,13 @@ impl Mailbox {
         self.take(into);
     }
 
-    /// Waits for mail.
+    /// Waits for a message.
     pub async fn wait(&self) {
         self.bell.notified().await;
     }
 }
 
-/// The store's way to a shard.
+/// Delivers the store's events to a shard's mailbox.
 pub struct StoreSink(pub Arc<Mailbox>);
 
 impl Sink for StoreSink {
@@ -251,7 +252,7 @@ mod tests {
         mailbox.push(Mail::Relieve { cut: false });
         let mut room = pin!(mailbox.room());
         assert!(room.as_mut().poll(&mut look).is_pending());
-        // Answers and letters come in all the same.
+        // A congested mailbox still accepts messages.
         mailbox.push_all((BACKLOG..CROWD).map(|_| Mail::Relieve { cut: false }));
         assert!(mailbox.is_crowded());
         let mut mail = Vec::new();

@@ -1,5 +1,5 @@
-//! What a broker stands on. In a process that is [`Machine`]: threads, the system's clocks and random source, a disk. A
-//! simulation brings another one, and everything above stays as it is.
+//! The environment that a broker runs in: threads, clocks, a random source and a disk. [`Machine`] is the real one. A
+//! simulation supplies its own, and runs the rest of the broker unchanged.
 
 use crate::clock::Clock;
 use crate::store::files::os::OsFiles;
@@ -11,10 +11,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// All that a shard does from its start to its end, to be begun where it is to live: on a `LocalSet`.
+/// Creates the future that runs a shard from start to end. Call it on the shard's thread, inside a `LocalSet` or local
+/// runtime.
 pub type Life = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-/// Gives a shard a thread and a runtime of its own.
+/// Runs a shard on a new thread with its own runtime.
 ///
 /// # Errors
 /// The operating system refuses the thread.
@@ -37,24 +38,24 @@ pub(crate) fn shard_runtime() -> Option<tokio::runtime::LocalRuntime> {
         .ok()
 }
 
-/// See the module.
+/// The services that a broker needs from its environment.
 pub trait Platform {
-    /// The clock of the process that starts.
+    /// The clock for a broker that is starting.
     fn clock(&self) -> Clock;
 
-    /// 64 bits that nobody can guess.
+    /// 64 unpredictable bits.
     ///
     /// # Errors
-    /// There are none to have.
+    /// The random source fails.
     fn entropy(&self) -> io::Result<u64>;
 
-    /// Lets a shard live until its process ends; gives the thread, if it has one of its own.
+    /// Starts a shard. Returns its thread, if it has one of its own.
     ///
     /// # Errors
     /// The operating system refuses the thread.
     fn run_shard(&self, name: String, life: Life) -> io::Result<Option<JoinHandle<()>>>;
 
-    /// Whether [`Platform::run_shard`] gives each shard a thread of the operating system, as [`on_thread`] does.
+    /// Whether [`Platform::run_shard`] gives each shard an operating system thread, as [`on_thread`] does.
     fn has_threads(&self) -> bool {
         false
     }
@@ -78,12 +79,12 @@ pub trait Platform {
     ) -> Result<(Box<dyn RunningStore>, Vec<Restored>), StoreError>;
 }
 
-/// An embedded store at work.
+/// An open single-node store.
 pub trait RunningStore: Send {
     /// A handle for the shards.
     fn client(&self) -> StoreClient;
 
-    /// Takes no more, finishes what waits and writes a last checkpoint. It may wait for the disk.
+    /// Stops accepting requests, completes the queued ones and writes a final checkpoint. It may block on the disk.
     fn shutdown(self: Box<Self>);
 }
 

@@ -1,4 +1,4 @@
-//! The life of the broker process: start-up, signals, reload, drain. What speaks MQTT is an [`Engine`].
+//! Runs a broker as a process: logging, signals and the service manager. An [`Engine`] does the actual serving.
 
 mod console;
 pub mod http;
@@ -29,47 +29,47 @@ use crate::{
 
 pub use crate::listen::OpenListener;
 
-/// All that an engine is given.
+/// The inputs for starting an engine.
 pub struct Context {
     pub config: Arc<Config>,
     pub listeners: Vec<OpenListener>,
     pub auth: Arc<AuthState>,
     pub metrics: Metrics,
     pub health: Health,
-    /// Where the engine puts its administration once it runs.
+    /// The engine stores its admin handle here once it is running.
     pub admin: Door,
 }
 
-/// True while everything that must turn does.
+/// Returns true while all of the engine's threads are making progress.
 pub type Pulse = Box<dyn Fn() -> bool + Send>;
 
-/// What serves the listeners: shard threads, store, acceptors. It registers its metrics and its health components
-/// when it is started, and may take its time to become ready.
+/// Serves the listeners, with shard threads, a store and acceptors. An engine registers its metrics and health components
+/// when it is started, and may become ready later.
 pub trait Engine {
-    /// Does what takes time after the start, such as restoring, and then lets clients in. Only then is the broker
-    /// ready.
+    /// Finishes the slow parts of startup, such as restoring sessions, and then accepts clients. The broker is ready once
+    /// this returns.
     fn ready(&mut self) -> impl Future<Output = Result<(), String>> {
         async { Ok(()) }
     }
 
-    /// What the service manager's watchdog asks.
+    /// The check behind the service manager's watchdog.
     fn pulse(&self) -> Pulse {
         Box::new(|| true)
     }
 
-    /// Takes over a configuration that was checked. Certificates, passwords and rules are already in use. Gives
-    /// remarks for the log, such as keys that need a restart.
+    /// Applies a validated configuration. Its certificates, passwords and rules are already in use. Returns warnings for
+    /// the log.
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String>;
 
-    /// Stops accepting, tells clients, flushes what must not be lost. It has `config.node.drain_timeout`; after
-    /// that the future is dropped.
+    /// Stops accepting, disconnects the clients and flushes the store. After `config.node.drain_timeout` the future is
+    /// dropped.
     fn drain(&mut self) -> impl Future<Output = ()>;
 
-    /// Resolves, with the reason, when the engine cannot go on. Must be safe to drop and call again.
+    /// Resolves with the reason when the engine cannot continue. It must be safe to drop the future and call this again.
     fn failed(&mut self) -> impl Future<Output = String>;
 }
 
-/// Why the broker did not start, or ended.
+/// Why the broker did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error("{0}")]
@@ -93,7 +93,7 @@ pub enum ServeError {
 }
 
 impl ServeError {
-    /// The process's exit code: 78 where the configuration, or a file it names, is to be corrected; else 1.
+    /// The process's exit code: 78 for an error in the configuration or a file that it names, otherwise 1.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Config(_) | Self::Auth(_) | Self::Tls(_) => EXIT_CONFIG,
@@ -107,8 +107,8 @@ impl ServeError {
     }
 }
 
-/// Runs the broker until it is told to stop, with `config` until a reload reads `sources` again. `start` makes the engine, on a
-/// thread where it may block.
+/// Runs the broker until a signal stops it. It uses `config` until a reload reads `sources` again. `start` creates the
+/// engine, on a thread where it may block.
 pub fn run<E: Engine + Send + 'static>(
     sources: &Sources,
     config: Config,
@@ -123,7 +123,7 @@ pub fn run<E: Engine + Send + 'static>(
         let mut host = ProcessHost { sources, log, signals: Signals::new()? };
         prepared.serve(&mut host, start).await
     });
-    // A start that was called off may still be at work; what it writes is written as if it were killed.
+    // A cancelled start may still be running. Abandoning it is as safe as killing the process.
     runtime.shutdown_background();
     served
 }
@@ -158,7 +158,7 @@ impl Host for ProcessHost<'_> {
     }
 }
 
-/// Panics go to the log, where they are looked for.
+/// Sends panics to the log, where operators look for them.
 fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();

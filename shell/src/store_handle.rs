@@ -41,7 +41,7 @@ impl StoreHandle {
     /// Queues a read. The result is delivered to the sink of `shard`, tagged with `op`.
     ///
     /// # Errors
-    /// The store is shut down: no event will come.
+    /// The store has shut down, and no event will follow.
     pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
         match self {
             StoreHandle::Own(store) => store.read(shard, op, read),

@@ -1,5 +1,5 @@
-//! From a question of the handshake to its answer: who it is by the login gate; which tenant by what the client proved
-//! itself with, the listener or the configuration, never by what the client says.
+//! Answers the authentication requests of the MQTT handshake. The authenticator chain determines the user. The tenant comes
+//! from the verified credential, the listener or the configuration, and never from an unverified claim of the client.
 
 use super::scram::{Renewals, ScramStep};
 use crate::auth::certificate::{self, CertificateNames};
@@ -26,19 +26,19 @@ use std::time::Duration;
 /// The method of enhanced authentication (MQTT 5, 4.12) whose data is a JSON web token.
 const JWT: &str = "JWT";
 
-/// What a verified client certificate says.
+/// The names in a verified client certificate.
 #[derive(Clone, Debug, Default)]
 pub struct ClientCertificate {
-    /// The name in the place that `username_from` of the listener tells; `None`: it tells none.
+    /// The user name from the field that the listener's `username_from` selects; `None` if it selects none.
     pub user: Option<String>,
-    /// All names, for the rules.
+    /// All names, for the certificate rules.
     pub names: CertificateNames,
 }
 
-/// Decides who comes in.
+/// Authenticates clients and assigns their tenant.
 pub struct Authenticator {
     pub(crate) state: Arc<AuthState>,
-    /// The tenants whose clients are let in: a new one once store and shards have it.
+    /// The tenants that accept clients. A new tenant is added only after the store and the shards know it.
     registry: ArcSwap<Registry>,
     default_tenant: Option<String>,
     pub(super) gate: LoginGate,
@@ -46,7 +46,7 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// With the files in use, the tenants of the node, and what bounds log lines about clients.
+    /// `state` holds the credentials, `registry` the node's tenants, and `log_limit` rate limits log lines about clients.
     #[must_use]
     pub fn new(
         state: Arc<AuthState>,
@@ -70,12 +70,12 @@ impl Authenticator {
         self.registry.load().is_spread(tenant)
     }
 
-    /// Lets clients of these tenants in from now on, and of no others.
+    /// Replaces the tenants that accept clients.
     pub fn set_tenants(&self, registry: Registry) {
         self.registry.store(Arc::new(registry));
     }
 
-    /// Answers a question. `ip` = `None` for unix sockets.
+    /// Authenticates a client. `ip` is `None` for Unix sockets.
     pub async fn answer(
         &self,
         question: AuthQuestion,
@@ -158,8 +158,8 @@ impl Authenticator {
         answer
     }
 
-    /// Keeps a refused login for those who administrate its tenant. In a task of its own: how long that takes depends on
-    /// whose the client is, which the answer must not tell.
+    /// Determines the tenant of a refused login and records it for that tenant's admins. Recording runs in a separate task,
+    /// because its duration depends on the tenant, which the response time must not reveal.
     fn remember(&self, listener: &Listener, attempt: Attempt, owner: Option<Owner>, now: Now) {
         let tenant = match (owner, &listener.tenant) {
             (Some(Owner::Tenant(name)), _) => Some(name),
@@ -201,7 +201,7 @@ impl Authenticator {
         });
     }
 
-    /// Who it is by the listener's chain of authenticators, unless it is banned.
+    /// Identifies a client with the listener's authenticator chain, unless it is banned.
     async fn login(
         &self,
         given: Credentials<'_>,
@@ -210,7 +210,8 @@ impl Authenticator {
         trail: &mut Trail,
     ) -> AuthAnswer {
         let (client_id, ip) = (given.circumstances.client_id, given.source);
-        // What is banned already by what is known now costs no proof. A name counts where it is what will be proven.
+        // Check bans first, so that a banned client costs no password hash. The claimed user name counts only if every
+        // authenticator in the chain would verify that same name.
         let own_name = |link: &Link| match link {
             Link::Certificate | Link::Jwt => false,
             Link::Http | Link::Password => true,
@@ -234,13 +235,13 @@ impl Authenticator {
         }
     }
 
-    /// The methods of enhanced authentication. Whether a listener takes tokens may change while it is open, so that is
-    /// looked at for each client.
+    /// The supported methods of enhanced authentication. Whether a listener accepts tokens can change while it is open, so
+    /// that is checked for each client.
     pub fn methods() -> Arc<[Box<str>]> {
         Arc::from([Box::from(JWT), Box::from(scram::METHOD)])
     }
 
-    /// The method `JWT` in CONNECT: its data is the token.
+    /// Handles the method `JWT` in CONNECT, whose authentication data is the token.
     async fn token_step(
         &self,
         listener: &Listener,
@@ -266,7 +267,7 @@ impl Authenticator {
         }
     }
 
-    /// A client that is connected proves itself again. The shard sees to it that it is who it was.
+    /// Re-authenticates a connected client. The shard checks that its identity has not changed.
     pub async fn answer_again(&self, question: AuthQuestion, now: Now) -> AuthAnswer {
         self.reauthenticate(None, question, now).await
     }
@@ -289,7 +290,7 @@ impl Authenticator {
         if &*method != JWT {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
-        // A bad one ends the connection, so no rate is needed here.
+        // An invalid token closes the connection, so no rate limit is needed here.
         let trail = &mut Trail::default();
         match self.gate.token(&self.state, data.as_deref().unwrap_or_default(), None, now, trail).await {
             Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, trail),
@@ -297,7 +298,7 @@ impl Authenticator {
         }
     }
 
-    /// Whether a client that was let in may take its place: no ban has come since.
+    /// Whether an authenticated client may still connect, that is, it has not been banned since its login.
     pub fn may_stay(&self, admission: &Admission, now: Now) -> bool {
         if self.state.bans.is_empty() {
             return true;
@@ -328,7 +329,7 @@ impl Authenticator {
         true
     }
 
-    /// Bans a client that is let in too often.
+    /// Counts a successful login, and bans the client if it connects too often.
     fn not_flapping(
         &self,
         config: &Config,
@@ -360,13 +361,14 @@ impl Authenticator {
         let client = ClientText::new(client_id, config.limits.max_log_text);
         tracing::warn!(tenant, %client, length = ?config.flapping.ban, "client banned for connecting too often");
         self.state.bans.flapping(ban, now.wall);
-        // Counts it as well.
+        // Called for its side effect: it counts the refusal in the ban metrics.
         self.is_banned(Some(tenant), client_id, None, None, now);
         trail.owner = Some(Owner::Tenant(tenant.to_owned()));
         banned(trail)
     }
 
-    /// `fixed`: the tenant of the listener, if it has one of its own.
+    /// Assigns the tenant of an authenticated or anonymous client, and checks its bans and client ID. `listener_tenant` is
+    /// set if the listener belongs to one tenant.
     pub(super) fn identify(
         &self,
         fixed: Option<&str>,
@@ -378,9 +380,9 @@ impl Authenticator {
     ) -> AuthAnswer {
         let proven = user.as_ref().and_then(|u| u.tenant.as_deref());
         let name = match (proven, fixed) {
-            // A door of one tenant is no door for another's users, however good their proof.
+            // A tenant's listener refuses the users of other tenants, even with valid credentials.
             (Some(proven), Some(fixed)) if proven != fixed => {
-                // For the tenant of the proof to know, not for that of the door.
+                // Report the refusal to the credential's tenant, not to the listener's.
                 trail.owner = Some(Owner::Tenant(proven.to_owned()));
                 trail.say("listener", "the credential belongs to another tenant");
                 return refuse(Reason::NOT_AUTHORIZED);
@@ -410,7 +412,7 @@ impl Authenticator {
     }
 }
 
-/// Whom the certificate stands for, by the rules, and behind them by the listener's `username_from`.
+/// The user for a client certificate: from the certificate rules, or else from the listener's `username_from`.
 fn certified(
     config: &Config,
     chain: &[Link],

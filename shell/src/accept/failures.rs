@@ -1,4 +1,4 @@
-//! Counts of connections that ended between their acceptance and CONNACK, by what ended them.
+//! Counts the connections that ended before CONNACK, by cause.
 
 use crate::obs::Metrics;
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub enum Failure {
     /// A handshake (PROXY, TLS, WebSocket, CONNECT) took too long.
     Timeout,
-    /// PROXY header, TLS, certificate or WebSocket request were not acceptable.
+    /// The PROXY header, TLS handshake, certificate or WebSocket request was refused.
     Refused,
-    /// The first packet broke the protocol.
+    /// The first packet violated the protocol.
     Violation,
-    /// The peer closed.
+    /// The peer closed the connection.
     Left,
     /// The socket failed.
     Error,
@@ -27,17 +27,17 @@ const WORDS: [(Failure, &str); 5] = [
     (Failure::Error, "error"),
 ];
 
-/// The counts.
+/// One counter for each cause.
 #[derive(Debug, Default)]
 pub struct Failures([AtomicU64; WORDS.len()]);
 
 impl Failures {
-    /// One more.
+    /// Counts a failed handshake.
     pub fn count(&self, failure: Failure) {
         self.0[failure as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Registers them.
+    /// Registers the counters as metrics.
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
         let failures = Arc::clone(self);
         metrics.register(move |out| {

@@ -1,5 +1,5 @@
-//! One connection from accept to hand-over: PROXY, TLS, WebSocket, CONNECT, authentication; each with a
-//! deadline, each bounded in bytes.
+//! Takes one connection from accept to its shard: PROXY header, TLS, WebSocket, CONNECT and authentication. Each step has a
+//! deadline and a size limit.
 
 use crate::accept::authenticate::{ClientCertificate, refuse};
 use crate::accept::failures::Failure;
@@ -32,17 +32,17 @@ const TLS_TIMEOUTS: u32 = 4;
 /// The longest wait for authentication, which queues during a connection burst.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Greets the connections of one listener.
+/// Runs the handshakes of one listener's connections.
 pub struct Greeter {
     pub(super) acceptor: Arc<Acceptor>,
     pub(super) name: Arc<str>,
-    /// The settings it was opened with.
+    /// The settings with which the listener was opened.
     pub(super) opened: Arc<Listener>,
     pub(super) tls: Option<Arc<TlsListener>>,
 }
 
-/// A client certificate that is refused is for the operator to know, like a wrong password; other ends of a TLS
-/// handshake are everyday noise.
+/// Classifies a TLS error. A refused certificate or an incompatible client is logged as a warning, like a wrong password;
+/// other failures are routine.
 fn refused_certificate(error: io::Error) -> Ended {
     match error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()) {
         Some(why @ (rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) => {
@@ -66,20 +66,20 @@ enum Ended {
     Left,
     #[error("{0}")]
     Refused(String),
-    /// A bound was reached after the first bytes.
+    /// A connection limit was reached after the accept.
     #[error("{}", .0.reason())]
     Bound(Refusal),
     #[error("{}", .0.why)]
     Violation(Violation),
 }
 
-/// A connection under way.
+/// A connection whose handshake is in progress.
 struct Greeting {
     socket: NewSocket,
     transport: Transport,
     peer: String,
     ip: Option<IpAddr>,
-    /// MQTT bytes that came and were not used.
+    /// MQTT bytes that were received but not yet processed.
     mqtt: Vec<u8>,
     certificate: Option<Box<ClientCertificate>>,
     admitted: Admitted,
@@ -88,7 +88,7 @@ struct Greeting {
 }
 
 impl Greeter {
-    /// The listener's settings in `config`; those it was opened with where a restart is needed for a change.
+    /// The listener's settings in `config`, or those it was opened with if the change needs a restart.
     pub(super) fn listener(&self, config: &Config) -> Arc<Listener> {
         fn place(l: &Listener) -> (&str, &Endpoint, bool, bool) {
             (&l.name, &l.endpoint, l.tls.is_some(), l.ws.is_some())
@@ -101,7 +101,8 @@ impl Greeter {
         }
     }
 
-    /// A new address needs a restart, but an end of anonymous access must not wait for it.
+    /// The settings for a listener whose change needs a restart. Disabling anonymous access takes effect at once
+    /// nevertheless.
     fn until_restart(&self, config: &Config) -> Arc<Listener> {
         let opened = &self.opened;
         let kind = |l: &Listener| (l.tls.is_some(), l.ws.is_some());
@@ -113,7 +114,7 @@ impl Greeter {
         }
     }
 
-    /// Runs a connection until its shard has it, or a newer one needs its place.
+    /// Runs a connection's handshake until its shard has it, it fails, or a newer connection evicts it.
     pub async fn greet(
         self: Arc<Self>,
         accepted: Accepted,
@@ -139,7 +140,7 @@ impl Greeter {
             Ended::Left => Some(Failure::Left),
             Ended::Refused(_) => Some(Failure::Refused),
             Ended::Violation(_) => Some(Failure::Violation),
-            // Counted with the bound.
+            // Already counted by the limit.
             Ended::Bound(_) => None,
         };
         if let Some(failure) = failure {
@@ -206,7 +207,7 @@ impl Greeter {
         self.hand_over(greeting, admission)
     }
 
-    /// PROXY header; returns what came behind it.
+    /// Reads the PROXY header, and returns the bytes that followed it.
     async fn proxy(&self, greeting: &mut Greeting) -> Result<Vec<u8>, Ended> {
         let listener = Arc::clone(&greeting.listener);
         let Some(policy) = &listener.proxy else { return Ok(Vec::new()) };
@@ -239,7 +240,7 @@ impl Greeter {
         }
     }
 
-    /// TLS handshake. `early` = bytes read behind a PROXY header.
+    /// Runs the TLS handshake. `early` holds the bytes that followed a PROXY header.
     async fn secure(&self, greeting: Greeting, tls: &TlsListener, early: Vec<u8>) -> Result<Greeting, Ended> {
         let Greeting { socket, peer, ip, mqtt, admitted, listener, in_force, certificate: proxied, .. } =
             greeting;
@@ -279,7 +280,7 @@ impl Greeter {
         Ok(Greeting { socket, transport, peer, ip, mqtt, certificate, admitted, listener, in_force })
     }
 
-    /// WebSocket upgrade.
+    /// Runs the WebSocket upgrade.
     async fn upgrade(&self, greeting: &mut Greeting, early: &mut Vec<u8>) -> Result<(), Ended> {
         let listener = Arc::clone(&greeting.listener);
         let Some(settings) = &listener.ws else { return Ok(()) };
@@ -316,7 +317,7 @@ impl Greeter {
         }
     }
 
-    /// CONNECT and authentication. The client's part must be done by `deadline`.
+    /// Reads CONNECT and authenticates the client, which must have sent its packets by `deadline`.
     async fn connect(
         &self,
         greeting: &mut Greeting,
@@ -410,8 +411,8 @@ impl Greeter {
         send(&mut greeting.socket, &raw).await
     }
 
-    /// Ends a refused connection so that the refusal arrives: goodbye of the layers, FIN, and then reads what
-    /// is still on its way, because a close with unread bytes would be a reset.
+    /// Closes a refused connection so that the refusal arrives. It sends the WebSocket and TLS close messages and a FIN,
+    /// and then reads the remaining input, because closing with unread bytes would send a reset.
     async fn say_goodbye(&self, greeting: &mut Greeting) -> Result<(), Ended> {
         let mut raw = Vec::new();
         greeting.transport.close(&mut raw)?;
@@ -419,7 +420,7 @@ impl Greeter {
         greeting.socket.registered()?.finish()?;
         let drain = async {
             let mut waste = Vec::new();
-            // Bounded by time, and by bytes against a peer that never stops.
+            // The timeout below bounds the time, and this loop bounds the bytes from a peer that keeps sending.
             for _ in 0..64 {
                 waste.clear();
                 if receive(&mut greeting.socket, &mut waste).await.is_err() {
@@ -427,7 +428,7 @@ impl Greeter {
                 }
             }
         };
-        // Whether it ended by itself or by the clock: the connection is over.
+        // The connection closes whether or not this times out.
         tokio::time::timeout(Duration::from_secs(1), drain).await.unwrap_or_default();
         Ok(())
     }
@@ -469,7 +470,7 @@ fn proxied_certificate(header: &[u8]) -> Result<Option<Box<ClientCertificate>>, 
     Ok(Some(Box::new(ClientCertificate { user, names })))
 }
 
-/// Puts raw bytes through TLS, if there is any, for the WebSocket upgrade.
+/// Decrypts received bytes, if the connection uses TLS, for the WebSocket upgrade.
 fn take_in(greeting: &mut Greeting, raw: &[u8], received: &mut Vec<u8>) -> Result<(), Ended> {
     let mut out = Vec::new();
     match greeting.transport.receive(raw, received, &mut out)? {

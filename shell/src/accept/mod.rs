@@ -1,5 +1,5 @@
-//! Accepting: limits, then the handshakes of each layer, CONNECT and authentication; then the connection is
-//! handed once to its shard.
+//! Accepts connections: checks the limits, runs the handshakes and authentication, and then hands each connection to its
+//! shard.
 
 pub mod authenticate;
 pub mod failures;
@@ -32,29 +32,29 @@ use tokio::io::Interest;
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
-/// What a reload changes.
+/// The acceptor's settings, which a reload replaces.
 pub struct InForce {
     /// The configuration.
     pub config: Arc<Config>,
-    /// What a CONNECT must keep to.
+    /// The limits for CONNECT.
     pub handshake: Arc<HandshakeConfig>,
 }
 
-/// What all listeners share.
+/// The state that all listeners share.
 pub struct Acceptor {
     /// The configuration in use.
     pub in_force: ArcSwap<InForce>,
-    /// Who may come in.
+    /// Authenticates clients.
     pub authenticator: Arc<Authenticator>,
-    /// How many may.
+    /// Enforces the connection limits.
     pub admission: Arc<Admission>,
-    /// What ended connections before CONNACK.
+    /// Counts failed handshakes.
     pub failures: Arc<Failures>,
     /// Mailboxes of the shards.
     pub shards: Vec<Arc<Mailbox>>,
-    /// Log lines about clients, by cause.
+    /// Rate limits log lines about clients, by cause.
     pub log_limit: Arc<RateLimited<&'static str>>,
-    /// Time.
+    /// The broker's clock.
     pub clock: Clock,
 }
 
@@ -62,20 +62,20 @@ pub struct Acceptor {
 pub struct Accepted {
     /// The socket, non-blocking.
     pub socket: Socket,
-    /// The other end; `None` for unix sockets.
+    /// The peer's address; `None` for Unix sockets.
     pub ip: Option<IpAddr>,
-    /// For log lines.
+    /// The peer's address as text, for log lines.
     pub peer: String,
 }
 
-/// Pause after the system ran out of something that only time gives back.
+/// The pause after a failed accept, for example when file descriptors have run out.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
 
 impl Acceptor {
-    /// Lets clients in through a listener and starts its accept loops.
+    /// Starts listening on a listener's sockets, and spawns their accept loops.
     ///
     /// # Errors
-    /// It cannot listen, or the runtime cannot register a socket.
+    /// A socket cannot listen, or the runtime cannot register it.
     pub fn listen(self: &Arc<Self>, open: OpenListener) -> io::Result<Vec<JoinHandle<()>>> {
         let OpenListener { settings, sockets, tls } = open;
         let backlog = self.in_force.load().config.limits.backlog;
@@ -101,7 +101,7 @@ impl Acceptor {
                 let socket = UnixListener::from_std(unix.socket.try_clone()?)?;
                 let (acceptor, greeter) = (Arc::clone(self), Arc::clone(&greeter));
                 loops.push(tokio::spawn(async move {
-                    // Holds the file's guard for as long as it accepts.
+                    // The socket file is removed when this guard is dropped.
                     let _file = unix;
                     Acceptor::unix_loop(acceptor, greeter, socket).await;
                 }));
@@ -146,19 +146,19 @@ impl Acceptor {
         }
     }
 
-    /// Puts a configuration in force for connections that come from now on.
+    /// Applies a configuration to new connections.
     pub fn reconfigure(&self, in_force: InForce) {
         self.admission.reconfigure(&in_force.config.limits);
         self.authenticator.gate.reconfigure(&in_force.config.limits);
         self.in_force.store(Arc::new(in_force));
     }
 
-    /// Counts a connection in and greets it, or closes it.
+    /// Starts the handshake of a connection, or closes it if a limit refuses it.
     fn admit(&self, greeter: &Arc<Greeter>, accepted: Accepted) {
         let now = Duration::from_micros(self.clock.mono().0);
         let in_force = self.in_force.load_full();
         let listener = greeter.listener(&in_force.config);
-        // Behind a proxy its clients count, one by one, when their headers have come.
+        // A trusted proxy is exempt from per-source limits. They apply to each client once its PROXY header has arrived.
         let behind_proxy = |ip: &IpAddr| listener.proxy.as_ref().is_some_and(|proxy| proxy.trusts(*ip));
         let source = accepted.ip.filter(|ip| !behind_proxy(ip));
         match self.admission.admit(&greeter.name, listener.max_connections, source, now) {
@@ -211,7 +211,7 @@ fn unix_peer(listener: &Listener) -> String {
     }
 }
 
-/// IPv4 clients of a dual-stack socket are IPv4 clients.
+/// Converts the IPv4-mapped address of a dual-stack socket's client to IPv4.
 fn canonical(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V6(v6) => v6.to_ipv4_mapped().map_or(ip, IpAddr::V4),

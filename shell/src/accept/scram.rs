@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// How long a connected client may take for its proof.
 const RENEWAL_TIMEOUT_MS: u64 = 60_000;
 
-/// One message of a client.
+/// One SCRAM message from a client, with its context.
 pub(super) struct ScramStep<'a> {
-    /// `None` if the listener takes no passwords.
+    /// `None` if the listener accepts no passwords.
     pub logins: Option<Arc<Logins>>,
     pub tenant: Option<&'a str>,
     pub client_id: &'a str,
@@ -69,7 +69,8 @@ impl Authenticator {
         }
     }
 
-    /// A step of a connected client. Its listener is not known here, so the user must be the tenant's or the node's.
+    /// Handles a SCRAM message of a re-authenticating client. Its listener is not known here, so the user must be the
+    /// tenant's or the node's.
     pub(super) fn renew_scram(
         &self,
         tenant: Option<&str>,
@@ -82,7 +83,7 @@ impl Authenticator {
             renewals.retain(|_, (_, deadline)| now.mono < *deadline);
         }
         let key = (tenant.map(str::to_owned), client_id);
-        // A proof starts with `c=`. Anything else starts anew.
+        // A proof starts with `c=`. Any other message starts a new exchange.
         let is_proof = data.as_ref().is_some_and(|data| data.starts_with(b"c="));
         let mut exchange = renewals
             .remove(&key)

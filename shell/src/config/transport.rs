@@ -7,7 +7,7 @@ use std::fmt;
 pub(crate) const MAX_RECORD_SIZE: u32 = 16_384;
 pub(crate) const MIN_RECORD_SIZE: u32 = 512;
 
-/// A certificate chain and its private key as text (PEM).
+/// A certificate chain and its private key, in PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PemPair {
     pub cert: String,

@@ -1,5 +1,5 @@
-//! One connection's task: a hand-written poll that reads what is there, feeds the shard, and arms
-//! writability when the socket is full.
+//! One connection's task: a hand-written poll function that reads the available bytes, feeds them to the shard, and waits
+//! for writability when the socket is full.
 
 use crate::driver::flush::wake;
 use crate::driver::revocation::Revocable;
@@ -12,28 +12,29 @@ use mast_core::ids::{ConnId, TenantId};
 use mast_core::shard::input::Input;
 use std::task::{Context, Poll, Waker};
 
-/// Reads of one connection in one turn: beyond that the others get theirs.
+/// Reads from one connection before the others get their turn.
 const READS_PER_TURN: usize = 16;
-/// Dirty connections that are looked at after one read.
+/// Dirty connections that are checked for large output after one read.
 const LOOKS: usize = 16;
-/// Waiting connections that try again at one beat of the timer: all at once would be a storm.
+/// Parked connections that are woken per timer tick. Waking all at once would cause a burst of reads.
 const UNPARK: usize = 512;
-/// How long a closing connection may take to let its last bytes go, µs.
+/// How long a closing connection may take to send its last bytes.
 const LINGER_MICROS: u64 = 2_000_000;
 
 /// Seconds for which a reset connection may stay unread before the rest of its input is discarded.
 const RESET_GRACE_SECS: u8 = 5;
 
-/// How far a close has come.
+/// The stage of closing a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closing {
     /// Not closing.
     No,
     /// Output is still to be written.
     Flushing,
-    /// The FIN is out; the peer's is awaited, so that no reset destroys what it has not read yet.
+    /// The FIN is sent. Waiting for the peer's FIN prevents a reset, which would discard data that the peer has not read
+    /// yet.
     Lingering,
-    /// Over.
+    /// The connection ends at its next poll.
     Now,
 }
 
@@ -41,24 +42,24 @@ pub(super) enum Closing {
 pub(super) struct ConnIo {
     pub socket: Registered,
     pub transport: Transport,
-    /// Bytes of the layers that wait for the socket, before anything of the shard's.
+    /// TLS or WebSocket bytes to write before any further output of the shard. `raw_at` of them are already written.
     pub raw: Vec<u8>,
     pub raw_at: usize,
     pub waker: Option<Waker>,
-    /// The socket took no more; writability is awaited.
+    /// The socket is full, and the task waits for writability.
     pub blocked: bool,
     pub paused: bool,
-    /// The peer sends nothing more.
+    /// The peer has closed its sending direction.
     pub ended: bool,
     /// A write failed. Output is discarded, but input that arrived earlier is still processed.
     pub write_failed: bool,
     /// Seconds without progress since the peer reset the connection.
     reset_secs: u8,
-    /// In the driver's list of those that wait.
+    /// Whether it is in [`Driver::parked`].
     pub parked: bool,
-    /// The shard knows that the connection is not read.
+    /// The shard has been told that the connection is not being read.
     pub unread: bool,
-    /// In the driver's dirty list.
+    /// Whether it is in [`Driver::dirty`].
     pub queued: bool,
     pub closing: Closing,
     pub peer: Box<str>,
@@ -69,7 +70,7 @@ pub(super) struct ConnIo {
 }
 
 impl Driver {
-    /// Takes an admitted connection in; its task is to be spawned.
+    /// Gives an authenticated connection to the shard. If it returns an ID, the caller must spawn the connection's task.
     pub(super) fn arrive(&mut self, arrival: Arrival) -> Option<ConnId> {
         let Arrival { socket, mut transport, admission, unwritten, peer, permit, last_look } = arrival;
         let revocable = transport.take_certificate().map(|own| Revocable::new(own, &admission.client_id));
@@ -78,7 +79,7 @@ impl Driver {
             let reason = if revoked { Reason::NOT_AUTHORIZED } else { Reason::BANNED };
             let mut raw = unwritten;
             if transport.send(&admission.refusal(reason), &mut raw).is_ok() {
-                // Nothing waits in front of it, so a socket that does not take it has lost its client.
+                // The socket's buffer is empty, so the write fails only if the client is gone.
                 socket.say(&raw).unwrap_or_default();
             }
             return None;
@@ -135,7 +136,7 @@ impl Driver {
         self.block = block;
     }
 
-    /// The connection's poll. Ready when it is over. `moved` is true for the first poll on another thread.
+    /// Polls a connection; it is ready once the connection has ended. `moved` is true for the first poll on another thread.
     pub(super) fn poll_conn(&mut self, id: ConnId, cx: &mut Context<'_>, moved: bool) -> Poll<()> {
         self.close_if_revoked(id, cx.waker());
         let Some(io) = self.slot(id) else { return Poll::Ready(()) };
@@ -172,7 +173,7 @@ impl Driver {
                 result = Poll::Ready(());
                 break;
             };
-            // One that closes is read to its end, whatever else is going on: nothing of it reaches the shard.
+            // A closing connection is read to its end regardless of backpressure, because its input is discarded.
             if io.closing == Closing::No {
                 if io.paused || io.ended {
                     break;
@@ -202,7 +203,7 @@ impl Driver {
                 Ok(Got::Nothing) => {}
                 Ok(Got::End) | Err(_) => {
                     if !self.peer_ended(id) {
-                        // The peer may only have shut its own direction: what there is for it, it gets.
+                        // The peer may have closed only its own direction, so it still gets its pending output.
                         self.flush_conn(id);
                         if !self.slot(id).is_some_and(|io| io.blocked && io.closing == Closing::Flushing) {
                             result = self.gone(id);
@@ -219,7 +220,7 @@ impl Driver {
         result
     }
 
-    /// Received bytes: through the layers, to the shard.
+    /// Decodes received bytes through TLS and WebSocket, and feeds them to the shard.
     fn bytes(&mut self, id: ConnId, raw: &[u8]) {
         let Some(io) = self.slot(id) else { return };
         if io.closing != Closing::No {
@@ -257,8 +258,8 @@ impl Driver {
         self.flush_large();
     }
 
-    /// The peer sends nothing more. True if the shard still has to handle some of what it sent: then the shard
-    /// closes the connection when it has.
+    /// Handles the end of the peer's input. Returns true if the shard still has some of it to process; the shard then
+    /// closes the connection when it is done.
     fn peer_ended(&mut self, id: ConnId) -> bool {
         let Some(io) = self.slot(id).filter(|io| io.closing == Closing::No) else { return false };
         io.ended = true;
@@ -266,7 +267,8 @@ impl Driver {
         self.slot(id).is_some_and(|io| io.closing == Closing::No)
     }
 
-    /// A layer failed: the shard is told now, the socket follows when the layers' last bytes are out.
+    /// Closes a connection for a reason outside MQTT. The shard is notified now, and the socket closes after its last TLS
+    /// or WebSocket bytes.
     pub(super) fn start_close(&mut self, id: ConnId) {
         let begins = self.slot(id).is_some_and(|io| io.closing == Closing::No);
         if begins {
@@ -275,7 +277,7 @@ impl Driver {
         }
     }
 
-    /// The shard wants the connection closed.
+    /// Closes a connection: after its pending output if `flush` is set, otherwise at once.
     pub(super) fn close(&mut self, id: ConnId, flush: bool) {
         let by = self.clock.mono().after_micros(LINGER_MICROS);
         let Some(io) = self.slot(id) else { return };
@@ -297,7 +299,7 @@ impl Driver {
         self.mark(id);
     }
 
-    /// Leaves a connection unread until there is room for what it may bring.
+    /// Stops reading from a connection until there is room for its input.
     fn park(&mut self, id: ConnId) {
         let now = self.now();
         let Some(io) = self.slot(id) else { return };
@@ -321,7 +323,7 @@ impl Driver {
         }
     }
 
-    /// Lets some of those that wait try again; the timer comes back for the others.
+    /// Wakes a batch of parked connections. The next timer tick handles the rest.
     pub(super) fn unpark(&mut self) {
         if self.is_crowded() {
             return;
@@ -337,7 +339,7 @@ impl Driver {
         }
     }
 
-    /// Ends connections that are not read and whose peer has reset them: nothing else would notice.
+    /// Closes paused and parked connections that the peer has reset. They are not being read, so nothing else would notice.
     pub(super) fn end_dead(&mut self) {
         if self.paused == 0 && self.parked.is_empty() {
             return;
@@ -355,7 +357,7 @@ impl Driver {
         }
     }
 
-    /// The connection is over: the shard hears of it, the slot is free.
+    /// Tells the shard that the connection has ended, and frees its slot.
     fn gone(&mut self, id: ConnId) -> Poll<()> {
         self.feed(Input::Closed { conn: id });
         self.release(id);
@@ -365,7 +367,7 @@ impl Driver {
         Poll::Ready(())
     }
 
-    /// Closing connections whose time is over; called by the timer.
+    /// Ends the closing connections whose deadline has passed. The timer calls this.
     pub(super) fn reap(&mut self) {
         let now = self.clock.mono();
         while let Some((by, id)) = self.closing.front().copied()
@@ -404,9 +406,9 @@ impl Driver {
         }
     }
 
-    /// Writes at once what has grown large, instead of at the end of the turn.
+    /// Writes large output immediately instead of at the end of the turn.
     fn flush_large(&mut self) {
-        // A few at a time: a look at all of them after every read would cost more than it saves.
+        // Check only a few: checking all of them after every read would cost more than it saves.
         for _ in 0..self.dirty.len().min(LOOKS) {
             self.look_at = if self.look_at >= self.dirty.len() { 0 } else { self.look_at };
             let id = self.dirty[self.look_at];

@@ -1,4 +1,4 @@
-//! Executing what the shard wants. Nothing here decides anything.
+//! Executes the shard's effects. All decisions are made in `mast-core`.
 
 use crate::auth::refused::{Attempt, Said};
 use crate::driver::Driver;
@@ -31,7 +31,7 @@ impl Driver {
         }
     }
 
-    /// Sends what other shards get of this turn: one lock and at most one wake-up for each, however much it is.
+    /// Sends this turn's messages to the other shards, with one lock and at most one wakeup for each.
     pub(super) fn post(&mut self) {
         for (to, mail) in self.post.iter_mut().enumerate() {
             if mail.is_empty() {
@@ -79,7 +79,7 @@ impl Driver {
                 }
             }
             Effect::Commit { op, writes, class } => {
-                // What was sent before must arrive before the store's announcement of this does.
+                // Earlier messages to other shards must arrive before the store announces this commit.
                 self.post();
                 if let Err(refusal) = self.store.commit(self.setup.shard, op, writes, class) {
                     let refused = CommitResult::Refused(refusal);
@@ -129,7 +129,7 @@ impl Driver {
         }
     }
 
-    /// The addresses of the connections in an answer, in order.
+    /// The client addresses of the sessions in an admin response, in order.
     fn peers_of(&mut self, answer: &Answer) -> Vec<Box<str>> {
         let mut peer = |session: &SessionInfo| {
             let conn = session.connection.as_ref().map(|c| c.id);

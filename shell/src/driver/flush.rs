@@ -1,4 +1,4 @@
-//! The end of a turn: mail to other shards, and each dirty socket written once.
+//! The end of a turn: sends the messages for other shards, and writes each socket with pending output once.
 
 use crate::driver::Driver;
 use crate::driver::conn::Closing;
@@ -7,17 +7,17 @@ use mast_core::recording::Recorded;
 use std::io::{self, IoSlice};
 use std::task::{Context, Poll};
 
-/// Chunks of one write call.
+/// The most chunks in one write call.
 const CHUNKS: usize = 16;
 
 impl Driver {
-    /// The flusher's poll: never ready. It runs behind all tasks that were ready when it was woken.
+    /// Polls the flusher, which never completes. It runs after all tasks that were ready when it was woken.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.flusher.as_ref().is_none_or(|w| !w.will_wake(cx.waker())) {
             self.flusher = Some(cx.waker().clone());
         }
         self.now();
-        // First, so that the other shards work while this one writes.
+        // Do this first, so that the other shards work while this one writes.
         self.post();
         let mut batch = std::mem::take(&mut self.dirty);
         for id in batch.drain(..) {
@@ -26,19 +26,19 @@ impl Driver {
             }
             self.flush_conn(id);
         }
-        // Writing made room, and room may have made mail.
+        // Writing freed buffer space, which may have produced more messages for other shards.
         self.post();
         self.flush_due = !self.dirty.is_empty();
         if self.dirty.is_empty() {
             self.dirty = batch;
         } else {
-            // Room in a socket let more out of its session.
+            // Freed buffer space let a session produce more output.
             cx.waker().wake_by_ref();
         }
         Poll::Pending
     }
 
-    /// Writes what a connection has, as far as its socket takes it.
+    /// Writes a connection's output until there is none left or the socket is full.
     pub(super) fn flush_conn(&mut self, id: ConnId) {
         loop {
             let Some(slot) = self.slots.get_mut(id.idx as usize) else { return };
@@ -116,7 +116,7 @@ impl Driver {
         }
     }
 
-    /// All output is written.
+    /// Continues closing a connection once all its output is written.
     fn flushed(&mut self, id: ConnId) {
         let Some(io) = self.slot(id) else { return };
         if io.closing != Closing::Flushing {
@@ -127,7 +127,7 @@ impl Driver {
             let said = io.transport.close(&mut out);
             io.raw = out;
             io.raw_at = 0;
-            // One try: a peer that takes no more will not read a goodbye either.
+            // Try only once: a peer whose socket is full would not read the close messages either.
             if said.is_err() || io.socket.write(&[IoSlice::new(&io.raw)]).is_err() {
                 io.closing = Closing::Now;
                 wake(io);
@@ -149,7 +149,7 @@ pub(super) fn wake(io: &super::conn::ConnIo) {
     }
 }
 
-/// Puts the shard's output through the layers; returns how many of its bytes that took.
+/// Encodes the shard's output for WebSocket and TLS. Returns the number of MQTT bytes consumed.
 fn seal(shard: &mut Recorded, id: ConnId, io: &mut super::conn::ConnIo) -> io::Result<usize> {
     let Some(out) = shard.output(id) else { return Ok(0) };
     let mut taken = 0;

@@ -1,4 +1,4 @@
-//! Metrics of the broker itself.
+//! The metrics of the shards, the store and authentication.
 
 use crate::auth::AuthState;
 use crate::driver::{ShardHandle, ShardSetup};
@@ -14,8 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
-/// Registers everything that the engine can tell.
-/// At most `max_tenants` tenants have series of their own.
+/// Registers these metrics. At most `max_tenants` tenants get their own series.
 pub fn register(
     metrics: &Metrics,
     shards: &[ShardHandle],
@@ -60,7 +59,7 @@ pub fn register(
     });
 }
 
-/// The name under which the tenants beyond the bound are summed up. No tenant can have it.
+/// The label under which the remaining tenants are summed. It is not a valid tenant name.
 pub(crate) const OTHER: &str = "_other";
 
 fn shard_samples(setups: &[Arc<ShardSetup>], store: &StoreHandle, max_tenants: usize, out: &mut Samples) {
@@ -71,12 +70,12 @@ fn shard_samples(setups: &[Arc<ShardSetup>], store: &StoreHandle, max_tenants: u
     for setup in setups {
         let published = setup.published.lock().unwrap_or_else(PoisonError::into_inner).clone();
         add(&mut sum, &published.counters);
-        // They come in the order of their numbers, so whoever has a series keeps it while others come.
+        // Tenants are ordered by ID, so a tenant keeps its series when others are added.
         for (n, (name, counters)) in published.tenants.into_iter().enumerate() {
             let name = if n < max_tenants { name } else { OTHER.to_owned() };
             add_tenant(tenants.entry(name).or_default(), &counters);
         }
-        // Limits of several tenants have no sum: beyond the bound they are in the API alone.
+        // Limits cannot be summed across tenants, so those of the remaining tenants appear only in the API.
         for (name, part) in published.usage {
             usage.entry(name).or_default().add(&part);
         }
@@ -140,7 +139,7 @@ fn shard_samples(setups: &[Arc<ShardSetup>], store: &StoreHandle, max_tenants: u
     }
 }
 
-/// Adds a shard's counters of a tenant.
+/// Adds one shard's counters for a tenant to the total.
 pub fn add_tenant(total: &mut TenantCounters, counters: &TenantCounters) {
     total.connected += counters.connected;
     total.sessions += counters.sessions;
@@ -151,7 +150,7 @@ pub fn add_tenant(total: &mut TenantCounters, counters: &TenantCounters) {
     total.publish_out += counters.publish_out;
 }
 
-/// The series of one tenant.
+/// Writes the series of one tenant.
 pub fn tenant_samples(name: &str, t: &TenantCounters, out: &mut Samples) {
     let labels = [("tenant", name)];
     out.gauge("mast_tenant_connections", "Connected clients.", &labels, t.connected);
@@ -163,7 +162,7 @@ pub fn tenant_samples(name: &str, t: &TenantCounters, out: &mut Samples) {
     out.counter("mast_tenant_sent_total", "PUBLISH packets sent.", &labels, t.publish_out);
 }
 
-/// What the clients of a tenant lost.
+/// Writes a tenant's dropped messages, by reason and QoS.
 pub fn drop_samples(name: &str, totals: &DropTotals, out: &mut Samples) {
     for ((_, reason), by_qos) in DROPS.iter().zip(totals.0) {
         for (qos, count) in ["0", "1", "2", "unknown"].into_iter().zip(by_qos).filter(|(_, n)| *n > 0) {
@@ -173,7 +172,7 @@ pub fn drop_samples(name: &str, totals: &DropTotals, out: &mut Samples) {
     }
 }
 
-/// Limits of tenants: what is set, what there is, how often they were met. `log` = bytes in the log.
+/// Writes each tenant's limits, its usage and how often it reached them. `log` holds the size of each tenant's log.
 fn limit_samples(usage: &BTreeMap<String, TenantUsage>, log: &BTreeMap<String, LogUse>, out: &mut Samples) {
     for (name, tenant) in usage {
         let own_log = log.get(name).copied().unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Drives shards: each has the sockets of its connections, and runs on one thread's runtime at a time.
-//! Reading, handling and writing happen in one turn, without a channel in between.
+//! Drives shards. Each shard has the sockets of its connections, and runs on one thread's runtime at a time. Reading,
+//! handling and writing happen in one turn of that runtime, without a channel in between.
 //!
-//! The pattern was measured: one hand-written poll per connection over a shared read block, and one
-//! flusher task that runs behind all ready tasks, so that a socket is written once per turn however many
-//! readers fed it.
+//! This design was chosen by measurement: one hand-written poll function per connection, a shared read buffer, and one
+//! flusher task that runs after all ready tasks. A socket is therefore written once per turn, however many publishers fed
+//! it.
 
 pub mod metrics;
 
@@ -40,15 +40,15 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-/// Bytes of the read block that all connections of a thread share.
+/// The size of the read buffer that all connections of a shard share.
 const READ_BLOCK: usize = 64 * 1024;
-/// Output of one socket that is written at once instead of at the end of the turn: bounds the memory and
-/// the delay that waiting for the end adds.
+/// A socket with this much output is written immediately instead of at the end of the turn. This bounds the memory and the
+/// delay that batching adds.
 const EARLY_FLUSH: usize = 128 * 1024;
-/// Polls of the shard in one go, before sockets get a look again.
+/// Consecutive polls of the shard before the sockets get their turn.
 const POLLS_PER_TURN: usize = 32;
 
-/// A connection slot: reused, so numbered by generation.
+/// A connection slot. Slots are reused, and the generation tells their connections apart.
 #[derive(Default)]
 struct Slot {
     generation: u32,
@@ -58,7 +58,7 @@ struct Slot {
 /// One shard's state. Locked for the length of a poll, never across an await.
 pub(crate) struct Driver {
     shard: Recorded,
-    /// Where it is recorded, if it is.
+    /// Set while the shard is being recorded.
     tape: Option<Tape>,
     clock: Clock,
     /// When the clock was last read.
@@ -68,30 +68,30 @@ pub(crate) struct Driver {
     block: Vec<u8>,
     outbox: Outbox,
     dirty: Vec<ConnId>,
-    /// Where in `dirty` the next look for large output begins.
+    /// The index in `dirty` at which the next check for large output starts.
     look_at: usize,
     flusher: Option<Waker>,
     /// The flusher is running or has been woken.
     flush_due: bool,
     /// Woken when the shard has more to do than one turn allows.
     worker: Option<Waker>,
-    /// Woken when the next wake-up moved forward.
+    /// Woken when the next deadline becomes earlier.
     timer: Option<Waker>,
     wake_at: Option<Mono>,
-    /// Connections that wait for the store, another shard or memory, in order of arrival.
+    /// Connections that are not read because the store, another shard or memory is overloaded, oldest first.
     parked: VecDeque<ConnId>,
-    /// How many connections the shard does not want to be read.
+    /// The number of connections whose reading the shard has paused.
     paused: usize,
     /// Closing connections and their deadlines, ascending.
     closing: VecDeque<(Mono, ConnId)>,
     traces: trace::Traces,
     page_reads: reads::PageReads,
     peers: Vec<Arc<Mailbox>>,
-    /// Mail of this turn, by receiving shard.
+    /// This turn's messages to other shards, indexed by the receiving shard.
     post: Vec<Vec<Mail>>,
     store: StoreHandle,
     setup: Arc<ShardSetup>,
-    /// An effect fed the shard again.
+    /// Executing an effect gave the shard another input, so it must be polled again.
     again: bool,
     /// Reports the end of a drain.
     drained: Option<tokio::sync::oneshot::Sender<()>>,
@@ -121,7 +121,7 @@ impl Driver {
         self.run(now);
     }
 
-    /// Gives the shard one of several inputs; [`Driver::run`] follows behind them.
+    /// Gives the shard one of several inputs. Call [`Driver::run`] after the last.
     fn hand(&mut self, now: Now, input: Input<'_>) {
         self.shard.handle(now, input);
     }
@@ -144,7 +144,7 @@ impl Driver {
                         && let Some(drained) = self.drained.take()
                     {
                         self.end_tape(Some(End::Drained));
-                        // The caller may have given up.
+                        // The caller may have stopped waiting.
                         drained.send(()).unwrap_or_default();
                     }
                     if wake != self.wake_at {
@@ -162,7 +162,7 @@ impl Driver {
                 }
             }
         }
-        // Under overload the shard is never idle, and a recording has its bounds all the same.
+        // An overloaded shard is never idle, but a ring recording must still start new files to stay within its size.
         if let Some(tape) = &mut self.tape {
             tape.write_down(now, &mut self.shard);
         }
@@ -171,7 +171,7 @@ impl Driver {
         }
     }
 
-    /// Writes what was recorded so far: at intervals, so that little is missing after a crash.
+    /// Writes out the recording so far. It is called periodically, so that a crash loses little.
     fn keep_tape(&mut self) {
         let now = self.now();
         match &mut self.tape {
@@ -181,7 +181,7 @@ impl Driver {
         }
     }
 
-    /// Begins a recording, or none, in place of the one that is under way.
+    /// Ends the current recording, if any, and continues with the given one.
     fn record(&mut self, tape: Option<Tape>) {
         if let Some(tape) = &mut self.tape {
             tape.end(&mut self.shard, Some(End::Stopped));
@@ -224,7 +224,7 @@ impl Driver {
         }
     }
 
-    /// True while reading on would only pile up work that the store or another shard cannot take.
+    /// Whether more publishes would only pile up work that the store, another shard or another node cannot take.
     fn is_congested(&self) -> bool {
         self.store.is_congested()
             || self.shard.is_behind()
@@ -232,13 +232,13 @@ impl Driver {
             || self.peers.iter().any(|p| p.is_congested())
     }
 
-    /// True while there is no room for what anybody may send.
+    /// Whether there is no room for input from any client.
     fn is_crowded(&self) -> bool {
         self.store.is_crowded() || self.peers.iter().any(|p| p.is_crowded())
     }
 
-    /// True if the connection may not be read now. Publishers wait first: it is they who bring much, and the acknowledgements
-    /// of consumers free memory.
+    /// Whether reading from the connection must pause. Publishers pause first: they cause most of the load, whereas the
+    /// acknowledgements of consumers free memory.
     fn must_wait(&mut self, id: ConnId) -> bool {
         let publishers_wait = self.is_congested() || self.setup.pressure.pauses();
         publishers_wait && (self.shard.has_published(id) || self.is_crowded())

@@ -28,7 +28,7 @@ impl PageReads {
         !self.waiting.is_empty()
     }
 
-    /// A read has ended. It need not be one of these.
+    /// Notes that a read has ended. Reads that were not started here are ignored.
     pub fn finished(&mut self, op: OpId) {
         self.running.retain(|running| *running != op);
     }

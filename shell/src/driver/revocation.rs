@@ -29,7 +29,7 @@ impl Revocable {
 }
 
 impl Driver {
-    /// Otherwise `waker` is woken by a later revocation.
+    /// Closes the connection if its certificate is revoked. Otherwise a later revocation wakes `waker`.
     pub(super) fn close_if_revoked(&mut self, id: ConnId, waker: &Waker) {
         let Some(io) = self.slot(id).filter(|io| io.closing == Closing::No) else { return };
         let Some(revocable) = &io.revocable else { return };

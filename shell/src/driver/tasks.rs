@@ -44,7 +44,7 @@ impl Tasks {
         Place { thread: self.shard, moved: false }
     }
 
-    /// Lets the thread of `place`, which is the calling one, measure its load.
+    /// Measures the load of the calling thread, which must be that of `place`.
     pub fn measure(&self, place: Place, now: Mono) {
         if let Some(threads) = &self.threads {
             threads.measure(place.thread, now);

@@ -1,4 +1,4 @@
-//! A shard's thread: its runtime, and the tasks that are not connections.
+//! Starts a shard and its background tasks: flusher, worker, timer, counter publisher and mailbox reader.
 
 use crate::clock::Clock;
 use crate::driver::tasks::Tasks;
@@ -30,15 +30,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Pieces of mail that the shard takes before what follows from them is executed: the bound of what one turn
-/// holds in memory.
+/// Mailbox messages that the shard handles before its effects are executed. This bounds the memory of one turn.
 const MAIL_PER_TURN: usize = 256;
 
-/// Asks authentication something for a connection that is already running.
+/// Starts the re-authentication of a connected client.
 pub type AskAuth = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
-/// Takes an answer.
+/// Receives the response to an admin request: its token, the response and the client addresses in it.
 pub type Answered = Box<dyn Fn(u64, Answer, Vec<Box<str>>) + Send + Sync>;
-/// Logs under a cause; the writer decides whether it is too much.
+/// Calls the given logging function, unless log lines with this cause are being rate limited.
 pub type LogBy = Box<dyn Fn(&'static str, &dyn Fn()) + Send + Sync>;
 
 /// Authentication services for connections whose tenant is known.
@@ -51,11 +50,11 @@ pub trait TenantLogins: Send + Sync {
 
 /// What a shard thread shares with the rest of the process.
 pub struct ShardSetup {
-    /// Which shard.
+    /// The shard's index.
     pub shard: ShardIx,
-    /// Mailboxes of all shards, its own among them.
+    /// The mailboxes of all shards, including this one.
     pub mailboxes: Vec<Arc<Mailbox>>,
-    /// The way to other nodes, if there can be any.
+    /// The link to other nodes, in a cluster.
     pub bus: Option<Arc<Bus>>,
     /// Re-authentication.
     pub auth: AskAuth,
@@ -65,38 +64,38 @@ pub struct ShardSetup {
     pub pressure: Arc<Pressure>,
     /// The process's clock.
     pub clock: Clock,
-    /// Takes the answer to a question of administration, with the addresses of the connections in it.
+    /// Receives the responses to admin requests.
     pub answer: Answered,
-    /// When the shard last turned, by that clock, µs.
+    /// The shard's heartbeat: when its periodic task last ran, in microseconds of `clock`.
     pub beat: AtomicU64,
     /// Rate-limited logging.
     pub log: LogBy,
-    /// What metrics read.
+    /// The counters for metrics, updated every second.
     pub published: Mutex<Published>,
 }
 
 /// A shard's counters as last published.
 #[derive(Clone, Debug, Default)]
 pub struct Published {
-    /// Of the shard.
+    /// The shard's totals.
     pub counters: Counters,
-    /// By tenant.
+    /// The counters of each tenant.
     pub tenants: Vec<(String, TenantCounters)>,
-    /// Of tenants that have limits, or had.
+    /// The usage of tenants that have limits, or once had.
     pub usage: Vec<(String, TenantUsage)>,
-    /// Of tenants whose clients lost messages.
+    /// The dropped messages of tenants that have any.
     pub dropped: Vec<(String, DropTotals)>,
 }
 
 /// A running shard thread.
 pub struct ShardHandle {
-    /// What it shares.
+    /// The state that the shard shares with the rest of the process.
     pub setup: Arc<ShardSetup>,
     /// Resolves when a drain is complete.
     pub drained: oneshot::Receiver<()>,
     /// Resolves when restoring is complete.
     pub restored: oneshot::Receiver<()>,
-    /// The thread; `None` where the platform has none.
+    /// The thread; `None` if the platform has no threads.
     pub thread: Option<JoinHandle<()>>,
 }
 
@@ -182,7 +181,7 @@ async fn live(
         driver.feed(Input::Restore(record.clone()));
     }
     drop(restored);
-    // The acceptor may be gone already, when the start was called off.
+    // Nobody is waiting if the start was cancelled.
     restored_tx.send(()).unwrap_or_default();
     let driver = Shared(Arc::new(Mutex::new(driver)));
     let tasks = Tasks::new(usize::from(setup.shard.0), threads);
@@ -232,7 +231,8 @@ fn spawn_worker(tasks: &Arc<Tasks>, driver: Shared) {
     });
 }
 
-/// Wakes the shard for its timers, lingering connections for their end, parked ones for another try.
+/// Fires the shard's timers, ends closing connections at their deadline, and retries parked connections and waiting page
+/// reads.
 async fn timer_task(driver: Shared) {
     loop {
         let (due, short) = {
@@ -261,7 +261,7 @@ async fn timer_task(driver: Shared) {
         let moved = poll_fn(|cx| {
             let mut driver = driver.lock();
             driver.timer = Some(cx.waker().clone());
-            // Woken again: something moved forward.
+            // A second poll means that the task was woken because a deadline changed.
             if std::mem::take(&mut first) { Poll::Pending } else { Poll::Ready(()) }
         });
         tokio::select! {
@@ -290,7 +290,7 @@ fn spawn_publisher(tasks: &Arc<Tasks>, driver: Shared, setup: Arc<ShardSetup>) {
     });
 }
 
-/// Publishes counters for metrics.
+/// Once a second: updates the heartbeat, closes reset connections, writes out the recording and publishes the counters.
 async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
     loop {
         setup.beat.store(setup.clock.mono().0, Ordering::Relaxed);
@@ -316,7 +316,7 @@ fn spawn_mail_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) 
     tasks.spawn(tasks.home(), move |cx, place| {
         let mut locked = driver.lock();
         if locked.shard.is_behind() {
-            // Others see by the mailbox that they have to wait.
+            // Leave the messages queued, so that the growing mailbox makes the senders pause.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -333,7 +333,7 @@ fn spawn_mail_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) 
     });
 }
 
-/// Takes mail in, in turns of bounded length; returns the connections that arrived.
+/// Handles the messages in bounded batches. Returns the new connections.
 fn take_all(driver: &mut Driver, mail: &mut Vec<Mail>) -> Vec<ConnId> {
     let mut arrived = Vec::new();
     let mut left = MAIL_PER_TURN;

@@ -6,14 +6,14 @@ use crate::serve::{Context, Engine};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// The engine of the role core.
+/// The engine of a core node.
 pub struct Core(CoreServer);
 
 impl Core {
-    /// Starts the server. It blocks until that answers.
+    /// Starts the NATS server, and blocks until it responds.
     ///
     /// # Errors
-    /// What is in the way, and the way out.
+    /// A message with the cause and a hint.
     pub fn start(context: Context) -> Result<Core, String> {
         let start = CoreServer::start(&context.config, &context.metrics, &context.health);
         Handle::current().block_on(start).map(Core)

@@ -1,4 +1,4 @@
-//! The role edge, alone or with a core in the same process: the broker on the cluster's store.
+//! The edge role, alone or with a core node in the same process: a broker on the cluster's store.
 
 use crate::clock::Clock;
 use crate::cluster::conf::server_name;
@@ -12,7 +12,7 @@ use crate::serve::{Context, Engine, Pulse};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// See the module.
+/// The engine of an edge.
 pub struct Edge {
     broker: AllInOne,
     link: Guard,
@@ -29,7 +29,7 @@ fn fit_packets(config: &Arc<Config>, max_packet: u32) -> Arc<Config> {
     config
 }
 
-/// How the edge `name` opens the cluster's store.
+/// The options with which the edge `name` opens the cluster's store.
 pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<NatsOptions, String> {
     let mut stream = NatsOptions::new(&[], name, Arc::new(Clock::wall));
     stream.servers = link.servers;
@@ -38,7 +38,7 @@ pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<
         stream.external = Some(crate::nats::external::access(&config.cluster).map_err(|e| e.to_string())?);
     }
     stream.domain = link.domain;
-    // Several clusters may share a NATS.
+    // Several clusters may share one NATS deployment.
     stream.root.clone_from(&config.cluster.name);
     stream.replicas = link.replicas;
     stream.max_bytes = link.max_bytes;
@@ -59,10 +59,10 @@ pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<
 }
 
 impl Edge {
-    /// Starts the link, waits for the cluster, and joins those who share its store. It blocks until then.
+    /// Connects to NATS, waits for the cluster and opens its store. It blocks until that is done.
     ///
     /// # Errors
-    /// What is in the way, and the way out.
+    /// A message with the cause and a hint.
     pub fn start(mut context: Context) -> Result<Edge, String> {
         let config = Arc::clone(&context.config);
         let started = start_link(&config, &context.metrics, &context.health);
@@ -92,7 +92,7 @@ impl Engine for Edge {
 
     async fn drain(&mut self) {
         self.broker.drain().await;
-        // Its store is closed now.
+        // The store is closed now, so the link is no longer needed.
         self.link.drain().await;
     }
 

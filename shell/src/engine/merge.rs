@@ -1,4 +1,4 @@
-//! Fits the admin objects of a tenant's backup in among those of the target's other tenants.
+//! Merges the admin objects of one tenant's backup with those of the target's other tenants.
 
 use crate::admin::audit::surplus;
 use crate::admin::records::{AuditObject, Object, UserObject, key_of};
@@ -6,7 +6,8 @@ use crate::admin::state::{Kept, State};
 use mast_core::store::key::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The oldest user holds a shared name, so a restored user keeps its rank in the target, or else comes last.
+/// If users of several tenants have the same name, the oldest owns it on shared listeners. A restored user therefore keeps
+/// its creation time in the target, or else becomes the newest.
 pub(super) fn keep_name_holders(restored: &mut State, target: &State, tenant: &str) {
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
     for user in target.users.values().map(|kept| &kept.value).filter(|user| user.tenant != tenant) {

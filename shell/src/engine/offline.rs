@@ -48,7 +48,7 @@ pub(super) struct Offline {
     pub loader: Loader,
     pub state: State,
     pub registry: Registry,
-    /// The tenant of an unfinished restore; empty if that was of everything.
+    /// The tenant of an unfinished restore; empty if that restore covered all tenants.
     pub unfinished: Option<String>,
     // The store closes before the link.
     _open: OpenStore,
@@ -98,7 +98,7 @@ impl Offline {
             open_directory(config, platform, Clock::new(), &mut tenants, sinks)
                 .map_err(|error| if_in_use(error, config, "stop it"))?
         } else {
-            // A name of its own, in case the configured edge is running.
+            // Use a unique name, in case the configured edge is running.
             let name = format!("restore-{:08x}", entropy()? >> 32);
             let mut config = Config { node_name: name.clone(), ..config.clone() };
             let scratch = isolate_server(&mut config)?;

@@ -1,4 +1,4 @@
-//! Opening the store, of this box alone or shared by the nodes of a cluster.
+//! Opens the store: the embedded one of a single node, or the shared one of a cluster.
 
 use super::Clustered;
 use crate::admin::control::registry_of;
@@ -15,7 +15,7 @@ use mast_core::tenant::registry::Registry;
 use std::io;
 use std::sync::Arc;
 
-/// The store that is to be closed at the end.
+/// An open store, which must be shut down when the broker stops.
 pub(super) enum OpenStore {
     Own(Box<dyn RunningStore>),
     Shared(NatsStore),
@@ -37,10 +37,10 @@ impl OpenStore {
     }
 }
 
-/// What a store that was opened holds, and what it says of administration, which tells the tenants.
+/// An open store, the records for the shards to restore, the admin state, and the tenants derived from that state.
 pub(super) type Opened = (OpenStore, Vec<Restored>, State, Registry);
 
-/// Joins those who share a stream.
+/// Opens the cluster's store.
 pub(super) fn open_stream(
     config: &Config,
     clustered: &Clustered,
@@ -62,7 +62,7 @@ pub(super) fn open_stream(
     Ok((OpenStore::Shared(store), restored, state, registry))
 }
 
-/// Opens the store, and reads what it holds of administration, which tells the tenants.
+/// Opens the embedded store, and derives the tenants from its admin records.
 pub(super) fn open_store(
     config: &Config,
     platform: &dyn Platform,

@@ -1,5 +1,5 @@
-//! Restores a backup. The file is checked whole before the store is opened, and a marker keeps brokers from starting on the
-//! store until the last write.
+//! Restores a backup. The whole file is verified before the store is opened, and a marker keeps brokers from starting on
+//! the store until the last write.
 
 use super::merge;
 use super::offline::Offline;
@@ -77,7 +77,8 @@ impl Backup {
     pub fn check(file: File, progress: Progress<'_>) -> Result<Backup, FileError> {
         let mut reader = Reader::new(BufReader::new(&file))?;
         let (mut manifest, mut tenants, mut objects) = (Manifest::default(), Vec::new(), Vec::new());
-        // Reported after the checksum, which explains most of them better.
+        // Unreadable records are reported only after the checksum is verified, because a checksum error explains most of
+        // them better.
         let (mut records, mut unreadable) = (Records::default(), None);
         loop {
             let frame = reader.next(TenantId(0))?;
@@ -129,7 +130,7 @@ impl Backup {
         Ok(Plan { objects: state.stored()?, evicted })
     }
 
-    /// Whether the restore replaces what a tenant, or the broker itself, owns.
+    /// Whether the restore replaces the data of the tenant `owner`, or with `None`, the broker's own data.
     fn replaces(&self, owner: Option<&str>) -> bool {
         self.manifest.tenant.as_deref().is_none_or(|only| owner == Some(only))
     }
@@ -139,7 +140,7 @@ impl Backup {
         all.filter(|(_, name)| self.replaces(Some(name))).collect()
     }
 
-    /// Describes some data that the restore would replace. What a first start creates does not count.
+    /// Describes some data that the restore would replace. Objects that every first start creates do not count.
     fn existing_data(&self, target: &Offline, objects: &[StoredObject]) -> io::Result<Option<String>> {
         let bootstrap =
             Vec::from_iter(target.state.tokens.values().filter(|t| t.value.bootstrap).map(|t| key(&t.value)));
@@ -233,7 +234,7 @@ impl Backup {
         };
         write().map_err(RestoreError::Incomplete)?;
         if self.manifest.tenant.is_none() {
-            // The backup's tokens have replaced it.
+            // The backup's tokens have replaced the bootstrap token.
             crate::admin::tokens::take_away(&config.data_dir);
         }
         Ok(())
@@ -248,7 +249,7 @@ impl Backup {
         for object in
             existing.iter().filter(|o| self.replaces(o.tenant.as_deref()) && !objects.contains_key(&o.key))
         {
-            // What a tenant's backup leaves out, such as its listeners, stays.
+            // A tenant's backup does not contain its listeners, so they stay.
             let only = self.manifest.tenant.as_deref();
             let stays = only.is_some() && object.kind == crate::admin::doors::DoorObject::KIND;
             // In a cluster, deleting a tenant's object also discards the messages that are about to be restored.

@@ -1,10 +1,10 @@
-//! Who may come in before anything is read: bounds on connections and handshakes, and the rate of accepts.
+//! The limits that apply before anything is read: on connections, concurrent handshakes and the accept rate.
 //!
-//! An acceptor asks once for each accepted socket and keeps the [`Admitted`] with the connection; dropping it
-//! gives everything back. Refused sockets are closed at once, before TLS, so that a flood costs little.
-//! Connections before CONNACK have a pool of their own: when it is full, the oldest of them gives way, because
-//! one that says nothing is older than one that is about to log in. Only where the broker itself is behind with them, the
-//! newest is refused: if those that it works on gave way, none would ever get through.
+//! The acceptor checks each accepted socket once and keeps the [`Admitted`] with the connection; dropping it releases
+//! everything. Refused sockets are closed immediately, before TLS, so that a flood costs little. Connections before CONNACK
+//! have their own pool. When it is full the oldest is evicted, because a silent connection is older than one that is about
+//! to log in. Only if the broker itself is behind with the handshakes is the newest refused instead: evicting those in
+//! progress would let none complete.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,13 +25,13 @@ use crate::{
     obs::{Metrics, memory::Pressure},
 };
 
-/// Sources remembered for rates.
+/// The most source addresses whose accept rate is tracked.
 const MAX_SOURCES: usize = 65_536;
-/// Connections that were let in and not greeted yet, from which on the broker is behind. Those that come in one go with an
-/// otherwise idle broker are fewer.
+/// With this many accepted connections whose handshake has not started, the broker counts as behind. A burst at an
+/// otherwise idle broker stays below it.
 const BEHIND: usize = 256;
 
-/// Why a socket is closed at once.
+/// The limit that refused a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     Connections,
@@ -39,9 +39,9 @@ pub enum Refusal {
     SourceConnections,
     Rate,
     SourceRate,
-    /// The oldest connection before CONNACK, cut for a newer one by this bound.
+    /// `limits.max_handshakes`, which usually evicts the oldest connection before CONNACK.
     Handshakes,
-    /// The same by the other bound.
+    /// Likewise for `limits.max_unauthenticated_percent`.
     Unauthenticated,
     Memory,
 }
@@ -58,7 +58,7 @@ impl Refusal {
         Refusal::Memory,
     ];
 
-    /// The label `reason`: the name of the setting.
+    /// The name of the setting, for the metric label `reason`.
     pub fn reason(self) -> &'static str {
         match self {
             Refusal::Connections => "max_connections",
@@ -73,7 +73,7 @@ impl Refusal {
     }
 }
 
-/// The bounds and what is in use of them. One for the process.
+/// The connection limits and their current usage. A broker has one.
 pub struct Admission {
     open_files: usize,
     pressure: Arc<Pressure>,
@@ -81,12 +81,12 @@ pub struct Admission {
     refused: [AtomicU64; Refusal::ALL.len()],
 }
 
-/// The bounds in force; 0 of the configuration is resolved.
+/// The active limits, with a configured 0 (unlimited) already resolved.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     connections: usize,
     per_source: usize,
-    /// Connections before CONNACK, and the setting that this is from.
+    /// The limit on connections before CONNACK, and the setting that it comes from.
     handshakes: (usize, Refusal),
 }
 
@@ -97,15 +97,15 @@ struct State {
     per_source: HashMap<IpAddr, usize>,
     rate: KeyedRate<()>,
     source_rate: KeyedRate<IpAddr>,
-    /// Connections before CONNACK by age, with what tells them that they must give way.
+    /// The connections before CONNACK, oldest first, each with the channel that evicts it.
     handshakes: BTreeMap<u64, oneshot::Sender<Refusal>>,
     next_handshake: u64,
-    /// Of them, those that were not greeted yet.
+    /// How many of them have not started their handshake.
     not_greeted: usize,
 }
 
 impl State {
-    /// Whether there may be one more of a source now.
+    /// Checks the per-source limits for one more connection.
     fn admit_source(&mut self, source: IpAddr, now: Duration) -> Result<(), Refusal> {
         if self.per_source.get(&source).is_some_and(|count| *count >= self.bounds.per_source) {
             return Err(Refusal::SourceConnections);
@@ -114,18 +114,18 @@ impl State {
     }
 }
 
-/// A connection that was let in.
+/// Counts a connection against the limits until it is dropped.
 pub struct Admitted {
     admission: Arc<Admission>,
     listener: Arc<str>,
     source: Option<IpAddr>,
-    /// Its number, until CONNACK.
+    /// Its key in the handshake pool, until CONNACK.
     handshake: Option<u64>,
-    /// Until it is greeted.
+    /// Signals eviction. It is taken when the handshake starts.
     cut: Option<oneshot::Receiver<Refusal>>,
 }
 
-/// The address that bounds count by: IPv4 whole, IPv6 by its /64 network.
+/// The key for per-source limits: a whole IPv4 address, or the /64 network of an IPv6 address.
 pub fn source_of(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         v4 @ IpAddr::V4(_) => v4,
@@ -159,8 +159,8 @@ fn rates(limits: &Limits) -> (KeyedRate<()>, KeyedRate<IpAddr>) {
 }
 
 impl Admission {
-    /// Bounds from the configuration. `max_connections` 0 becomes what `open_files` (the limit on open files)
-    /// leaves after the reserve.
+    /// Takes the limits from the configuration. Connections are also limited to `open_files`, the limit on open files,
+    /// minus the reserve.
     pub fn new(limits: &Limits, open_files: u64, pressure: Arc<Pressure>) -> Arc<Self> {
         let open_files = usize::try_from(open_files).unwrap_or(usize::MAX);
         let (rate, source_rate) = rates(limits);
@@ -182,16 +182,16 @@ impl Admission {
         })
     }
 
-    /// Puts new bounds in force for what comes in from now on.
+    /// Applies new limits to future connections.
     pub fn reconfigure(&self, limits: &Limits) {
         let mut state = self.state();
         state.bounds = Bounds::new(limits, self.open_files);
         (state.rate, state.source_rate) = rates(limits);
     }
 
-    /// Lets a connection in, or says why not. `peer` is `None` for unix sockets; `listener_max` 0 means no bound
-    /// of the listener's own; `now` counts from any fixed start. A trusted proxy is `None` too: its clients count, see
-    /// [`Admitted::comes_from`].
+    /// Admits a connection, or returns the limit that refuses it. `listener_max` 0 means that the listener has no limit,
+    /// and `now` is measured from any fixed start. `peer` is `None` for Unix sockets, and for a trusted proxy, whose
+    /// clients are counted by [`Admitted::comes_from`].
     pub fn admit(
         self: &Arc<Self>,
         listener: &Arc<str>,
@@ -246,7 +246,7 @@ impl Admission {
         while state.handshakes.len() >= most
             && let Some((_, oldest)) = state.handshakes.pop_first()
         {
-            // Nobody hears it where the connection is ending by itself just now.
+            // Sending fails if that connection is already ending.
             oldest.send(bound).unwrap_or_default();
             self.refuse(bound);
         }
@@ -262,17 +262,17 @@ impl Admission {
         Ok((number, cut))
     }
 
-    /// Connections now.
+    /// The number of open connections.
     pub fn connections(&self) -> usize {
         self.state().connections
     }
 
-    /// Handshakes in flight now.
+    /// The number of handshakes in progress.
     pub fn handshakes(&self) -> usize {
         self.state().handshakes.len()
     }
 
-    /// Registers connections, handshakes and refusals.
+    /// Registers the metrics for connections, handshakes and refusals.
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
         let admission = Arc::clone(self);
         metrics.register(move |samples| {
@@ -297,15 +297,15 @@ impl Admission {
 }
 
 impl Admitted {
-    /// CONNACK is on its way: the connection leaves the pool of handshakes.
+    /// Removes the connection from the handshake pool, because it is about to get its CONNACK.
     pub fn established(&mut self) {
         if let Some(number) = self.handshake.take() {
             self.admission.state().handshakes.remove(&number);
         }
     }
 
-    /// The connection is greeted from now on. Ends when it must give way to a newer one, with the bound that was met;
-    /// never once it is established.
+    /// Marks the handshake as started. The future resolves with the limit if a newer connection evicts this one, and never
+    /// once it is established.
     pub fn greeted(&mut self) -> impl Future<Output = Refusal> + use<> {
         let cut = self.cut.take();
         if cut.is_some() {
@@ -321,7 +321,7 @@ impl Admitted {
         }
     }
 
-    /// A PROXY header named the client: from now on the connection counts for it. Close it on an error.
+    /// Counts the connection for the client that its PROXY header names. On an error the caller must close it.
     pub fn comes_from(&mut self, client: IpAddr, now: Duration) -> Result<(), Refusal> {
         let client = source_of(client);
         let mut state = self.admission.state();
@@ -333,7 +333,7 @@ impl Admitted {
         Ok(())
     }
 
-    /// The client is known: is there memory for one more? If not, tell it and close it.
+    /// Checks, after authentication, that there is memory for one more client. On an error the caller must refuse it.
     pub fn known(&self) -> Result<(), Refusal> {
         if self.admission.pressure.refuses() { Err(self.admission.refuse(Refusal::Memory)) } else { Ok(()) }
     }
@@ -341,7 +341,7 @@ impl Admitted {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        // Whether it was greeted or not, it is no more.
+        // If the handshake never started, this removes the connection from the count of those waiting.
         drop(self.greeted());
         self.established();
         let mut state = self.admission.state();
@@ -355,7 +355,7 @@ impl Drop for Admitted {
     }
 }
 
-/// Takes one off, and forgets a key without connections.
+/// Decrements a count, and removes its key at zero.
 fn release<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: &K) {
     if let Some(count) = counts.get_mut(key) {
         *count -= 1;
@@ -447,7 +447,7 @@ mod tests {
     #[tokio::test]
     async fn the_oldest_handshake_gives_way_and_an_established_connection_does_not() {
         let name: Arc<str> = "main".into();
-        // 1 % of the open files is 10 as well.
+        // 1% of the 1024 open files is also 10.
         for (setting, value, bound) in [
             ("MAX_UNAUTHENTICATED_PERCENT", "1", Refusal::Unauthenticated),
             ("MAX_HANDSHAKES", "10", Refusal::Handshakes),

@@ -1,5 +1,5 @@
-//! The sockets of a listener: bound early, so that an address that is taken is known at once; listening late, so that
-//! clients are refused until somebody can serve them. Says what to do when one cannot be had.
+//! The sockets of a listener. They are bound early, so that an address in use is reported at once, and listen late, so that
+//! clients are refused until the broker can serve them. Errors include a hint.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use tokio::sync::mpsc::Receiver;
 use crate::config::{Endpoint, Listener};
 use crate::listen::socket::Stream;
 
-/// An address that cannot be listened on, why, and the way out.
+/// An address that cannot be listened on. `problem` gives the cause and a hint.
 #[derive(Debug, thiserror::Error)]
 #[error("listener {listener}: cannot listen on {address}: {problem}")]
 pub struct BindError {
@@ -36,28 +36,28 @@ impl BindError {
     }
 }
 
-/// The bound sockets of one listener; all are non-blocking. They take connections from [`Bound::listen`] on.
+/// The bound, non-blocking sockets of one listener. They accept connections after [`listen`].
 #[derive(Debug)]
 pub enum Bound {
     Tcp(Vec<TcpListener>),
     Unix(BoundUnix),
-    /// Connections that the platform accepts: each with its socket and the address of its other end.
+    /// Connections that a simulated platform accepts, each with its peer's address.
     Other(Receiver<(Box<dyn Stream>, SocketAddr)>),
 }
 
-/// A unix socket whose file goes when it is dropped.
+/// A Unix socket whose file is removed when it is dropped.
 #[derive(Debug)]
 pub struct BoundUnix {
     pub socket: UnixListener,
     path: PathBuf,
-    /// Device and inode: a successor's file at the same path stays.
+    /// The file's device and inode, so that a successor's file at the same path is not removed.
     identity: Option<(u64, u64)>,
 }
 
 impl Drop for BoundUnix {
     fn drop(&mut self) {
         if self.identity.is_some() && identity(&self.path) == self.identity {
-            // A file that cannot be removed is found to be stale at the next start.
+            // If this fails, the next start finds the file stale and replaces it.
             std::fs::remove_file(&self.path).ok();
         }
     }
@@ -81,17 +81,17 @@ impl Bound {
     }
 }
 
-/// Lets clients in.
+/// Starts listening on the bound sockets.
 ///
 /// # Errors
-/// A socket cannot listen: another process that bound the same address was first.
+/// A socket cannot listen, because another process bound the same address and listened first.
 pub fn listen(listener: &Listener, bound: &Bound, backlog: u32) -> Result<(), BindError> {
     let backlog = i32::try_from(backlog).unwrap_or(i32::MAX);
     match bound {
         Bound::Unix(unix) => SockRef::from(&unix.socket)
             .listen(backlog)
             .map_err(|e| error(listener, &unix.path.display().to_string(), unix_problem(&e))),
-        // It waits in the channel.
+        // Such connections wait in the channel.
         Bound::Other(_) => Ok(()),
         Bound::Tcp(sockets) => sockets.iter().try_for_each(|socket| {
             SockRef::from(socket).listen(backlog).map_err(|e| {
@@ -120,7 +120,7 @@ pub fn open(listener: &Listener) -> Result<Bound, BindError> {
                 }
                 match bound(wanted) {
                     Ok(socket) => sockets.push(socket),
-                    // A machine without IPv6 is no reason not to start, unless it was asked for by name.
+                    // A machine without IPv6 may still start, unless an IPv6 address was configured explicitly.
                     Err(e) if *optional_v6 && wanted.is_ipv6() && !sockets.is_empty() && no_ipv6(&e) => {}
                     Err(e) => {
                         return Err(error(listener, &wanted.to_string(), tcp_problem(&e, listener, wanted)));
@@ -132,14 +132,14 @@ pub fn open(listener: &Listener) -> Result<Bound, BindError> {
     }
 }
 
-/// One TCP listener, listening.
+/// Binds a TCP socket and starts listening.
 pub fn tcp(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
     let socket = bound(address)?;
     SockRef::from(&socket).listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
     Ok(socket)
 }
 
-/// One non-blocking TCP socket with SO_REUSEADDR, bound; an IPv6 address takes no IPv4 connections.
+/// Binds a non-blocking TCP socket with SO_REUSEADDR. An IPv6 address accepts no IPv4 connections.
 fn bound(address: SocketAddr) -> io::Result<TcpListener> {
     let domain = if address.is_ipv6() { Domain::IPV6 } else { Domain::IPV4 };
     let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
@@ -152,8 +152,8 @@ fn bound(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// One non-blocking unix socket, bound. The socket appears at `path` with its permissions already set; a file left
-/// by a process that is gone is replaced, one that answers or is no socket is not.
+/// Binds a non-blocking Unix socket, which appears at `path` with its permissions already set. It replaces a stale socket
+/// file, but not a live socket or any other kind of file.
 pub fn unix(path: &Path, mode: u32) -> io::Result<BoundUnix> {
     if let Ok(metadata) = std::fs::symlink_metadata(path) {
         if !metadata.file_type().is_socket() {
@@ -182,7 +182,7 @@ pub fn unix(path: &Path, mode: u32) -> io::Result<BoundUnix> {
 }
 
 fn no_ipv6(e: &io::Error) -> bool {
-    // EAFNOSUPPORT has no kind of its own.
+    // 97 is EAFNOSUPPORT, which has no `ErrorKind`.
     e.kind() == io::ErrorKind::AddrNotAvailable || e.raw_os_error() == Some(97)
 }
 
@@ -262,7 +262,7 @@ mod tests {
         let address = sockets[0].local_addr().expect("address");
         let refused = std::net::TcpStream::connect(address).expect_err("nobody listens yet");
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
-        // Another process that had bound the address as well listens first.
+        // Like another process that binds the same address, but listens later.
         let rival = super::bound(address).expect("bound as well");
         listen(&settings, &bound, 16).expect("listens");
         std::net::TcpStream::connect(address).expect("connects");

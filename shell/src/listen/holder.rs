@@ -1,6 +1,6 @@
-//! Which process listens on a TCP port, from /proc.
+//! Finds the process that listens on a TCP port, through /proc.
 
-/// A process.
+/// The process that listens on a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder {
     pub pid: u32,
@@ -35,7 +35,7 @@ pub fn holder_of(port: u16) -> Option<Holder> {
     None
 }
 
-/// The inode of a line of /proc/net/tcp that is a listener on `port`.
+/// The socket's inode, if this line of /proc/net/tcp describes a listener on `port`.
 fn inode(line: &str, port: u16) -> Option<String> {
     let mut fields = line.split_whitespace().skip(1);
     let local = fields.next()?;

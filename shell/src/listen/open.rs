@@ -5,10 +5,10 @@ use super::tls::TlsListener;
 use crate::config::Listener;
 use std::sync::Arc;
 
-/// A listener whose sockets are bound, to be served.
+/// A listener whose sockets are bound, but not yet served.
 pub struct OpenListener {
     pub settings: Listener,
     pub sockets: Bound,
-    /// Reloaded in place: ask it at every handshake.
+    /// A reload changes it in place, so each handshake uses the current certificates.
     pub tls: Option<Arc<TlsListener>>,
 }

@@ -1,8 +1,8 @@
-//! PROXY protocol, versions 1 and 2: an incremental parser without I/O, and the networks that are believed.
+//! The PROXY protocol, versions 1 and 2: an incremental parser without I/O.
 //!
-//! A listener either requires the header or does not know it; a header from an address outside the trusted
-//! networks is refused. Feed [`parse`] what was received so far until it answers something else than
-//! [`Parsed::Incomplete`]; the bytes behind the header belong to the next layer.
+//! A listener either requires the header or does not accept it, and refuses one from outside its trusted networks. Call
+//! [`parse`] with all bytes received so far until it no longer returns [`Parsed::Incomplete`]. The bytes after the header
+//! belong to the next layer.
 
 use ppp::v2::{Header, Type, TypeLengthValues};
 use std::{
@@ -14,28 +14,28 @@ use std::{
 pub use crate::config::transport::ProxyPolicy;
 
 impl ProxyPolicy {
-    /// Whether a header from this peer is believed.
+    /// Whether a header from this peer is trusted.
     pub fn trusts(&self, peer: IpAddr) -> bool {
         self.trusted.iter().any(|c| c.contains(peer))
     }
 
-    /// The most bytes a header may have; a reader needs no more room than this.
+    /// The maximum size of a header, in bytes.
     pub fn max_header(&self) -> usize {
         V1_MAX.max(V2_FIXED + self.max_body)
     }
 }
 
-/// The answer of [`parse`].
+/// The result of [`parse`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Parsed {
     /// More bytes are needed.
     Incomplete,
-    /// The header ends after `length` bytes. `source` is the client's address; `None` (LOCAL, UNKNOWN, or a
-    /// family without an IP address) means the real peer stands.
+    /// The header ends after `length` bytes. `source` is the client's address. It is `None` for LOCAL, UNKNOWN or a family
+    /// without IP addresses; the socket's peer then counts as the client.
     Header { length: usize, source: Option<SocketAddr> },
 }
 
-/// Why bytes are no acceptable header.
+/// Why a header is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProxyError {
     /// The first bytes belong to neither version.
@@ -116,7 +116,7 @@ fn parse_line(bytes: &[u8]) -> Result<Parsed, ProxyError> {
 }
 
 fn port(text: &str) -> Result<u16, ProxyError> {
-    // `parse` alone would take a sign.
+    // `parse` alone would accept a sign.
     let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     if digits { text.parse().map_err(|_| ProxyError::BadLine) } else { Err(ProxyError::BadLine) }
 }
@@ -137,7 +137,7 @@ fn parse_binary(bytes: &[u8], max_body: usize) -> Result<Parsed, ProxyError> {
     }
     let length = V2_FIXED + body;
     let body = &rest[..body];
-    // LOCAL: the proxy speaks for itself (a health check); whatever the body says is ignored.
+    // LOCAL is the proxy's own connection, such as a health check, so the body is ignored.
     if command == 0 {
         return Ok(Parsed::Header { length, source: None });
     }

@@ -1,5 +1,5 @@
-//! A stream socket before and after it is registered with a shard's runtime. TCP and unix sockets are the system's; a
-//! platform that has a network of its own brings a [`Stream`].
+//! A stream socket before and after it is registered with a runtime. It is a TCP or Unix socket, or the [`Stream`] of a
+//! simulated network.
 
 use rustix::io::Errno;
 use std::io::{self, IoSlice};
@@ -10,29 +10,29 @@ use std::task::{Context, Poll};
 use tokio::io::Interest;
 use tokio::net::{TcpStream, UnixStream};
 
-/// A socket that no runtime knows: as it travels between threads.
+/// A socket that is not registered with any runtime, so it can move between threads.
 #[derive(Debug)]
 pub enum Socket {
     /// TCP.
     Tcp(std::net::TcpStream),
     /// Unix domain.
     Unix(StdUnix),
-    /// The platform's own.
+    /// A stream of a simulated network.
     Other(Box<dyn Stream>),
 }
 
-/// A socket of this thread's runtime.
+/// A socket that is registered with a runtime.
 #[derive(Debug)]
 pub enum Registered {
     /// TCP.
     Tcp(TcpStream),
     /// Unix domain.
     Unix(UnixStream),
-    /// The platform's own.
+    /// A stream of a simulated network.
     Other(Box<dyn Stream>),
 }
 
-/// A stream that is no socket of the system. Its methods are those of [`Registered`].
+/// A stream that is not an operating system socket. Its methods match those of [`Registered`].
 #[expect(missing_docs, reason = "see `Registered`")]
 pub trait Stream: std::fmt::Debug + Send + Sync {
     fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
@@ -43,24 +43,24 @@ pub trait Stream: std::fmt::Debug + Send + Sync {
     fn finish(&self) -> io::Result<()>;
 }
 
-/// What a read brought.
+/// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Got {
-    /// So many bytes; the socket may have more.
+    /// This many bytes were read, and the socket may have more.
     Bytes(usize),
-    /// So many bytes, and less than asked for: nothing more is there now.
+    /// This many bytes were read, fewer than requested, so the socket is now empty.
     Last(usize),
-    /// Nothing is there now.
+    /// No bytes are available now.
     Nothing,
-    /// The peer will send no more.
+    /// The peer has closed its sending direction.
     End,
 }
 
 impl Socket {
-    /// Writes a few bytes at once, before a runtime knows the socket.
+    /// Writes a few bytes immediately, without a runtime.
     ///
     /// # Errors
-    /// The socket's; also when it does not take all of them now.
+    /// The write fails, or the socket cannot take all the bytes now.
     pub fn say(&self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Socket::Tcp(s) => io::Write::write_all(&mut { s }, bytes),
@@ -81,7 +81,7 @@ impl Socket {
     /// Registers with the runtime of the calling thread.
     ///
     /// # Errors
-    /// The runtime's, for example when it is out of memory for the registration.
+    /// The runtime cannot register the socket, for example for lack of memory.
     pub fn register(self) -> io::Result<Registered> {
         match self {
             Socket::Tcp(s) => TcpStream::from_std(s).map(Registered::Tcp),
@@ -102,10 +102,10 @@ fn recv(fd: impl rustix::fd::AsFd, room: &mut [u8]) -> Result<usize, Errno> {
 }
 
 impl Registered {
-    /// Takes the socket out of the runtime again.
+    /// Deregisters the socket from its runtime.
     ///
     /// # Errors
-    /// The runtime's.
+    /// The runtime cannot deregister the socket.
     pub fn unregister(self) -> io::Result<Socket> {
         match self {
             Registered::Tcp(s) => s.into_std().map(Socket::Tcp),
@@ -125,7 +125,7 @@ impl Registered {
         Ok(())
     }
 
-    /// Whether a read is worth trying; arms the waker otherwise.
+    /// Ready if a read may succeed; otherwise registers the waker.
     pub fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Registered::Tcp(s) => s.poll_read_ready(cx),
@@ -134,7 +134,7 @@ impl Registered {
         }
     }
 
-    /// Whether a write is worth trying; arms the waker otherwise.
+    /// Ready if a write may succeed; otherwise registers the waker.
     pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Registered::Tcp(s) => s.poll_write_ready(cx),
@@ -143,10 +143,10 @@ impl Registered {
         }
     }
 
-    /// Reads once. A short read tells that the socket is empty, which saves the call that would find out.
+    /// Reads once. A short read shows that the socket is empty, which saves another system call.
     ///
     /// # Errors
-    /// The socket's.
+    /// A socket error.
     pub fn read(&self, room: &mut [u8]) -> io::Result<Got> {
         let mut got = Got::Nothing;
         let full = room.len();
@@ -158,7 +158,7 @@ impl Registered {
                 }
                 Ok(n) if n < full => {
                     got = Got::Last(n);
-                    // Clears the readiness: it comes back with the next segment.
+                    // This makes tokio clear the readiness; the next segment sets it again.
                     Err(io::ErrorKind::WouldBlock.into())
                 }
                 Ok(n) => {
@@ -196,7 +196,7 @@ impl Registered {
     /// Writes once.
     ///
     /// # Errors
-    /// The socket's; `WouldBlock` when it takes nothing now.
+    /// A socket error, or `WouldBlock` if the socket is full.
     pub fn write(&self, chunks: &[IoSlice<'_>]) -> io::Result<usize> {
         // A new socket is writable before the runtime has reported that.
         if let (Registered::Tcp(s), [one]) = (self, chunks)
@@ -213,25 +213,25 @@ impl Registered {
         }
     }
 
-    /// True if the connection is over in both directions: reset, or both have said FIN. A FIN of the peer alone
-    /// does not count, since bytes may lie before it.
+    /// Whether the connection is closed in both directions: it was reset, or both sides sent a FIN. The peer's FIN alone
+    /// does not count, because unread bytes may precede it.
     pub fn is_dead(&self) -> bool {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
-        // Hang-up and errors are reported unasked.
+        // poll(2) reports hang-ups and errors even if no event is requested.
         let mut fds = match self {
             Registered::Tcp(s) => [PollFd::new(s, PollFlags::empty())],
             Registered::Unix(s) => [PollFd::new(s, PollFlags::empty())],
             Registered::Other(s) => return s.is_dead(),
         };
         let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-        // A look that fails tells nothing.
+        // If poll(2) fails, assume that the connection is alive.
         poll(&mut fds, Some(&at_once)).is_ok() && fds[0].revents().intersects(PollFlags::HUP | PollFlags::ERR)
     }
 
     /// Sends a FIN.
     ///
     /// # Errors
-    /// The socket's, for example when the peer was faster.
+    /// A socket error, for example if the peer has already closed the connection.
     pub fn finish(&self) -> io::Result<()> {
         match self {
             Registered::Tcp(s) => rustix::net::shutdown(s, rustix::net::Shutdown::Write),
@@ -243,10 +243,10 @@ impl Registered {
 }
 
 impl Socket {
-    /// Ends both directions.
+    /// Shuts down both directions.
     ///
     /// # Errors
-    /// The socket's.
+    /// A socket error.
     pub fn shutdown(&self) -> io::Result<()> {
         match self {
             Socket::Tcp(s) => s.shutdown(Shutdown::Both),

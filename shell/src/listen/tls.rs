@@ -1,4 +1,4 @@
-//! TLS for listeners: configuration from files, reload without a drop.
+//! TLS for listeners: loads certificates from files, and reloads them without dropping connections.
 
 use super::revocation::{
     Authorities, Connections, CrlExpiry, CrlSet, RevocationVerifier, TrackedCertificate,
@@ -34,7 +34,7 @@ const RECORD_HEADER: usize = 5;
 /// How often the files of an open listener are checked for changes.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why TLS cannot be set up. Names the file.
+/// Why TLS cannot be set up. The message names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("{}: {problem}", path.display())]
@@ -52,7 +52,7 @@ struct ClientAuth {
     crls: Option<Arc<CrlSet>>,
 }
 
-/// What was made from one set of files.
+/// The TLS configuration built from one set of files.
 struct Loaded {
     /// For clients that offer `mqtt` (or, over WebSocket, `http/1.1`) as application protocol.
     with_alpn: Arc<ServerConfig>,
@@ -69,8 +69,8 @@ struct Loaded {
 }
 
 impl Loaded {
-    /// A session that is resumed brings the client's certificates from the first handshake, and nothing has looked at them
-    /// since: without this they would be good for ever.
+    /// Verifies the client certificate of a resumed session. rustls reuses the certificates of the first handshake
+    /// unchecked, so they would otherwise never expire.
     fn verify_again(&self, session: &ServerConnection, now: Wall) -> Result<(), rustls::Error> {
         let Some((own, others)) = session.peer_certificates().and_then(<[_]>::split_first) else {
             return Ok(());
@@ -105,7 +105,8 @@ impl TlsListener {
         self.loaded.load().expires
     }
 
-    /// Loads the files. `websocket` chooses the application protocol; a client's chain may have `max_chain` bytes.
+    /// Loads the files. `websocket` selects the ALPN protocol, and `max_chain` limits a client's certificate chain, in
+    /// bytes.
     pub fn load(files: &TlsFiles, websocket: bool, max_chain: usize) -> Result<Self, TlsError> {
         let protocol: &[u8] = if websocket { b"http/1.1" } else { b"mqtt" };
         let loaded = ArcSwap::from_pointee(load(files, protocol)?);
@@ -117,14 +118,14 @@ impl TlsListener {
         load(files, self.protocol).map(PreparedTls)
     }
 
-    /// Uses what was prepared. Session tickets of before end with this, so that a revoked certificate cannot come
-    /// back by resumption.
+    /// Activates prepared files. This invalidates earlier session tickets, so that a revoked certificate cannot return by
+    /// resumption.
     pub fn apply(&self, prepared: PreparedTls) {
         self.loaded.store(Arc::new(prepared.0));
         self.reloaded.notify_one();
     }
 
-    /// Loads again: on an error everything stays as it was.
+    /// Loads and activates the files. After an error the previous ones stay in use.
     pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
         self.apply(self.prepare(files)?);
         Ok(())
@@ -212,13 +213,13 @@ impl TlsListener {
         }
     }
 
-    /// Where the user name comes from.
+    /// The certificate field that holds the user name.
     pub fn username_from(&self) -> UsernameFrom {
         self.loaded.load().files.username_from
     }
 
-    /// Does the handshake. The caller sets the deadline. A client certificate that is not good `now` is refused, also
-    /// where the client resumes a session.
+    /// Runs the handshake; the caller sets the deadline. A client certificate that is not valid at `now` is refused, even
+    /// if the client resumes a session.
     pub async fn accept<S>(&self, mut socket: S, now: Wall) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -283,8 +284,8 @@ fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
     })?;
     let mut plain = builder.with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
     plain.max_fragment_size = Some(files.max_record_size as usize + RECORD_HEADER);
-    // Tickets instead of a cache: their keys rotate by themselves, and they cost no memory. Early data stays off,
-    // because it can be replayed.
+    // Use tickets instead of a session cache: their keys rotate automatically, and they need no memory. Early data stays
+    // off, because it can be replayed.
     plain.ticketer = aws_lc_rs::Ticketer::new().map_err(|e| TlsError::Setup(e.to_string()))?;
     plain.max_early_data_size = 0;
     let mut with_alpn = plain.clone();
@@ -300,10 +301,10 @@ fn load(files: &TlsFiles, protocol: &[u8]) -> Result<Loaded, TlsError> {
     })
 }
 
-/// What is wrong, in words that lead somewhere.
+/// Describes a TLS error, with a hint for the common causes.
 pub fn explain(error: &rustls::Error) -> String {
     let text = error.to_string();
-    // The library below has no word for it that it would hand out.
+    // rustls exposes no variant for this webpki error, so match its text.
     if text.contains("UnsupportedCertVersion") {
         return "X.509 version 1 certificate: set tls.allow_v1_client_certs, or issue it again with \
                 extensions (`openssl x509 -req -extfile`)"

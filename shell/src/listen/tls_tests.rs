@@ -1,4 +1,4 @@
-//! Tests of TLS over in-memory streams, with certificates made on the spot.
+//! Tests of TLS over in-memory streams, with generated certificates.
 
 use std::{
     path::{Path, PathBuf},
@@ -115,10 +115,10 @@ fn user_name(cert: &[u8], from: UsernameFrom) -> Result<Option<String>, Certific
     CertificateNames::read(cert)?.user_name(from)
 }
 
-/// The user name the server sees and the protocol agreed on.
+/// The user name that the server sees, and the negotiated ALPN protocol.
 type Seen = (Option<String>, Option<Vec<u8>>);
 
-/// Connects for the first time.
+/// Connects with a new client, which has no session to resume.
 async fn connect(
     listener: &TlsListener,
     setup: &Setup,
@@ -248,7 +248,7 @@ async fn a_resumed_session_needs_a_good_certificate_and_ends_with_a_reload() {
     let kind = async |now| connect_as(&client, &listener, "localhost", now).await.map(|(_, kind)| kind);
     assert_eq!(kind(now).await, Ok(Some(HandshakeKind::Full)));
     assert_eq!(kind(now).await, Ok(Some(HandshakeKind::Resumed)));
-    // Certificates of these tests are good from 1975 until 4096.
+    // The certificates of these tests are valid from 1975 until 4096.
     let year = 31_556_952_000;
     assert!(kind(Wall(now.0 + 3000 * year)).await.is_err_and(|e| e.contains("expired")), "it has ended");
     listener.reload(&files).expect("reload");
@@ -284,11 +284,11 @@ fn errors_name_the_file() {
     assert!(error(&setup.files(false, false)).is_some_and(|e| e.contains("no certificate")));
 }
 
-/// Made by `openssl x509 -req` without extensions, with its authority; the rest of these tests can't make them.
+/// A version 1 certificate from `openssl x509 -req` without extensions, and its CA. rcgen cannot create these.
 const VERSION_1: &str = include_str!("../../tests/fixtures/v1.pem");
 const VERSION_1_AUTHORITY: &str = include_str!("../../tests/fixtures/v1-authority.pem");
 
-/// Shows a certificate without looking at it.
+/// Presents a client certificate without parsing it.
 #[derive(Debug)]
 struct Shows(Arc<rustls::sign::CertifiedKey>);
 

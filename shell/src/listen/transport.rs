@@ -1,5 +1,5 @@
-//! Layers between a socket's bytes and MQTT's: TLS, WebSocket, both, or neither. Without I/O: bytes in,
-//! bytes out, so that a connection can change threads between two of them.
+//! The layers between the socket and MQTT: TLS, WebSocket, both or neither. They perform no I/O and only transform bytes,
+//! so a connection can change threads between any two calls.
 
 use crate::listen::revocation::TrackedCertificate;
 use crate::listen::ws_codec::{CloseCode, WsCodec, WsState, wrap, write_close};
@@ -11,18 +11,18 @@ use std::io::{self, Read, Write};
 pub struct Transport {
     tls: Option<Box<ServerConnection>>,
     ws: Option<Box<WsCodec>>,
-    /// What the close frame will say.
+    /// The status code for the WebSocket Close frame.
     ws_end: CloseCode,
     /// Travels with the TLS session from the acceptor to the shard.
     certificate: Option<Box<TrackedCertificate>>,
 }
 
-/// What became of received bytes.
+/// The state of the connection after some input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
-    /// The connection goes on.
+    /// The connection stays open.
     Open,
-    /// The peer closed a layer in order.
+    /// The peer closed TLS or WebSocket cleanly.
     Closed,
 }
 
@@ -57,8 +57,7 @@ impl Transport {
         self.ws = Some(Box::new(codec));
     }
 
-    /// Takes received socket bytes; what is MQTT is appended to `mqtt`, what must be answered by the
-    /// layers themselves to `out`.
+    /// Decodes bytes from the socket. MQTT bytes are appended to `mqtt`, and the responses of TLS and WebSocket to `out`.
     ///
     /// # Errors
     /// A layer's protocol error. Send `out`, then close.
@@ -68,7 +67,7 @@ impl Transport {
         };
         let mut flow = Flow::Open;
         let mut plain = Vec::new();
-        // Looks for plaintext before it reads: the handshake may have left some behind.
+        // Check for plaintext before reading, because the handshake may have left some.
         loop {
             let state = tls.process_new_packets();
             while tls.wants_write() {
@@ -119,10 +118,10 @@ impl Transport {
         }
     }
 
-    /// Puts MQTT bytes through the layers; socket bytes are appended to `out`.
+    /// Encodes MQTT bytes for the socket, and appends them to `out`.
     ///
     /// # Errors
-    /// TLS refuses to send on.
+    /// The TLS session cannot encrypt more data.
     pub fn send(&mut self, mqtt: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         let framed;
         let plain = if let Some(ws) = &self.ws {
@@ -140,10 +139,10 @@ impl Transport {
         self.seal(plain, out)
     }
 
-    /// Puts bytes of the WebSocket layer (or, without one, of MQTT) through TLS alone.
+    /// Encrypts bytes without WebSocket framing. Without TLS they are copied unchanged.
     ///
     /// # Errors
-    /// TLS refuses to send on.
+    /// The TLS session cannot encrypt more data.
     pub fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         let Some(tls) = &mut self.tls else {
             out.extend_from_slice(plain);
@@ -160,12 +159,12 @@ impl Transport {
         Ok(())
     }
 
-    /// Says goodbye on each layer.
+    /// Appends the WebSocket Close frame and the TLS close_notify to `out`.
     ///
     /// # Errors
-    /// TLS refuses to send on.
+    /// The TLS session cannot encrypt more data.
     pub fn close(&mut self, out: &mut Vec<u8>) -> io::Result<()> {
-        // The answer to the client's own Close frame is out already.
+        // If the client closed first, its Close frame has already been answered.
         if self.ws.as_ref().is_some_and(|ws| !ws.is_closed()) {
             let mut frame = Vec::new();
             write_close(&mut frame, self.ws_end as u16);

@@ -1,4 +1,4 @@
-//! WebSocket (RFC 6455), server side, without I/O: the upgrade and a codec between frames and MQTT bytes.
+//! The server side of the WebSocket upgrade (RFC 6455), without I/O. [`super::ws_codec`] handles the frames.
 //!
 //! No extension is ever negotiated. MQTT over WebSocket is a byte stream in binary frames: packets may be split
 //! over frames anywhere, and a frame may hold several [MQTT-6.0.0-2].
@@ -8,13 +8,13 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 
 use crate::config::WsSettings;
 
-/// Collects an upgrade request until it is whole. Bytes are scanned once however they are split.
+/// Waits for a complete upgrade request. Each byte is scanned once, however the request is split.
 #[derive(Debug, Default)]
 pub struct Handshake {
     scanned: usize,
 }
 
-/// What the bytes received so far amount to.
+/// The result of parsing the bytes received so far.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Upgrade {
     /// More bytes are needed.
@@ -25,16 +25,16 @@ pub enum Upgrade {
     Refused { response: Vec<u8>, reason: &'static str },
 }
 
-/// Subprotocol names, the preferred one first: a client that offers `mqtt` at all gets it [MQTT-6.0.0-4].
+/// The subprotocols, in order of preference: a client that offers `mqtt` always gets it [MQTT-6.0.0-4].
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 /// Appended to the client's key before it is hashed (RFC 6455, 1.3).
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const MAX_HEADERS: usize = 64;
 
 impl Handshake {
-    /// Judges `received`: everything that came since the connection began.
+    /// Parses `received`, which holds all bytes since the connection started.
     pub fn advance(&mut self, received: &[u8], settings: &WsSettings, max_header: usize) -> Upgrade {
-        // The end may lie across the last and the new bytes.
+        // The terminating blank line may span the previous and the new bytes.
         let from = self.scanned.saturating_sub(3);
         let end = received.get(from..).and_then(|new| new.windows(4).position(|w| w == b"\r\n\r\n"));
         self.scanned = received.len();
@@ -46,7 +46,7 @@ impl Handshake {
     }
 }
 
-/// The headers that matter.
+/// The headers that the upgrade depends on.
 #[derive(Default)]
 struct Request<'a> {
     upgrade: bool,
@@ -62,7 +62,7 @@ fn judge(bytes: &[u8], settings: &WsSettings) -> Upgrade {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
     match parsed.parse(bytes) {
-        // The parser takes a lone LF for a line's end as well: then the request ended earlier than we saw.
+        // httparse also accepts a lone LF as a line ending, and would then end the request earlier than `advance` did.
         Ok(httparse::Status::Complete(length)) if length == bytes.len() => {}
         Ok(httparse::Status::Complete(_) | httparse::Status::Partial) | Err(_) => {
             return refuse("400 Bad Request", "malformed HTTP request", "");
@@ -132,7 +132,7 @@ fn collect<'a>(headers: &[httparse::Header<'a>]) -> Option<Request<'a>> {
     Some(request)
 }
 
-/// Browsers always say where a page comes from; other programs need not.
+/// Browsers always send an Origin header. A request without one is from another kind of client, and is allowed.
 fn origin_allowed(request: &Request<'_>, allowed: &[String]) -> bool {
     let Some(origin) = request.origin.filter(|_| !allowed.is_empty()) else { return true };
     let host_of = |origin: &str| origin.split_once("://").map(|(_, host)| host.to_ascii_lowercase());
@@ -143,7 +143,7 @@ fn origin_allowed(request: &Request<'_>, allowed: &[String]) -> bool {
     })
 }
 
-/// The Sec-WebSocket-Accept header for a key. SHA-1 is what the protocol asks for; nothing secret hangs on it.
+/// The Sec-WebSocket-Accept header for a key. The protocol requires SHA-1; no secret depends on it.
 pub fn accept_value(key: &str) -> String {
     let mut context = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
     context.update(key.as_bytes());

@@ -1,5 +1,5 @@
-//! WebSocket frames to an MQTT byte stream and back, without I/O (RFC 6455, section 5). The server's side is the
-//! subject; the client's, which `mast sub` and `mast pub` use, differs in the mask alone.
+//! Converts between WebSocket frames and an MQTT byte stream, without I/O (RFC 6455, section 5). The client side, which
+//! `mast sub` and `mast pub` use, differs from the server side only in masking.
 
 /// Close codes that the codec sends (RFC 6455, 7.4.1).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub enum CloseCode {
     TooBig = 1009,
 }
 
-/// A frame that ended the connection.
+/// An invalid frame, which closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("WebSocket: {reason}")]
 pub struct WsViolation {
@@ -21,11 +21,11 @@ pub struct WsViolation {
     pub reason: &'static str,
 }
 
-/// Where the connection stands after some input.
+/// The state of the connection after some input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WsState {
     Open,
-    /// The peer closed; the answer is in the control bytes. Send it and end the connection.
+    /// The peer sent a Close frame. Send the response in `out`, and close the connection.
     Closed,
 }
 
@@ -45,10 +45,10 @@ const MAX_CONTROL: usize = 125;
 /// The codec of one connection: about 170 bytes, no heap.
 #[derive(Debug)]
 pub struct WsCodec {
-    /// The header of the frame that comes next, as far as it has come.
+    /// The part of the next frame's header that has been received.
     header: [u8; MAX_HEADER],
     header_len: usize,
-    /// The frame whose payload is coming.
+    /// The frame whose payload is being received.
     frame: Option<Frame>,
     /// A fragmented message has begun and not ended.
     fragmented: bool,
@@ -56,7 +56,7 @@ pub struct WsCodec {
     control_len: usize,
     max_frame: u64,
     closed: bool,
-    /// Frames come masked: this is a server.
+    /// Whether received frames are masked, which is so for a server.
     masked: bool,
 }
 
@@ -64,7 +64,7 @@ pub struct WsCodec {
 struct Frame {
     opcode: Opcode,
     mask: [u8; 4],
-    /// Payload bytes that have come, for the position in the mask.
+    /// The payload bytes received so far, which determine the position in the mask.
     seen: u64,
     left: u64,
 }
@@ -90,13 +90,13 @@ impl WsCodec {
         Self { masked: false, ..Self::new(max_frame) }
     }
 
-    /// True once a Close frame went into the output.
+    /// Whether a Close frame has been written to the output.
     pub fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Takes all of `input`. MQTT bytes are appended to `mqtt`; frames to send at once (pong, close) to `out`.
-    /// After an error or [`WsState::Closed`], send `out` and end the connection; later input is ignored.
+    /// Consumes all of `input`. MQTT bytes are appended to `mqtt`, and Pong and Close frames to `out`. After an error or
+    /// [`WsState::Closed`], send `out` and close the connection; later input is ignored.
     pub fn decode(
         &mut self,
         mut input: &[u8],
@@ -119,7 +119,7 @@ impl WsCodec {
         Ok(if self.closed { WsState::Closed } else { WsState::Open })
     }
 
-    /// Takes bytes of a header, until it is whole or the input ends.
+    /// Consumes header bytes until the header is complete or the input ends.
     fn head(&mut self, input: &mut &[u8]) -> Result<(), WsViolation> {
         let needed = self.header_needed();
         let take = (needed - self.header_len).min(input.len());
@@ -127,7 +127,7 @@ impl WsCodec {
         self.header[self.header_len..self.header_len + take].copy_from_slice(now);
         self.header_len += take;
         *input = rest;
-        // The first two bytes are judged as soon as they are there; they also tell how long the header is.
+        // The first two bytes are validated as soon as they arrive. They also give the header's length.
         if self.header_len < 2 {
             return Ok(());
         }
@@ -210,7 +210,7 @@ impl WsCodec {
         Ok(())
     }
 
-    /// Takes payload bytes; ends the frame with its last one.
+    /// Consumes payload bytes, and completes the frame after its last one.
     fn payload(
         &mut self,
         mut frame: Frame,
@@ -228,7 +228,7 @@ impl WsCodec {
                 unmask(&mut mqtt[start..], frame.mask, frame.seen);
             }
             Opcode::Close | Opcode::Ping | Opcode::Pong => {
-                // The header's check bounds a control frame to the buffer's length.
+                // The header's validation ensures that a control frame fits into the buffer.
                 let slot = &mut self.control[self.control_len..self.control_len + take];
                 slot.copy_from_slice(now);
                 unmask(slot, frame.mask, frame.seen);
@@ -268,7 +268,7 @@ impl WsCodec {
     }
 }
 
-/// The code to answer a close frame with: its own, if it is one that may be sent.
+/// The code for the response to a Close frame: the same code, if it is valid on the wire.
 fn close_code(payload: &[u8]) -> Result<u16, WsViolation> {
     let Some((code, reason)) = payload.split_first_chunk::<2>() else {
         let empty = payload.is_empty();
@@ -308,7 +308,7 @@ fn unmask(data: &mut [u8], mask: [u8; 4], at: u64) {
     }
 }
 
-/// The header of an outgoing binary frame with `length` bytes: buffer and used length. For vectored writes.
+/// The header of an outgoing binary frame with `length` payload bytes, as a buffer and the number of bytes used.
 pub fn frame_header(length: usize) -> ([u8; 10], usize) {
     let mut header = [0; 10];
     header[0] = 0x82;

@@ -110,7 +110,7 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Feeds `bytes` in pieces of `step`; gives MQTT bytes, bytes to send and the result.
+/// Decodes `bytes` in pieces of `step`. Returns the MQTT bytes, the bytes to send and the result.
 fn run(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<u8>, Result<WsState, CloseCode>) {
     let (mut codec, mut mqtt, mut out) = (WsCodec::new(100_000), vec![], vec![]);
     let mut last = Ok(WsState::Open);

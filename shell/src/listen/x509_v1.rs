@@ -35,7 +35,7 @@ pub(super) fn certified_key(
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// `key` is a SubjectPublicKeyInfo in DER.
+/// Whether `key`, a SubjectPublicKeyInfo in DER, has signed the message.
 pub(super) fn has_signed(
     key: &[u8],
     algorithms: &[&dyn SignatureVerificationAlgorithm],

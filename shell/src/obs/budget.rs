@@ -26,13 +26,14 @@ impl Budget {
         usize::try_from(self.0 / parts).unwrap_or(usize::MAX)
     }
 
-    /// For the payloads of retained messages.
+    /// The share for the payloads of retained messages.
     pub fn retained(self) -> usize {
         self.share(64).min(64 * MIB as usize)
     }
 }
 
-/// The shards' settings within the budget. An edge has no store from which to read single retained messages.
+/// The shards' settings, lowered to fit the budget. An edge keeps all retained payloads in memory, because it cannot read
+/// single ones from its store.
 pub(crate) fn settings(config: &Config) -> Settings {
     let (budget, settings) = (Budget::of(config), settings_of(config));
     let single_node = config.cluster.role == crate::config::Role::AllInOne;

@@ -1,4 +1,4 @@
-//! Whether the broker is ready: components say what they wait for or suffer from.
+//! Readiness: each component reports whether it is ready, and if not, why.
 
 use std::{
     collections::BTreeMap,
@@ -10,13 +10,13 @@ use std::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
     Ready,
-    /// Ready, and something is wrong all the same.
+    /// Ready, but with the given problem.
     Troubled(String),
-    /// Not ready; says why.
+    /// Not ready, for the given reason.
     NotReady(String),
 }
 
-/// All components. Cheap to clone.
+/// The state of all components. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Health {
     components: Arc<Mutex<BTreeMap<String, Condition>>>,
@@ -30,7 +30,7 @@ pub struct Component {
 }
 
 impl Health {
-    /// Adds a component, which is not ready before it says so.
+    /// Adds a component, which is not ready until it says so.
     pub fn register(&self, name: &str) -> Component {
         let component = Component { name: name.to_owned(), health: self.clone() };
         component.not_ready("starting");
@@ -42,7 +42,7 @@ impl Health {
         !self.lock().values().any(|c| matches!(c, Condition::NotReady(_)))
     }
 
-    /// What is wrong: a line for each component.
+    /// One line for each component that has a problem.
     pub fn problems(&self) -> Vec<String> {
         let components = self.lock();
         let line = |(name, condition): (&String, &Condition)| match condition {

@@ -1,6 +1,6 @@
-//! Serves HTTP connections of the administration endpoint within bounds: how many there are, how long a request's
-//! head, an idle connection and an answer may take. A full endpoint lets the one that waits longest go, so whoever
-//! holds connections open cannot keep a health check out.
+//! The HTTP server of the admin endpoint. It limits the number of connections, and the time for a request's headers, an
+//! idle connection and a response. When it is full, it closes the oldest idle connection, so holding connections open
+//! cannot block a health check.
 
 use std::{
     collections::BTreeMap,
@@ -26,11 +26,12 @@ use tokio::{net::TcpStream, task::AbortHandle};
 use super::Metrics;
 use crate::config::Limits;
 
-/// How long a request may take from its head to the beginning of its answer.
+/// The longest time from a request's headers to the start of its response.
 const ANSWER: Duration = Duration::from_secs(30);
-/// After so long a connection ends with the answer that it is at, and a reader who takes too long for one is cut.
+/// After this time a connection closes once its current response is complete. A client that reads that response too slowly
+/// is disconnected.
 const LIFETIME: Duration = Duration::from_secs(300);
-/// Pause after the system ran out of something that only time gives back.
+/// The pause after a failed accept, for example when file descriptors have run out.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection, with or without TLS.
@@ -49,7 +50,7 @@ pub(crate) struct Streaming(pub std::sync::Weak<()>);
 
 /// One open connection.
 struct Slot {
-    /// It is at a request, so it is not cut to make room.
+    /// A request is in progress, so the connection is not closed to make room.
     busy: Arc<AtomicBool>,
     cut: AbortHandle,
 }
@@ -57,11 +58,11 @@ struct Slot {
 #[derive(Default)]
 struct Slots {
     next: u64,
-    /// By number: the oldest is the first.
+    /// By sequence number, so the oldest is first.
     open: BTreeMap<u64, Slot>,
 }
 
-/// The bounds, and what is open within them.
+/// The server's limits and its open connections.
 pub struct HttpDoor {
     max_connections: usize,
     head_timeout: Duration,
@@ -75,7 +76,7 @@ pub struct HttpDoor {
 impl std::panic::UnwindSafe for HttpDoor {}
 impl std::panic::RefUnwindSafe for HttpDoor {}
 
-/// Removes its slot when the connection ends, however it does.
+/// Removes a connection's slot when its task ends or is aborted.
 struct Held(Arc<HttpDoor>, u64);
 
 impl Drop for Held {
@@ -85,7 +86,7 @@ impl Drop for Held {
 }
 
 impl HttpDoor {
-    /// With the bounds of a configuration.
+    /// A server without TLS.
     pub fn new(limits: &Limits) -> Arc<HttpDoor> {
         HttpDoor::with_tls(limits, None)
     }
@@ -101,7 +102,7 @@ impl HttpDoor {
         })
     }
 
-    /// Publishes how many connections were cut.
+    /// Registers the count of connections that the server closed.
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
         let door = Arc::clone(self);
         metrics.register(move |out| {
@@ -130,7 +131,8 @@ impl HttpDoor {
         }
     }
 
-    /// Takes a connection in, in place of the one that waits longest where there is no room.
+    /// Starts serving a connection. If the server is full, this replaces the oldest idle connection, or is closed if none
+    /// is idle.
     fn take(self: &Arc<Self>, stream: TcpStream, router: Router) {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         if slots.open.len() >= self.max_connections {
@@ -202,13 +204,13 @@ impl HttpDoor {
             Err(error) if error.is_timeout() => {
                 self.cut_late.fetch_add(1, Ordering::Relaxed);
             }
-            // The other end broke off, or did not speak HTTP.
+            // The client disconnected, or did not speak HTTP.
             Err(error) => tracing::debug!(%error, "a connection to the administration endpoint ended"),
         }
     }
 }
 
-/// The routes, each request with a deadline.
+/// The router, with a deadline for each request.
 struct Bounded {
     inner: TowerToHyperService<Router>,
     peer: std::net::SocketAddr,

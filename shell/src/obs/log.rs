@@ -1,4 +1,4 @@
-//! Structured logs: set-up, text of clients made harmless, repetition held back.
+//! Structured logs: setup, escaping of text from clients, and rate limiting.
 
 use std::{
     collections::HashMap,
@@ -19,7 +19,7 @@ use crate::config::{LogFormat, LogLevel};
 
 type ReloadTargets = reload::Handle<Targets, tracing_subscriber::Registry>;
 
-/// Changes the level of a running log.
+/// Changes the log level at run time.
 #[derive(Clone)]
 pub struct LogHandle(ReloadTargets);
 
@@ -60,7 +60,7 @@ where
     }
 }
 
-/// Our own crates at `level`; libraries from `warn`, or all of it at `trace`.
+/// Logs mast's crates at `level`. Libraries log only warnings and errors, unless `level` is `trace`.
 fn targets(level: LogLevel) -> Targets {
     let filter = match level {
         LogLevel::Error => LevelFilter::ERROR,
@@ -92,7 +92,7 @@ impl fmt::Display for ClientText<'_> {
         use fmt::Write;
         let mut chars = self.text.char_indices();
         for (_, c) in chars.by_ref().take(self.max_chars) {
-            // Bidirectional controls can make a terminal show another text than the one that is there.
+            // Bidirectional controls can make a terminal display text that differs from the actual text.
             if c.is_control()
                 || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
             {
@@ -106,7 +106,7 @@ impl fmt::Display for ClientText<'_> {
     }
 }
 
-/// Lets one event per cause and interval through, and counts the rest.
+/// Allows one log event per cause and interval, and counts the rest.
 #[derive(Debug)]
 pub struct RateLimited<K> {
     interval: Duration,
@@ -122,18 +122,18 @@ struct Cause {
 }
 
 impl<K: Eq + Hash> RateLimited<K> {
-    /// At most `max_causes` causes are told apart at a time.
+    /// Tracks at most `max_causes` causes at a time.
     pub fn new(interval: Duration, max_causes: usize) -> Self {
         Self { interval, max_causes, causes: Mutex::new(HashMap::new()), held_back: AtomicU64::new(0) }
     }
 
-    /// Events that were held back so far.
+    /// The number of events suppressed so far.
     pub fn held_back(&self) -> u64 {
         self.held_back.load(Ordering::Relaxed)
     }
 
-    /// `Some(n)`: log it, and say that `n` events like it were held back since the last one. `now` counts from
-    /// any fixed start.
+    /// Returns `Some(n)` if the event may be logged, where `n` events with this cause were suppressed since the last one.
+    /// `now` is measured from any fixed start.
     pub fn permit(&self, cause: K, now: Duration) -> Option<u64> {
         let mut causes = self.causes.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if causes.len() >= self.max_causes && !causes.contains_key(&cause) {

@@ -1,9 +1,8 @@
-//! How much of the memory budget is in use, and what follows from it: from one share on no client is taken,
-//! from the next on publishers are not read, and from the last on consumers to whom nothing is owed are cut. The
-//! kernel's out-of-memory killer asks nobody.
+//! Measures memory use against the budget, and sheds load before the kernel's out-of-memory killer strikes. At three rising
+//! thresholds the broker refuses new clients, stops reading from publishers, and disconnects large QoS 0 consumers.
 //!
-//! What threads have freed counts as used until their allocator gives it back, which it does only while they work. So
-//! from half of the budget on all are asked to.
+//! Freed memory counts as used until the allocator releases it, which it does only on threads that are active. Above half
+//! of the budget, all threads are therefore asked to release it.
 
 use std::{
     sync::{
@@ -20,18 +19,18 @@ use crate::config::Limits;
 // Released path.
 pub use super::reclaim::release_free_memory as give_back;
 
-/// Time between two looks.
+/// The usual time between two measurements.
 const BEAT: Duration = Duration::from_millis(500);
 /// Above this share of the budget, or with less headroom than a burst can fill, memory is measured `FAST_BEATS` times as often.
 const TIGHT_PERCENT: u64 = 50;
 const FAST_HEADROOM: u64 = 128 << 20;
 const FAST_BEATS: u32 = 25;
-/// Threads are asked for their free memory at every so many fast beats.
+/// Threads are asked to release their free memory once per this many fast measurements.
 const GIVE_BACK_BEATS: u32 = 5;
 /// The time between two calls of [`release_code`] while no threshold is reached.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The level in force. Acceptors and shards look at it.
+/// The current pressure level, from 0 to 3. The acceptor and the shards read it.
 #[derive(Debug, Default)]
 pub struct Pressure {
     level: AtomicU8,
@@ -40,19 +39,19 @@ pub struct Pressure {
 }
 
 impl Pressure {
-    /// `percent` of the budget is in use.
+    /// Sets and returns the level for a usage of `percent` of the budget. The other arguments are the three thresholds.
     pub fn set(&self, percent: u64, refuse: u8, pause: u8, cut: u8) -> u8 {
         let level = [refuse, pause, cut].into_iter().filter(|from| percent >= u64::from(*from)).count() as u8;
         self.level.store(level, Ordering::Relaxed);
         level
     }
 
-    /// No connection is to be taken.
+    /// Whether new clients are refused.
     pub fn refuses(&self) -> bool {
         self.level.load(Ordering::Relaxed) >= 1
     }
 
-    /// Publishers are not to be read.
+    /// Whether reading from publishers is paused.
     pub fn pauses(&self) -> bool {
         self.level.load(Ordering::Relaxed) >= 2
     }
@@ -62,7 +61,7 @@ impl Pressure {
         self.tight.notified().await;
     }
 
-    /// Registers budget and level.
+    /// Registers the budget and the level as metrics.
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
         let pressure = Arc::clone(self);
         metrics.register(move |samples| {
@@ -80,8 +79,8 @@ impl Pressure {
     }
 }
 
-/// Looks at the memory for as long as it is polled. `limits` gives those in force, `relieve` has shards give memory back,
-/// and cut connections if it is told to.
+/// Measures memory until the future is dropped. `limits` returns the current limits. `relieve` makes the shards release
+/// memory and, if its argument is true, disconnect consumers.
 pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve: impl Fn(bool)) {
     watch_process(pressure, limits, relieve, true).await;
 }
@@ -103,7 +102,7 @@ pub(crate) async fn watch_process(
             budget = super::budget::bytes(&settings);
         }
         let mut fast = false;
-        // Without /proc nothing is known, so nothing is held back.
+        // Without /proc the usage is unknown, so no load is shed.
         if let (Some(budget @ 1..), Some(used)) = (budget, process::resident_bytes()) {
             pressure.budget.store(budget, Ordering::Relaxed);
             let mut percent = used.saturating_mul(100) / budget;
@@ -112,7 +111,8 @@ pub(crate) async fn watch_process(
             if owns_process && (percent >= u64::from(refuse) || percent >= TIGHT_PERCENT && due) {
                 released = Some(started.elapsed());
                 release_code();
-                // The kernel maps code in large pieces, which are no reason to refuse a client.
+                // The kernel maps code in large pieces. Measure again without them, so that they do not cause a client to
+                // be refused.
                 if percent < u64::from(pause) {
                     percent = process::resident_bytes().unwrap_or(used).saturating_mul(100) / budget;
                 }

@@ -1,4 +1,4 @@
-//! Metrics as Prometheus text: sources are closures that write samples when somebody asks.
+//! Metrics in the Prometheus text format. A source is a closure that writes its samples at each scrape.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 type Source = Box<dyn Fn(&mut Samples) + Send + Sync>;
 
-/// All sources. Cheap to clone.
+/// The registry of all sources. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Metrics {
     sources: Arc<RwLock<Vec<Source>>>,
@@ -29,7 +29,7 @@ impl Metrics {
         self.sources.write().unwrap_or_else(PoisonError::into_inner).push(Box::new(source));
     }
 
-    /// Asks all sources.
+    /// Collects the samples of all sources as text.
     pub fn render(&self) -> String {
         let mut samples = Samples::default();
         for source in self.sources.read().unwrap_or_else(PoisonError::into_inner).iter() {
@@ -39,11 +39,11 @@ impl Metrics {
     }
 }
 
-/// Labels of a sample. Names come from {tenant, node, listener, qos, direction, reason, packet, version}: never
-/// a client id or a topic, whose number has no bound.
+/// The labels of a sample, such as tenant, node, listener, qos, direction, reason, packet or version. Never use a client ID
+/// or a topic, because their number is unbounded.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// What the sources wrote, grouped by metric.
+/// The samples of one scrape, grouped by metric.
 #[derive(Debug, Default)]
 pub struct Samples {
     families: BTreeMap<&'static str, Family>,
@@ -74,8 +74,8 @@ impl Samples {
         self.sample(name, help, "gauge", labels, &value);
     }
 
-    /// A histogram: `counts` holds the observations of each bucket (not cumulative), one more than `bounds` for
-    /// what lies above the last bound; `sum` is in the metric's base unit.
+    /// A histogram. `counts` holds the observations per bucket, not cumulative, with one more entry than `bounds` for
+    /// values above the last bound. `sum` is in the metric's base unit.
     pub fn histogram(
         &mut self,
         name: &'static str,

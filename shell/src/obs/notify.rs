@@ -1,10 +1,10 @@
-//! Messages to the service manager (sd_notify). Without one they go nowhere.
+//! Notifications to the service manager (sd_notify). Without a service manager they do nothing.
 
 use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-/// What the service manager is told.
+/// A state that is reported to the service manager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     Ready,
@@ -12,11 +12,11 @@ pub enum Phase {
     Stopping,
 }
 
-/// Tells the service manager. A failure is logged: the broker runs on without it.
+/// Notifies the service manager. A failure is only logged.
 pub fn tell(phase: Phase) {
     let sent = match phase {
         Phase::Ready => sd_notify::notify(&[NotifyState::Ready]),
-        // Type=notify-reload wants the time with it.
+        // Type=notify-reload requires a timestamp.
         Phase::Reloading => match NotifyState::monotonic_usec_now() {
             Ok(now) => sd_notify::notify(&[NotifyState::Reloading, now]),
             Err(_) => sd_notify::notify(&[NotifyState::Reloading]),
@@ -32,7 +32,7 @@ fn warn_if_failed(sent: std::io::Result<()>) {
     }
 }
 
-/// Pings the watchdog at half its interval, for as long as `alive` says so. Returns at once without a watchdog.
+/// Pings the watchdog at half its interval, whenever `alive` returns true. Returns immediately if there is no watchdog.
 pub async fn watchdog(alive: impl Fn() -> bool + Send) {
     let Some(interval) = sd_notify::watchdog_enabled().filter(|i| !i.is_zero()) else { return };
     let mut ticks = tokio::time::interval((interval / 2).max(Duration::from_millis(10)));

@@ -1,8 +1,8 @@
-//! Metrics of the process itself, from /proc.
+//! The process's metrics and resource limits, read from /proc.
 
 use super::metrics::{Metrics, Samples};
 
-/// Clock ticks per second in /proc/self/stat: fixed at 100 in Linux's interface to programs.
+/// Clock ticks per second in /proc/self/stat. Linux fixes this at 100 for user space.
 const TICKS: f64 = 100.0;
 
 /// Registers build and process metrics.
@@ -25,7 +25,7 @@ pub(super) fn mapping_of(address: usize) -> Option<std::ops::Range<usize>> {
     })
 }
 
-/// What cannot be read is left out: a metric that is missing says more than a wrong zero.
+/// Writes the process metrics. A value that cannot be read is omitted rather than reported as zero.
 fn process(samples: &mut Samples) {
     if let Some(bytes) = status_bytes("VmSize:") {
         samples.gauge("process_virtual_memory_bytes", "Virtual memory.", &[], bytes);
@@ -63,7 +63,7 @@ pub fn resident_bytes() -> Option<u64> {
     status_bytes("VmRSS:")
 }
 
-/// Resident memory of this process that is backed by no file, in bytes: what the system cannot take back.
+/// Resident memory that no file backs, in bytes. The kernel cannot reclaim it.
 pub fn private_bytes() -> Option<u64> {
     status_bytes("RssAnon:").or_else(resident_bytes)
 }
@@ -76,7 +76,7 @@ fn status_bytes(name: &str) -> Option<u64> {
 
 /// A field of /proc/self/stat, numbered as in proc(5).
 fn stat_field(number: usize) -> Option<u64> {
-    // The second field is the name in parentheses and may hold anything.
+    // The second field is the program's name in parentheses, and may contain any character.
     std::fs::read_to_string("/proc/self/stat")
         .ok()?
         .rsplit_once(')')?
@@ -136,7 +136,7 @@ pub fn memory_budget() -> Option<u64> {
                 None => continue,
             },
         };
-        // Every group above has its limit too.
+        // The limits of all parent groups apply too.
         let mut path = path.trim_end_matches('/');
         loop {
             if let Some(limit) = number(&format!("{root}{path}/{file}")) {
@@ -151,8 +151,8 @@ pub fn memory_budget() -> Option<u64> {
     Some(budget)
 }
 
-/// Raises the limit on open files as far as the system allows, and turns core dumps off: they would hold
-/// passwords and messages. What the system refuses is logged.
+/// Raises the limit on open files as far as allowed, and disables core dumps, which would contain passwords and messages.
+/// Failures are logged.
 pub fn limit_resources() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let files = getrlimit(Resource::Nofile);

@@ -2,7 +2,7 @@
 
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
-/// What to do.
+/// What a signal asks the broker to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Request {
     Reload,
@@ -19,7 +19,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Takes over the signals. Needs a tokio runtime.
+    /// Installs the signal handlers. Needs a tokio runtime.
     pub fn new() -> std::io::Result<Self> {
         Ok(Self {
             hangup: signal(SignalKind::hangup())?,
@@ -29,7 +29,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next one. Dropping the future loses nothing.
+    /// Waits for the next signal. Dropping the future loses none.
     pub async fn next(&mut self) -> Request {
         tokio::select! {
             _ = self.hangup.recv() => return Request::Reload,

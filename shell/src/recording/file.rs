@@ -1,17 +1,18 @@
-//! The file: a mark, then blocks of whole steps, each with its length and a checksum. So one that was cut off, or damaged,
-//! is good up to there. The first block says who recorded; it is read by every version.
+//! The format of a recording file: a magic string, then blocks of whole steps, each with its length and checksum. A
+//! truncated or damaged file is therefore readable up to the damage. The first block identifies the recording build, and
+//! every version can read it.
 
 use mast_core::recording::FORMAT;
 use std::io::{self, Read, Write};
 
-/// What a recording begins with.
+/// The first bytes of every recording.
 const MARK: &[u8; 8] = b"mastrec\n";
-/// A longer block is damage: the largest input is a packet, or a page of the log.
+/// A longer block indicates damage, because the largest input is a packet or a page of the log.
 const BLOCK_MAX: u32 = 1 << 30;
 /// The extension of recordings.
 pub const EXTENSION: &str = "mastrec";
 
-/// Who recorded.
+/// The build that wrote a recording.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
     /// See [`FORMAT`].
@@ -23,17 +24,17 @@ pub struct Head {
 }
 
 impl Head {
-    /// That of this process.
+    /// The header for the running build.
     #[must_use]
     pub fn own() -> Head {
         Head { format: FORMAT, build: super::build(), version: env!("CARGO_PKG_VERSION").to_owned() }
     }
 }
 
-/// Writes the beginning.
+/// Writes the magic string and the header.
 ///
 /// # Errors
-/// Those of the file.
+/// An I/O error.
 pub fn write_head(out: &mut impl Write, head: &Head) -> io::Result<()> {
     let mut block = Vec::new();
     block.extend_from_slice(&head.format.to_le_bytes());
@@ -46,7 +47,7 @@ pub fn write_head(out: &mut impl Write, head: &Head) -> io::Result<()> {
 /// Writes a block.
 ///
 /// # Errors
-/// Those of the file.
+/// An I/O error.
 pub fn write_block(out: &mut impl Write, block: &[u8]) -> io::Result<()> {
     let mut head = [0; HEAD];
     head[..4].copy_from_slice(&u32::try_from(block.len()).map_err(io::Error::other)?.to_le_bytes());
@@ -58,14 +59,14 @@ pub fn write_block(out: &mut impl Write, block: &[u8]) -> io::Result<()> {
 /// Bytes before each block: its length and its checksum.
 pub const HEAD: usize = 8;
 
-/// Why there is no next block.
+/// Why there is no further block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ends {
-    /// The file ends behind a block.
+    /// The file ends after a complete block.
     Here,
-    /// It ends within one.
+    /// The file ends inside a block.
     Cut,
-    /// What stands here is not what was written.
+    /// The block's length or checksum is invalid.
     Damaged,
 }
 
@@ -73,15 +74,15 @@ pub enum Ends {
 #[derive(Debug)]
 pub struct Blocks<R> {
     input: R,
-    /// Where the next block begins, bytes from the beginning.
+    /// The offset of the next block in the file.
     pub at: u64,
 }
 
 impl<R: Read> Blocks<R> {
-    /// Reads the beginning; `None`: it is no recording.
+    /// Reads the header. Returns `None` if the input is not a recording.
     ///
     /// # Errors
-    /// Those of the file.
+    /// An I/O error.
     pub fn open(mut input: R) -> io::Result<Option<(Head, Blocks<R>)>> {
         let mut mark = Vec::new();
         input.by_ref().take(MARK.len() as u64).read_to_end(&mut mark)?;
@@ -99,7 +100,7 @@ impl<R: Read> Blocks<R> {
     /// The next block.
     ///
     /// # Errors
-    /// Those of the file.
+    /// An I/O error.
     pub fn block(&mut self) -> io::Result<Result<Vec<u8>, Ends>> {
         let mut head = Vec::new();
         self.input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;

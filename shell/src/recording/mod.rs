@@ -1,5 +1,5 @@
-//! Recordings of what goes into the core: files that `mast replay` plays again. What is in them and what is not is the
-//! core's to say ([`mast_core::recording`]); here are the files.
+//! Recordings of a shard's inputs, which `mast replay` replays. [`mast_core::recording`] defines their content; this module
+//! handles the files.
 
 pub mod file;
 pub(crate) mod packet_trace;
@@ -7,7 +7,8 @@ pub mod shelf;
 pub mod tape;
 pub mod trace;
 
-/// Which build this is, by a checksum over its executable; 0 = not to be found out. The same build gives the same outputs.
+/// Identifies this build by the checksum of its executable; 0 if that cannot be read. The same build replays to the same
+/// outputs.
 pub fn build() -> u32 {
     let read = || {
         let mut file = std::fs::File::open(std::env::current_exe()?)?;

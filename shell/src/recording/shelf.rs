@@ -1,4 +1,4 @@
-//! Where recordings are: their directory, how much room there is in it, and which of them goes on.
+//! The directory of recordings: its files, its size limit, and the recordings in progress.
 
 use crate::clock::Clock;
 use crate::config::Config;
@@ -14,32 +14,32 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// Files of a shard that a ring consists of.
+/// The number of files per shard in a ring recording.
 pub const SEGMENTS: u64 = 4;
-/// Less room than this for a shard is none.
+/// A recording does not start with less space than this for each shard.
 const LEAST: u64 = 64 * 1024;
 
-/// What is to be recorded.
+/// The options of a recording.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
-    /// Whose payloads.
+    /// Which payloads to include.
     pub payloads: Payloads,
-    /// Bytes of all files together.
+    /// The size limit for all files together.
     pub max_bytes: u64,
-    /// The last of it is kept, in place of the first.
+    /// When the limit is reached, delete the oldest data instead of stopping.
     pub ring: bool,
-    /// It ends by itself after so long.
+    /// The recording stops after this time.
     pub time: Option<Duration>,
 }
 
-/// Why nothing is recorded.
+/// Why a recording did not start.
 #[derive(Debug)]
 pub enum Refused {
-    /// One of the shards is being recorded already.
+    /// One of the shards is already being recorded.
     Runs,
-    /// The recordings that are there, bytes, take all the room.
+    /// The existing recordings, with this many bytes, use all the space.
     NoRoom(u64),
-    /// Those of the directory.
+    /// An I/O error in the directory.
     Io(io::Error),
 }
 
@@ -52,24 +52,24 @@ impl From<io::Error> for Refused {
 /// A recording in the directory.
 #[derive(Debug)]
 pub struct Kept {
-    /// Its file's name.
+    /// The file name.
     pub name: String,
-    /// Its size so far.
+    /// The current size.
     pub bytes: u64,
-    /// It goes on.
+    /// The file is still being written.
     pub runs: bool,
 }
 
-/// See the module.
+/// The directory of recordings.
 #[derive(Debug)]
 pub struct Shelf {
     dir: PathBuf,
-    /// What goes on, or went on when it was last looked.
+    /// The recordings in progress. Finished ones are removed at the next access.
     running: Mutex<Vec<Arc<Progress>>>,
 }
 
 impl Shelf {
-    /// That of the configuration; without one the data directory has a place for them.
+    /// Uses `record.dir`, or else a subdirectory of the data directory.
     #[must_use]
     pub fn new(config: &Config) -> Shelf {
         let dir = config.record.dir.clone().unwrap_or_else(|| config.data_dir.join("recordings"));
@@ -82,9 +82,9 @@ impl Shelf {
         &self.dir
     }
 
-    /// Opens a file for each of these shards. The bound is for all recordings in the directory, also those of earlier
-    /// starts. None of them is deleted, since one that ended in a crash is what somebody will want; a ring deletes the
-    /// oldest, as it does its own.
+    /// Opens a file for each of these shards. The size limit covers all recordings in the directory, including those of
+    /// earlier runs. These are kept, because one that ended in a crash is likely to be needed; only a ring recording
+    /// deletes the oldest.
     ///
     /// # Errors
     /// See [`Refused`].
@@ -128,7 +128,7 @@ impl Shelf {
         Ok(tapes)
     }
 
-    /// What is being recorded.
+    /// The recordings in progress.
     #[must_use]
     pub fn running(&self) -> Vec<Arc<Progress>> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -136,10 +136,10 @@ impl Shelf {
         running.clone()
     }
 
-    /// All recordings, the oldest first.
+    /// All recordings, oldest first.
     ///
     /// # Errors
-    /// Those of the directory.
+    /// An I/O error in the directory.
     pub fn list(&self) -> io::Result<Vec<Kept>> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let mut all = self.files()?;
@@ -152,7 +152,7 @@ impl Shelf {
         Ok(kept.collect())
     }
 
-    /// When each recording was last written to, its path and its size.
+    /// The modification time, path and size of each recording.
     fn files(&self) -> io::Result<Vec<(SystemTime, PathBuf, u64)>> {
         let mut files = Vec::new();
         let entries = match std::fs::read_dir(&self.dir) {
@@ -164,7 +164,7 @@ impl Shelf {
             if path.extension().is_some_and(|e| e == EXTENSION) {
                 match path.metadata() {
                     Ok(about) => files.push((about.modified()?, path, about.len())),
-                    // A ring that goes on deletes files.
+                    // A running ring recording may have just deleted it.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
                 }
@@ -174,22 +174,22 @@ impl Shelf {
     }
 }
 
-/// Where the files of one recorded shard are made.
+/// Creates the files of one shard's recording.
 #[derive(Debug)]
 pub struct Place {
     dir: PathBuf,
-    /// Which shard.
+    /// The recorded shard.
     pub shard: ShardIx,
     head: Head,
 }
 
 impl Place {
-    /// Makes a file that is named for this moment, with its beginning.
+    /// Creates a file named after the current time, and writes its header.
     pub fn create(&self) -> io::Result<(PathBuf, File)> {
         let now = iso(Duration::from_millis(Clock::wall().0), false);
         let time: String = now.chars().take(19).filter(char::is_ascii_alphanumeric).collect();
         let begin = format!("{time}-{}-shard{}", std::process::id(), self.shard.0);
-        // Several may begin within a second.
+        // Several files may be created within one second.
         let mut number = 1;
         loop {
             let more = if number == 1 { String::new() } else { format!("-{number}") };
@@ -199,7 +199,7 @@ impl Place {
                 Err(error) => return Err(error),
                 Ok(mut file) => {
                     if let Err(error) = write_head(&mut file, &self.head) {
-                        // The disk is full, and this would be left of it.
+                        // Probably the disk is full. Do not leave a file without a header.
                         drop(std::fs::remove_file(path));
                         return Err(error);
                     }

@@ -1,5 +1,5 @@
-//! From a shard to its files, on a thread of its own: the shard never waits for the disk. Where the disk does not keep up,
-//! or the recording is full, it ends, and the broker goes on.
+//! Writes a shard's recording on a separate thread, so that the shard never waits for the disk. If the disk is too slow or
+//! the size limit is reached, the recording stops and the broker continues.
 
 use crate::recording::file::{HEAD, write_block};
 use crate::recording::shelf::{Place, SEGMENTS, Wanted};
@@ -16,26 +16,26 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Recorded bytes that make a block.
+/// Recorded bytes are written in blocks of at least this size.
 const BLOCK: usize = 64 * 1024;
-/// Bytes of one shard that wait for the disk, besides the shard itself; beyond, it does not keep up.
+/// The most bytes that may wait for the disk, apart from a snapshot. Beyond this the disk counts as too slow.
 const QUEUE: usize = 32 * 1024 * 1024;
-/// Room for a file's beginning, and for the step that ends a recording.
+/// Space reserved for a file's header and for the step that ends a recording.
 const ENDS: u64 = 64 + 2 * HEAD as u64 + 64;
 
-/// What is seen of a recording from outside its shard.
+/// The state of a recording, shared with other threads.
 #[derive(Debug)]
 pub struct Progress {
-    /// Whose.
+    /// The recorded shard.
     pub shard: ShardIx,
-    /// The file that is written; `None`: the recording has ended.
+    /// The file being written; `None` once the recording has ended.
     file: Mutex<Option<PathBuf>>,
     queued: AtomicUsize,
     failed: AtomicBool,
 }
 
 impl Progress {
-    /// The file that is written; `None`: the recording has ended.
+    /// The file being written; `None` once the recording has ended.
     #[must_use]
     pub fn file(&self) -> Option<PathBuf> {
         self.file.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -46,53 +46,53 @@ impl Progress {
     }
 }
 
-/// For the thread that writes.
+/// A command for the writer thread.
 enum Item {
     Block(Vec<u8>),
-    /// What follows belongs into a new file.
+    /// Continue in a new file.
     Next,
-    /// Nothing came of it.
+    /// Delete the current file.
     Remove,
 }
 
-/// Why a recording did not begin.
+/// A recording did not start because the snapshot of the shard does not fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLarge {
-    /// What the shard holds takes so many bytes.
+    /// The size of the snapshot, in bytes.
     pub shard: u64,
-    /// ... and there are so many.
+    /// The available space, in bytes.
     pub room: u64,
 }
 
-/// The way of one shard's recording to its files.
+/// Sends one shard's recording to its writer thread.
 #[derive(Debug)]
 pub struct Tape {
-    /// `None`: the recording has ended.
+    /// `None` once the recording has ended.
     to: Option<mpsc::Sender<Item>>,
     progress: Arc<Progress>,
     writer: Option<JoinHandle<()>>,
-    /// Bytes of a file.
+    /// The size limit of one file.
     each: u64,
-    /// Bytes that the file may still grow by.
+    /// The space left in the current file.
     left: u64,
     /// Bytes that may wait for the disk.
     queue: usize,
     ring: bool,
-    /// The shard is to be written down as it is, and what follows goes behind that.
+    /// A snapshot of the shard is due. Later inputs are recorded after it.
     due: bool,
-    /// Hears whether that was done.
+    /// Receives the outcome of the first snapshot.
     began: Option<oneshot::Sender<Result<(), TooLarge>>>,
     time: Option<Duration>,
     until: Option<Mono>,
-    /// Whose payloads are recorded.
+    /// Which payloads are recorded.
     pub payloads: Payloads,
 }
 
 impl Tape {
-    /// Opens the first file of a recording that may take `max_bytes`.
+    /// Opens the first file of a recording that may use `max_bytes`.
     ///
     /// # Errors
-    /// Those of the file.
+    /// The file or the writer thread cannot be created.
     pub fn begin(place: Place, max_bytes: u64, wanted: Wanted) -> io::Result<Tape> {
         let (path, file) = place.create()?;
         let (to, items) = mpsc::channel();
@@ -128,19 +128,19 @@ impl Tape {
         })
     }
 
-    /// For a shard that has lived already: it is written down as it is, first of all. `began` hears of it.
+    /// Starts the recording with a snapshot, for a shard that is already running. `began` receives the outcome.
     #[must_use]
     pub fn amid(mut self, began: oneshot::Sender<Result<(), TooLarge>>) -> Tape {
         (self.due, self.began) = (true, Some(began));
         self
     }
 
-    /// Nothing is to come of it.
+    /// Abandons the recording and deletes its file.
     pub fn discard(mut self) {
         self.send(Item::Remove);
     }
 
-    /// What is seen of it from outside.
+    /// The recording's shared state.
     #[must_use]
     pub fn progress(&self) -> Arc<Progress> {
         Arc::clone(&self.progress)
@@ -150,7 +150,7 @@ impl Tape {
         self.progress.file().unwrap_or_default().display().to_string()
     }
 
-    /// Writes the shard down if that is due. It waits while the shard has effects to give out.
+    /// Writes a snapshot of the shard if one is due. It is postponed while the shard has pending effects.
     pub fn write_down(&mut self, now: Now, shard: &mut Recorded) {
         if !self.due {
             return;
@@ -163,7 +163,7 @@ impl Tape {
         }
         let moment = shard.recorder().map(|recorder| recorder.take()).unwrap_or_default();
         let size = (HEAD + moment.len()) as u64;
-        // A ring whose files are hardly more than the shard itself would write that all the time.
+        // If a snapshot nearly filled a file of a ring, the ring would write snapshots constantly.
         let room = if self.ring { self.each / 2 } else { self.each };
         let fits = size <= room;
         if !fits {
@@ -173,7 +173,7 @@ impl Tape {
                 room,
                 "recording stopped: the shard's state does not fit; raise the recording's size limit"
             );
-            // The end of a recording that never began says nothing.
+            // The recording never started, so its final step is not written.
             drop(shard.end_recording(End::Full));
             self.send(Item::Remove);
             self.to = None;
@@ -184,12 +184,12 @@ impl Tape {
             self.until = self.until.or_else(|| self.time.map(|time| now.mono.after(time)));
         }
         if let Some(began) = self.began.take() {
-            // Whoever asked for it may have gone.
+            // The requester may have stopped waiting.
             began.send(if fits { Ok(()) } else { Err(TooLarge { shard: size, room }) }).unwrap_or_default();
         }
     }
 
-    /// Takes what was recorded, once it is worth a block, or `all` there is.
+    /// Sends the recorded bytes to the writer thread once they fill a block, or immediately if `all` is set.
     pub fn take_from(&mut self, shard: &mut Recorded, all: bool) {
         let Some(recorder) = shard.recorder() else { return };
         let waiting = recorder.waiting();
@@ -198,7 +198,7 @@ impl Tape {
         }
         let size = (HEAD + waiting) as u64;
         let why = if self.progress.failed.load(Ordering::Relaxed) {
-            // Its thread has told why.
+            // The writer thread has already logged the cause.
             End::Slow
         } else if size > self.left && !self.ring {
             tracing::warn!(
@@ -225,13 +225,13 @@ impl Tape {
         self.to = None;
     }
 
-    /// Whether its time is over.
+    /// Whether the recording's duration has passed.
     #[must_use]
     pub fn is_over(&self, now: Now) -> bool {
         self.until.is_some_and(|until| until <= now.mono)
     }
 
-    /// Ends the recording; what is left of it is written meanwhile.
+    /// Ends the recording. The writer thread writes the rest in the background.
     pub fn end(&mut self, shard: &mut Recorded, why: Option<End>) {
         self.take_from(shard, true);
         if let Some(last) = why.and_then(|why| shard.end_recording(why)) {
@@ -240,7 +240,7 @@ impl Tape {
         self.to = None;
     }
 
-    /// Ends the recording and waits until it is written: for a shard that has nothing more to do.
+    /// Ends the recording and blocks until it is written. Use it only for a shard that has stopped.
     pub fn finish(&mut self, shard: &mut Recorded, why: Option<End>) {
         self.end(shard, why);
         if let Some(writer) = self.writer.take()
@@ -254,7 +254,7 @@ impl Tape {
         if let Item::Block(block) = &item {
             self.progress.queued.fetch_add(block.len(), Ordering::Relaxed);
         }
-        // Without a receiver the thread has failed, and said so.
+        // Sending fails only if the writer thread has failed, which it has logged.
         if self.to.as_ref().is_some_and(|to| to.send(item).is_err()) {
             self.to = None;
         }
@@ -295,7 +295,7 @@ fn write_all(
     Ok(())
 }
 
-/// Somebody may have moved it away.
+/// Removes a file, unless an operator has already moved it away.
 fn remove(file: &std::path::Path) -> io::Result<()> {
     match std::fs::remove_file(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

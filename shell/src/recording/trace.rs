@@ -1,4 +1,4 @@
-//! A recorded life in readable lines: packets in both directions, and what else went into the core and came out of it.
+//! Formats a recording as text: the packets in both directions, and the shard's other inputs and effects.
 
 use mast_core::codec::{self, Packet, Version};
 use mast_core::ids::ConnId;
@@ -7,27 +7,27 @@ use mast_core::shard::input::Input;
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
 
-/// Longest text of one thing, characters.
+/// The longest text for one value, in characters.
 const LONGEST: usize = 400;
 
-/// What of a connection's streams is no whole packet yet.
+/// The incomplete packet in each direction of a connection.
 #[derive(Debug)]
 struct Conn {
     version: Version,
     received: Vec<u8>,
     sent: Vec<u8>,
-    /// So many bytes are sent before the next packet begins: they waited when the recording began, and are not known.
+    /// Output bytes to skip: they were pending when the recording started, so they may begin inside a packet.
     unknown: usize,
 }
 
-/// Makes the lines.
+/// Turns the events of a replay into lines of text.
 #[derive(Debug, Default)]
 pub struct Trace {
     conns: BTreeMap<ConnId, Conn>,
 }
 
 impl Trace {
-    /// The line of a connection that was there when the recording began.
+    /// The line for a connection that existed when the recording started.
     pub fn present(&mut self, time: &str, present: &Present<'_>) -> String {
         let Present { conn, client, version, received, waiting } = *present;
         let mut out = String::new();
@@ -39,7 +39,7 @@ impl Trace {
         out
     }
 
-    /// The lines of one thing that was seen, each behind `time`.
+    /// The lines for one event, each prefixed with `time`.
     pub fn lines(&mut self, time: &str, seen: Seen<'_>) -> String {
         let mut out = String::new();
         match seen {
@@ -90,7 +90,7 @@ impl Trace {
     }
 }
 
-/// A slot, and how often it was used before.
+/// A connection's slot and generation.
 fn name(conn: ConnId) -> String {
     format!("conn {}.{}", conn.idx, conn.generation)
 }
@@ -108,7 +108,7 @@ fn clipped(value: &impl Debug) -> String {
     }
 }
 
-/// The whole packets of a stream; what is left stays.
+/// Writes a line for each complete packet in `stream`, and leaves the remainder there.
 fn packets(out: &mut String, time: &str, who: &str, version: Version, stream: &mut Vec<u8>) {
     let mut at = 0;
     loop {

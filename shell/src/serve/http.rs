@@ -1,4 +1,4 @@
-//! The HTTP endpoint of administration: `/metrics`, `/livez`, `/readyz`, and the API under `/api/v1`.
+//! The routes of the admin endpoint: `/metrics`, `/livez`, `/readyz`, the console, and the API under `/api/v1`.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use crate::obs::{
     metrics::{CONTENT_TYPE, Metrics},
 };
 
-/// What the endpoint shows.
+/// The state behind the routes.
 #[derive(Clone)]
 pub struct HttpState {
     pub metrics: Metrics,
     pub health: Health,
     /// Bearer token for `/metrics`.
     pub token: Option<String>,
-    /// Where administration is.
+    /// The admin API's handle. It is empty until the engine is running.
     pub door: Door,
 }
 
-/// The routes, those of administration among them.
+/// Builds the router, including the admin API and the console.
 pub fn router(state: HttpState, max_body: usize) -> Router {
     let door = Arc::clone(&state.door);
     Router::new()
@@ -45,7 +45,7 @@ pub fn router(state: HttpState, max_body: usize) -> Router {
 }
 
 async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response {
-    // A token of the API: one of a tenant shows that tenant's series, a global one all.
+    // An API token also works: a tenant's token gets that tenant's series, and a global token gets all.
     if let Ok(caller) = wire::caller(&state.door, &headers) {
         let text = match &caller.tenant {
             Some(tenant) => api::tenants::metrics(&caller.admin, tenant).await,
@@ -94,7 +94,7 @@ pub struct HttpBindError {
     pub source: std::io::Error,
 }
 
-/// Opens the addresses.
+/// Listens on each address.
 pub fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, HttpBindError> {
     addresses
         .iter()

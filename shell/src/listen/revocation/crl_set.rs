@@ -15,7 +15,7 @@ const MAX_CACHED_KEYS: usize = 64;
 #[derive(Debug, thiserror::Error)]
 #[error("CRL {position} {problem}")]
 pub(crate) struct CrlError {
-    /// In the file, from 1.
+    /// The CRL's position in the file, counted from 1.
     position: usize,
     problem: CrlProblem,
 }
@@ -151,7 +151,7 @@ impl CrlSet {
         }
     }
 
-    /// A test without signatures: if it is false, the certificate is not revoked.
+    /// A quick check that verifies no signatures. If it returns false, the certificate is not revoked.
     pub(super) fn may_revoke(&self, certificate: &CertificateId) -> bool {
         let issuer = self.by_name.get(&certificate.issuer);
         issuer.is_some_and(|issuer| issuer.crls.iter().any(|index| self.crls[*index].lists(certificate)))
