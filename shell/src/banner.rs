@@ -9,7 +9,7 @@ const IN_CONTAINER: &str = "in a container, published ports do not reach these l
     -e MAST__AUTH__ALLOW_ANONYMOUS=false and create a user with `mast user create`, or with =true to admit anyone";
 
 /// Logs the broker's version and main settings, and the addresses of the admin endpoint.
-pub fn starts(config: &Config) {
+pub fn log_start(config: &Config) {
     let role = config.cluster.role;
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -36,7 +36,7 @@ pub(crate) fn log_advice(config: &Config, auth: &crate::auth::AuthState) {
 }
 
 /// An address that clients may connect to.
-pub struct Door {
+pub struct ListenerAddress {
     listener: String,
     kind: &'static str,
     address: String,
@@ -44,21 +44,21 @@ pub struct Door {
 }
 
 /// The listeners' addresses, to be logged once they accept clients.
-pub fn doors(listeners: &[OpenListener]) -> Vec<Door> {
+pub fn listener_addresses(listeners: &[OpenListener]) -> Vec<ListenerAddress> {
     let of = |listener: &OpenListener| {
         let settings = &listener.settings;
         let (name, kind) = (settings.name.clone(), settings.scheme());
         let access = if settings.allow_anonymous { "anonymous" } else { "authenticated" };
         let addresses = listener.sockets.addresses().into_iter();
-        addresses.map(move |address| Door { listener: name.clone(), kind, address, access })
+        addresses.map(move |address| ListenerAddress { listener: name.clone(), kind, address, access })
     };
     listeners.iter().flat_map(of).collect()
 }
 
-impl Door {
+impl ListenerAddress {
     /// Logs that the address accepts clients.
     pub fn log(&self) {
-        let Door { listener, kind, address, access } = self;
+        let ListenerAddress { listener, kind, address, access } = self;
         tracing::info!(%listener, kind, %address, access, "listening");
     }
 }
@@ -117,6 +117,13 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
     advice
 }
 
+// Released path.
+pub use ListenerAddress as Door;
+// Released path.
+pub use listener_addresses as doors;
+// Released path.
+pub use log_start as starts;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_is_told_why_others_cannot_connect() {
+    fn the_default_configuration_warns_that_only_local_clients_can_connect() {
         let advice = advice_for(&[]);
         assert!(advice.len() == 1 && advice[0].contains("only this machine"), "{advice:?}");
     }
 
     #[test]
-    fn open_doors_and_weak_promises_are_named() {
+    fn anonymous_access_weak_durability_and_open_metrics_get_warnings() {
         let advice = advice_for(&[
             ("MAST__AUTH__ALLOW_ANONYMOUS", "true"),
             ("MAST__STORE__DURABILITY", "memory"),

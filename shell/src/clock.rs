@@ -18,7 +18,7 @@ impl Default for Clock {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is where time enters")]
+#[expect(clippy::disallowed_methods, reason = "this module is the only reader of the clocks")]
 impl Clock {
     /// A clock whose monotonic time starts now.
     #[must_use]

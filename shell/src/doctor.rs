@@ -24,9 +24,9 @@ use crate::{
 use holder::holder_of;
 
 /// A certificate that expires within this time gets a warning.
-const SOON: Duration = Duration::from_secs(30 * 86_400);
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
 /// A lower limit on open files is probably a system default that nobody chose for a broker.
-const FEW_FILES: u64 = 4096;
+const LOW_FILE_LIMIT: u64 = 4096;
 /// Free space for fewer journal files than this gets a warning.
 const SPARE_SEGMENTS: u64 = 16;
 
@@ -81,23 +81,23 @@ pub fn examine(sources: &Sources) -> Vec<Finding> {
             checked.remarks().iter().for_each(|r| found.add(Grade::Remark, "authentication", r));
         }
     }
-    certificates(&config, &mut found);
-    open_files(&config, &mut found);
-    memory(&config, &mut found);
+    check_certificates(&config, &mut found);
+    check_open_files(&config, &mut found);
+    check_memory(&config, &mut found);
     for listener in &config.listeners {
-        endpoint(listener, &mut found);
+        check_endpoint(listener, &mut found);
     }
     for address in &config.admin_addresses {
-        port(*address, "admin", "admin.bind", false, &mut found);
+        check_port(*address, "admin", "admin.bind", false, &mut found);
     }
     match config.cluster.role {
-        Role::AllInOne => store(&config, &mut found),
-        Role::Core | Role::Edge | Role::CoreEdge => cluster(&config, &mut found),
+        Role::AllInOne => check_store(&config, &mut found),
+        Role::Core | Role::Edge | Role::CoreEdge => check_cluster(&config, &mut found),
     }
     found.0
 }
 
-fn cluster(config: &Config, found: &mut Findings) {
+fn check_cluster(config: &Config, found: &mut Findings) {
     let cluster = &config.cluster;
     if let Err(error) = Credentials::of(cluster) {
         found.add(Grade::Bad, "cluster", error);
@@ -114,7 +114,7 @@ fn cluster(config: &Config, found: &mut Findings) {
     }
 }
 
-fn certificates(config: &Config, found: &mut Findings) {
+fn check_certificates(config: &Config, found: &mut Findings) {
     let listeners = match serve::load_tls(config) {
         Ok(listeners) => listeners,
         Err(error) => return found.add(Grade::Bad, "certificates", error),
@@ -131,14 +131,14 @@ fn certificates(config: &Config, found: &mut Findings) {
         for path in std::iter::once(&files.cert).chain(&files.client_ca) {
             if !seen.contains(&path) {
                 seen.push(path);
-                dates(path, found);
+                check_validity(path, found);
             }
         }
     }
 }
 
 /// Checks the validity period of each certificate in a file.
-fn dates(path: &Path, found: &mut Findings) {
+fn check_validity(path: &Path, found: &mut Findings) {
     let place = path.display();
     let now = i64::try_from(Clock::wall().0 / 1000).unwrap_or(i64::MAX);
     let certificates: Vec<_> = match Pem::read(path).and_then(Pem::certificates) {
@@ -164,7 +164,7 @@ fn dates(path: &Path, found: &mut Findings) {
                 validity.not_before
             );
             found.add(Grade::Bad, "certificates", text);
-        } else if to.saturating_sub(now) < SOON.as_secs() as i64 {
+        } else if to.saturating_sub(now) < EXPIRY_WARNING.as_secs() as i64 {
             let text = format!("{place}: {subject} ends soon, {}; renew it", validity.not_after);
             found.add(Grade::Remark, "certificates", text);
         } else {
@@ -177,29 +177,29 @@ fn dates(path: &Path, found: &mut Findings) {
     }
 }
 
-fn open_files(config: &Config, found: &mut Findings) {
+fn check_open_files(config: &Config, found: &mut Findings) {
     let hard = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let reserve = config.limits.reserved_files as u64;
     let room = hard.saturating_sub(reserve);
     let wanted = config.limits.max_connections as u64;
-    let way_out = "raise it with LimitNOFILE= in the unit, or in limits.conf";
+    let hint = "raise it with LimitNOFILE= in the unit, or in limits.conf";
     if room == 0 {
         let text =
-            format!("the hard limit {hard} leaves none after limits.reserved_files ({reserve}); {way_out}");
+            format!("the hard limit {hard} leaves none after limits.reserved_files ({reserve}); {hint}");
         found.add(Grade::Bad, "open files", text);
     } else if wanted > room {
         let text =
-            format!("limits.max_connections is {wanted}, but the hard limit {hard} leaves {room}; {way_out}");
+            format!("limits.max_connections is {wanted}, but the hard limit {hard} leaves {room}; {hint}");
         found.add(Grade::Bad, "open files", text);
-    } else if hard < FEW_FILES {
-        let text = format!("the hard limit {hard} leaves {room} connections; {way_out}");
+    } else if hard < LOW_FILE_LIMIT {
+        let text = format!("the hard limit {hard} leaves {room} connections; {hint}");
         found.add(Grade::Remark, "open files", text);
     } else {
         found.add(Grade::Good, "open files", format!("up to {room} connections"));
     }
 }
 
-fn memory(config: &Config, found: &mut Findings) {
+fn check_memory(config: &Config, found: &mut Findings) {
     let system = process::memory_budget();
     let budget = if config.limits.memory_budget == 0 { system } else { Some(config.limits.memory_budget) };
     let (Some(budget), Some(system)) = (budget, system) else {
@@ -221,13 +221,13 @@ fn memory(config: &Config, found: &mut Findings) {
     }
 }
 
-fn endpoint(listener: &Listener, found: &mut Findings) {
+fn check_endpoint(listener: &Listener, found: &mut Findings) {
     match &listener.endpoint {
         Endpoint::Tcp { addresses, optional_v6 } => {
             let key = format!("listener.{}", listener.name);
             for address in addresses {
                 let optional = *optional_v6 && address.is_ipv6();
-                port(*address, &listener.name, &key, optional, found);
+                check_port(*address, &listener.name, &key, optional, found);
             }
         }
         Endpoint::Unix { path, .. } => {
@@ -252,7 +252,7 @@ fn endpoint(listener: &Listener, found: &mut Findings) {
     }
 }
 
-fn port(address: SocketAddr, name: &str, key: &str, optional: bool, found: &mut Findings) {
+fn check_port(address: SocketAddr, name: &str, key: &str, optional: bool, found: &mut Findings) {
     let Err(error) = bind::tcp(address, 1) else {
         return found.add(Grade::Good, "ports", format!("{name} {address} is free"));
     };
@@ -280,15 +280,15 @@ fn port(address: SocketAddr, name: &str, key: &str, optional: bool, found: &mut 
     if optional && matches!(error.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::Unsupported) {
         return found.add(Grade::Remark, "ports", format!("{name} {address}: this machine has no IPv6"));
     }
-    let way_out = match error.kind() {
+    let hint = match error.kind() {
         io::ErrorKind::PermissionDenied => "; ports below 1024 need CAP_NET_BIND_SERVICE",
         io::ErrorKind::AddrNotAvailable => "; this machine has no such address",
         _ => "",
     };
-    found.add(Grade::Bad, "ports", format!("{name} {address}: {error}{way_out}; change {key}"));
+    found.add(Grade::Bad, "ports", format!("{name} {address}: {error}{hint}; change {key}"));
 }
 
-fn store(config: &Config, found: &mut Findings) {
+fn check_store(config: &Config, found: &mut Findings) {
     let dir = config.data_dir.join("store");
     let place = dir.display();
     if !dir.exists() {
@@ -342,15 +342,15 @@ fn store(config: &Config, found: &mut Findings) {
     }
     let reserve = config.store.reserve_bytes;
     let free = report.free_bytes;
-    let way_out = "make room on the disk, or lower store.reserve_bytes";
+    let hint = "make room on the disk, or lower store.reserve_bytes";
     if free < reserve {
         let text = format!(
-            "{} MiB are free, less than store.reserve_bytes: nothing would be stored; {way_out}",
+            "{} MiB are free, less than store.reserve_bytes: nothing would be stored; {hint}",
             free >> 20
         );
         found.add(Grade::Bad, "store", text);
     } else if free - reserve < SPARE_SEGMENTS * config.store.segment_size {
-        let text = format!("{} MiB are free beyond the reserve; {way_out}", (free - reserve) >> 20);
+        let text = format!("{} MiB are free beyond the reserve; {hint}", (free - reserve) >> 20);
         found.add(Grade::Remark, "store", text);
     }
 }

@@ -2,7 +2,7 @@
 //! cluster's store.
 
 use crate::accept::authenticate::Authenticator;
-use crate::accept::{Acceptor, InForce};
+use crate::accept::{Acceptor, ActiveConfig};
 use crate::admin::Admin;
 use crate::admin::api::wire::Door;
 use crate::admin::connectors;
@@ -19,7 +19,7 @@ use crate::config::Config;
 use crate::driver::TenantLogins;
 use crate::driver::{ShardHandle, ShardSetup, Threads, spawn_among};
 use crate::listen::admission::Admission;
-use crate::mailbox::{Mail, Mailbox, StoreSink};
+use crate::mailbox::{Mailbox, ShardMessage, StoreSink};
 use crate::nats::NatsOptions;
 use crate::nats::bus::Bus;
 use crate::obs::Health;
@@ -29,9 +29,9 @@ use crate::obs::log::RateLimited;
 use crate::obs::memory::{self, Pressure};
 use crate::obs::process;
 use crate::platform::{Machine, Platform};
-use crate::recording::shelf::{Refused, Shelf, Wanted};
-use crate::recording::tape::Tape;
-use crate::serve::{Context, Engine, OpenListener, Pulse};
+use crate::recording::directory::{RecordingDirectory, RecordingOptions, StartError};
+use crate::recording::writer::RecordingWriter;
+use crate::serve::{Context, Engine, LivenessCheck, OpenListener};
 use crate::store::Sink;
 use crate::store_handle::StoreHandle;
 use arc_swap::ArcSwap;
@@ -60,16 +60,16 @@ pub(crate) mod restore;
 
 pub use crate::config::core_settings::{limits_of, settings_of};
 pub use crate::entropy::entropy;
-use opening::{OpenStore, open_store, open_stream};
+use opening::{OpenStore, open_cluster_store, open_store};
 
 /// A shard without a heartbeat for this long counts as hung, and the service manager's watchdog is no longer fed.
-const HANGS_AFTER: Duration = Duration::from_secs(10);
+const SHARD_HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The running broker.
 pub struct AllInOne {
     shards: Vec<ShardHandle>,
     /// Bound, but not yet accepting connections.
-    closed_doors: Vec<OpenListener>,
+    bound_listeners: Vec<OpenListener>,
     acceptor: Arc<Acceptor>,
     loops: Vec<JoinHandle<()>>,
     mailboxes: Vec<Arc<Mailbox>>,
@@ -98,7 +98,7 @@ struct Shared {
     health: Health,
     pressure: Arc<Pressure>,
     clock: Clock,
-    was_well: bool,
+    store_was_healthy: bool,
     /// See [`Platform::owns_process`].
     owns_process: bool,
 }
@@ -164,7 +164,7 @@ impl AllInOne {
         let clock = platform.clock();
         let (store, restored, records, registry) = match &clustered {
             None => open_store(&config, platform, clock, sinks)?,
-            Some(clustered) => open_stream(&config, clustered, sinks)?,
+            Some(clustered) => open_cluster_store(&config, clustered, sinks)?,
         };
         let client = store.handle();
         let served = Arc::new(ArcSwap::from_pointee(registry.clone()));
@@ -202,12 +202,13 @@ impl AllInOne {
             out.gauge("mast_shard_threads", "Threads that run shards at the current load.", &[], active);
         });
         client.set_log_limits(&registry, &limits_of(&registry, &config));
-        let recordings = Shelf::new(&config);
-        let tapes = tapes(&config, &recordings, shards)?;
-        let handles = start_shards(&config, platform, &common, &registry, &auth, (&client, restored), tapes)?;
+        let recordings = RecordingDirectory::new(&config);
+        let recorders = open_recordings(&config, &recordings, shards)?;
+        let handles =
+            start_shards(&config, platform, &common, &registry, &auth, (&client, restored), recorders)?;
         let open_files = process::open_file_limit().unwrap_or(1024);
         let acceptor = Arc::new(Acceptor {
-            in_force: ArcSwap::from_pointee(in_force(&config)),
+            in_force: ArcSwap::from_pointee(active_config(&config)),
             authenticator: common.authenticator,
             admission: Admission::new(&config.limits, open_files, Arc::clone(&pressure)),
             failures: Arc::default(),
@@ -250,12 +251,12 @@ impl AllInOne {
             health,
             pressure,
             clock: common.clock,
-            was_well: true,
+            store_was_healthy: true,
             owns_process: platform.owns_process(),
         };
         Ok(AllInOne {
             shards: handles,
-            closed_doors: listeners,
+            bound_listeners: listeners,
             acceptor,
             loops: Vec::new(),
             mailboxes,
@@ -270,34 +271,34 @@ impl AllInOne {
     }
 
     /// Updates the store's health status, and logs each change.
-    fn look_at_store(&mut self) {
+    fn update_store_health(&mut self) {
         let store = self.context.store.health();
-        let well = store.writable && !store.full;
+        let healthy = store.writable && !store.full;
         let reason = store.reason.as_deref().unwrap_or("not accepting writes");
         // All edges share the store, so sending clients to another edge would not help: stay ready.
-        let serves = store.writable && self.context.admin.edge.get().is_some();
-        if let (true, Some(damaged)) = (well, &store.damaged) {
+        let stays_ready = store.writable && self.context.admin.edge.get().is_some();
+        if let (true, Some(damaged)) = (healthy, &store.damaged) {
             let text = format!("{damaged}; damaged data is skipped (mast_store_damage_total)");
             self.context.store_health.not_ready(&text);
-        } else if well {
+        } else if healthy {
             self.context.store_health.ready();
-        } else if serves {
+        } else if stays_ready {
             self.context.store_health.troubled(reason);
         } else {
             self.context.store_health.not_ready(reason);
         }
-        match (self.context.was_well, well) {
+        match (self.context.store_was_healthy, healthy) {
             (true, false) => {
                 tracing::error!(reason, "the store is not accepting messages; QoS 0 delivery continues")
             }
             (false, true) => tracing::info!("the store is accepting messages again"),
             (true, true) | (false, false) => {}
         }
-        self.context.was_well = well;
+        self.context.store_was_healthy = healthy;
     }
 
     /// The reason why the broker cannot continue, if a task or shard has ended or an older node has its name.
-    fn dead_part(&mut self) -> Option<String> {
+    fn fatal_error(&mut self) -> Option<String> {
         if self.loops.iter().any(JoinHandle::is_finished) {
             return Some("a task that accepts connections ended".to_owned());
         }
@@ -325,14 +326,14 @@ impl AllInOne {
 }
 
 /// The acceptor's settings for a configuration.
-fn in_force(config: &Arc<Config>) -> InForce {
+fn active_config(config: &Arc<Config>) -> ActiveConfig {
     let handshake = HandshakeConfig {
         max_connect_packet: config.limits.max_connect_packet,
         connect_deadline_ms: u64::try_from(config.limits.connect_timeout.as_millis()).unwrap_or(u64::MAX),
         auth_methods: Authenticator::methods(),
         settings: Arc::new(budget::settings(config)),
     };
-    InForce { config: Arc::clone(config), handshake: Arc::new(handshake) }
+    ActiveConfig { config: Arc::clone(config), handshake: Arc::new(handshake) }
 }
 
 /// The tenants with their rules and limits, as the shards need them.
@@ -356,21 +357,25 @@ fn cluster_of(clustered: &Clustered) -> Result<ClusterConfig, String> {
 }
 
 /// Opens a recording for each shard if `record.dir` is set.
-fn tapes(config: &Config, shelf: &Shelf, shards: u16) -> Result<Vec<Tape>, String> {
+fn open_recordings(
+    config: &Config,
+    directory: &RecordingDirectory,
+    shards: u16,
+) -> Result<Vec<RecordingWriter>, String> {
     let record = &config.record;
     let Some(dir) = &record.dir else { return Ok(Vec::new()) };
     let payloads = if record.payloads { Payloads::All } else { Payloads::None };
-    let wanted = Wanted { payloads, max_bytes: record.max_bytes, ring: record.ring, time: None };
+    let wanted = RecordingOptions { payloads, max_bytes: record.max_bytes, ring: record.ring, time: None };
     let shards: Vec<ShardIx> = (0..shards).map(ShardIx).collect();
-    match shelf.open(&shards, wanted) {
-        Ok(tapes) => {
+    match directory.open(&shards, wanted) {
+        Ok(recorders) => {
             tracing::info!(
                 dir = %dir.display(), max_bytes = record.max_bytes, ?payloads, ring = record.ring,
                 "recording shard inputs; replay them with `mast replay FILE`"
             );
-            Ok(tapes)
+            Ok(recorders)
         }
-        Err(Refused::NoRoom(there)) => {
+        Err(StartError::NoRoom(there)) => {
             tracing::warn!(
                 dir = %dir.display(), there, max_bytes = record.max_bytes,
                 "not recording: existing recordings use all the space; move them elsewhere or raise \
@@ -378,8 +383,8 @@ fn tapes(config: &Config, shelf: &Shelf, shards: u16) -> Result<Vec<Tape>, Strin
             );
             Ok(Vec::new())
         }
-        Err(Refused::Runs) => Err("a recording is already running".to_owned()),
-        Err(Refused::Io(e)) => Err(format!("recording to {}: {e}; see record.dir", dir.display())),
+        Err(StartError::Runs) => Err("a recording is already running".to_owned()),
+        Err(StartError::Io(e)) => Err(format!("recording to {}: {e}; see record.dir", dir.display())),
     }
 }
 
@@ -390,12 +395,12 @@ fn start_shards(
     registry: &Registry,
     auth: &crate::auth::AuthState,
     (store, restored): (&StoreHandle, Vec<Restored>),
-    tapes: Vec<Tape>,
+    recorders: Vec<RecordingWriter>,
 ) -> Result<Vec<ShardHandle>, String> {
     let shards = common.mailboxes.len() as u16;
     let seed = platform.entropy().map_err(|e| e.to_string())?;
     let restored = Arc::new(restored);
-    let mut tapes = tapes.into_iter();
+    let mut recorders = recorders.into_iter();
     let start = |index: u16| {
         let shard_config = ShardConfig {
             cluster: common.cluster,
@@ -413,7 +418,7 @@ fn start_shards(
             setup,
             store.clone(),
             Arc::clone(&restored),
-            tapes.next(),
+            recorders.next(),
         )
         .map_err(|e| format!("cannot start a shard thread: {e}"))
     };
@@ -457,7 +462,7 @@ impl Engine for AllInOne {
             }
         }
         self.context.shards_health.ready();
-        self.look_at_store();
+        self.update_store_health();
         // Before any client connects, apply the stored admin changes and resume unfinished tenant deletions.
         self.context.admin.control.tell_shards();
         if let Err(problem) = self.context.admin.begin().await {
@@ -470,26 +475,26 @@ impl Engine for AllInOne {
         }
         self.context.admin.connectors.start(&self.context.admin).await;
         self.loops.push(tokio::spawn(connectors::supervise(Arc::clone(&self.context.admin))));
-        for listener in self.closed_doors.drain(..) {
+        for listener in self.bound_listeners.drain(..) {
             self.loops.extend(self.acceptor.listen(listener).map_err(|e| e.to_string())?);
         }
         self.context.admin.reconcile(Cause::Ready).await.map_err(|problem| problem.what)?;
         let acceptor = Arc::clone(&self.acceptor);
         let limits = move || acceptor.in_force.load().config.limits.clone();
         let shards = self.mailboxes.clone();
-        let relieve = move |cut| shards.iter().for_each(|shard| shard.push(Mail::Relieve { cut }));
+        let shed_load = move |cut| shards.iter().for_each(|shard| shard.push(ShardMessage::Relieve { cut }));
         self.loops.push(tokio::spawn(drops::keep(Arc::clone(&self.context.admin))));
         let pressure = Arc::clone(&self.context.pressure);
         self.loops.push(tokio::spawn(memory::watch_process(
             pressure,
             limits,
-            relieve,
+            shed_load,
             self.context.owns_process,
         )));
         Ok(())
     }
 
-    fn pulse(&self) -> Pulse {
+    fn pulse(&self) -> LivenessCheck {
         let setups: Vec<Arc<ShardSetup>> = self.shards.iter().map(|s| Arc::clone(&s.setup)).collect();
         let clock = self.context.clock;
         Box::new(move || {
@@ -497,12 +502,12 @@ impl Engine for AllInOne {
             let age = |s: &Arc<ShardSetup>| {
                 Duration::from_micros(now.saturating_sub(s.beat.load(Ordering::Relaxed)))
             };
-            setups.iter().all(|s| age(s) < HANGS_AFTER)
+            setups.iter().all(|s| age(s) < SHARD_HANG_TIMEOUT)
         })
     }
 
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
-        self.context.admin.control.reload(config, in_force(config));
+        self.context.admin.control.reload(config, active_config(config));
         self.context.admin.reload_certificates();
         let admin = Arc::clone(&self.context.admin);
         tokio::spawn(async move {
@@ -527,7 +532,7 @@ impl Engine for AllInOne {
             accept.abort();
         }
         for mailbox in &self.mailboxes {
-            mailbox.push(Mail::Drain(Reason::SERVER_SHUTTING_DOWN));
+            mailbox.push(ShardMessage::Drain(Reason::SERVER_SHUTTING_DOWN));
         }
         for shard in &mut self.shards {
             // An error means that the shard's thread has ended, so there is nothing to wait for.
@@ -549,11 +554,11 @@ impl Engine for AllInOne {
     async fn failed(&mut self) -> String {
         loop {
             tokio::time::sleep(Duration::from_millis(500)).await;
-            if let Some(reason) = self.dead_part() {
+            if let Some(reason) = self.fatal_error() {
                 self.context.shards_health.not_ready(&reason);
                 return reason;
             }
-            self.look_at_store();
+            self.update_store_health();
         }
     }
 }

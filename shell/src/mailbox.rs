@@ -4,7 +4,7 @@
 use crate::listen::socket::Socket;
 use crate::listen::transport::Transport;
 use crate::recording::packet_trace::Trace;
-use crate::recording::tape::Tape;
+use crate::recording::writer::RecordingWriter;
 use crate::store::{Event, Room, Sink};
 use futures_util::task::AtomicWaker;
 use mast_core::ask::Ask;
@@ -23,9 +23,9 @@ use tokio::sync::Notify;
 
 /// Above this many queued messages, other shards stop reading from publishers, and a store that can wait stops sending
 /// events.
-const BACKLOG: usize = 16 * 1024;
+const CONGESTED_LEN: usize = 16 * 1024;
 /// Above this many, other shards stop reading from all clients, and QoS 0 messages from other nodes are dropped.
-const CROWD: usize = 4 * BACKLOG;
+const CROWDED_LEN: usize = 4 * CONGESTED_LEN;
 
 /// A connection on its way from the acceptor to its shard.
 #[derive(Debug)]
@@ -43,14 +43,14 @@ pub struct Arrival {
     /// Counts the connection against the connection limits until it is dropped.
     pub permit: Option<Permit>,
     /// Decides whether the client may still connect.
-    pub last_look: LastLook,
+    pub last_look: FinalCheck,
 }
 
 /// A check that the shard runs as it admits a client. A ban that was added after the login would otherwise miss the client,
 /// because it has no session yet when the ban disconnects the matching ones.
-pub struct LastLook(pub Box<dyn Fn(&Admission) -> bool + Send>);
+pub struct FinalCheck(pub Box<dyn Fn(&Admission) -> bool + Send>);
 
-impl std::fmt::Debug for LastLook {
+impl std::fmt::Debug for FinalCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("LastLook")
     }
@@ -67,7 +67,7 @@ impl std::fmt::Debug for Permit {
 
 /// A message to a shard.
 #[derive(Debug)]
-pub enum Mail {
+pub enum ShardMessage {
     /// A new connection from the acceptor.
     Arrival(Box<Arrival>),
     /// An event from the store.
@@ -91,35 +91,35 @@ pub enum Mail {
     /// Starts a packet trace.
     Trace(Arc<Trace>),
     /// Starts a recording; `None` stops it.
-    Record(Option<Box<Tape>>),
+    Record(Option<Box<RecordingWriter>>),
     /// Disconnects all clients with this reason.
     Drain(Reason),
 }
 
-impl Mail {
+impl ShardMessage {
     /// How many messages this counts as in the backlog. A large message counts once for every `unit` bytes.
     fn weight(&self, unit: usize) -> usize {
         let by_size = |bytes: usize| bytes.checked_div(unit).unwrap_or(0);
         match self {
-            Mail::Peer(_, PeerMsg::Routes(batch)) => batch.len().max(by_size(batch.size())),
-            Mail::Peer(_, PeerMsg::Route { message }) => by_size(message.size()).max(1),
-            Mail::Store(Event::Committed(batch)) => {
+            ShardMessage::Peer(_, PeerMsg::Routes(batch)) => batch.len().max(by_size(batch.size())),
+            ShardMessage::Peer(_, PeerMsg::Route { message }) => by_size(message.size()).max(1),
+            ShardMessage::Store(Event::Committed(batch)) => {
                 let bytes = batch.entries.iter().map(|entry| entry.append.message.size()).sum();
                 batch.entries.len().max(by_size(bytes)).max(1)
             }
-            Mail::Peer(..)
-            | Mail::Arrival(_)
-            | Mail::Store(_)
-            | Mail::Cast(..)
-            | Mail::Letter(..)
-            | Mail::Auth(..)
-            | Mail::Reconfigure(..)
-            | Mail::Ask(..)
-            | Mail::Relieve { .. }
-            | Mail::Move(_)
-            | Mail::Trace(_)
-            | Mail::Record(_)
-            | Mail::Drain(_) => 1,
+            ShardMessage::Peer(..)
+            | ShardMessage::Arrival(_)
+            | ShardMessage::Store(_)
+            | ShardMessage::Cast(..)
+            | ShardMessage::Letter(..)
+            | ShardMessage::Auth(..)
+            | ShardMessage::Reconfigure(..)
+            | ShardMessage::Ask(..)
+            | ShardMessage::Relieve { .. }
+            | ShardMessage::Move(_)
+            | ShardMessage::Trace(_)
+            | ShardMessage::Record(_)
+            | ShardMessage::Drain(_) => 1,
         }
     }
 }
@@ -127,17 +127,17 @@ impl Mail {
 /// The mailbox of one shard.
 #[derive(Debug, Default)]
 pub struct Mailbox {
-    queue: Mutex<Vec<Mail>>,
+    queue: Mutex<Vec<ShardMessage>>,
     /// The sum of the queued messages' weights.
     len: AtomicUsize,
-    /// The bytes per unit of [`Mail::weight`]; 0 if size does not count.
+    /// The bytes per unit of [`ShardMessage::weight`]; 0 if size does not count.
     unit: usize,
-    bell: Notify,
+    arrived: Notify,
     /// The task that last called [`Mailbox::take_and_listen`]. It is woken instead of `arrived`.
     listener: AtomicWaker,
     has_listener: AtomicBool,
     /// Notified when a congested queue is emptied.
-    relief: Notify,
+    emptied: Notify,
 }
 
 // `AtomicWaker` stays usable after a panic, but does not declare it.
@@ -146,16 +146,16 @@ impl std::panic::RefUnwindSafe for Mailbox {}
 impl Mailbox {
     /// A mailbox that is also congested once its messages take about `bytes`.
     pub(crate) fn within(bytes: usize) -> Mailbox {
-        Mailbox { unit: bytes / BACKLOG, ..Mailbox::default() }
+        Mailbox { unit: bytes / CONGESTED_LEN, ..Mailbox::default() }
     }
 
     /// Adds a message.
-    pub fn push(&self, mail: Mail) {
+    pub fn push(&self, mail: ShardMessage) {
         self.push_all(std::iter::once(mail));
     }
 
     /// Adds several messages with one wakeup.
-    pub fn push_all(&self, mail: impl IntoIterator<Item = Mail>) {
+    pub fn push_all(&self, mail: impl IntoIterator<Item = ShardMessage>) {
         let was_empty = {
             let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
             let was_empty = queue.is_empty();
@@ -167,7 +167,7 @@ impl Mailbox {
         if was_empty && self.has_listener.load(Ordering::Relaxed) {
             self.listener.wake();
         } else if was_empty {
-            self.bell.notify_one();
+            self.arrived.notify_one();
         }
     }
 
@@ -178,39 +178,39 @@ impl Mailbox {
 
     /// Whether senders that can wait should pause.
     pub fn is_congested(&self) -> bool {
-        self.len.load(Ordering::Relaxed) > BACKLOG
+        self.len.load(Ordering::Relaxed) > CONGESTED_LEN
     }
 
     /// Whether the queue is so long that messages without a delivery guarantee should be dropped.
     pub fn is_crowded(&self) -> bool {
-        self.len.load(Ordering::Relaxed) > CROWD
+        self.len.load(Ordering::Relaxed) > CROWDED_LEN
     }
 
     /// Waits until the mailbox is not congested.
     pub async fn room(&self) {
         loop {
             // Created before the check, so that a notification in between is not missed.
-            let relief = self.relief.notified();
+            let emptied = self.emptied.notified();
             if !self.is_congested() {
                 return;
             }
-            relief.await;
+            emptied.await;
         }
     }
 
     /// Takes all messages by swapping the queue with `into`, which should be empty.
-    pub fn take(&self, into: &mut Vec<Mail>) {
+    pub fn take(&self, into: &mut Vec<ShardMessage>) {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::swap(&mut *queue, into);
         let taken = self.len.swap(0, Ordering::Relaxed);
         drop(queue);
-        if taken > BACKLOG {
-            self.relief.notify_waiters();
+        if taken > CONGESTED_LEN {
+            self.emptied.notify_waiters();
         }
     }
 
     /// Like [`Mailbox::take`], and wakes `waker` when more arrives.
-    pub(crate) fn take_and_listen(&self, into: &mut Vec<Mail>, waker: &std::task::Waker) {
+    pub(crate) fn take_and_listen(&self, into: &mut Vec<ShardMessage>, waker: &std::task::Waker) {
         // The queue's lock orders this before any push that the take misses.
         self.has_listener.store(true, Ordering::Relaxed);
         self.listener.register(waker);
@@ -219,7 +219,7 @@ impl Mailbox {
 
     /// Waits for a message.
     pub async fn wait(&self) {
-        self.bell.notified().await;
+        self.arrived.notified().await;
     }
 }
 
@@ -228,7 +228,7 @@ pub struct StoreSink(pub Arc<Mailbox>);
 
 impl Sink for StoreSink {
     fn deliver(&mut self, events: Vec<Event>) {
-        self.0.push_all(events.into_iter().map(Mail::Store));
+        self.0.push_all(events.into_iter().map(ShardMessage::Store));
     }
 
     fn room(&self) -> Room {
@@ -237,6 +237,11 @@ impl Sink for StoreSink {
     }
 }
 
+// Released path.
+pub use ShardMessage as Mail;
+// Released path.
+pub use FinalCheck as LastLook;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,20 +249,20 @@ mod tests {
     use std::task::{Context, Waker};
 
     #[test]
-    fn whoever_can_wait_waits_until_a_backlog_is_taken() {
+    fn a_sender_that_waits_for_room_resumes_once_the_backlog_is_taken() {
         let mailbox = Mailbox::default();
-        let mut look = Context::from_waker(Waker::noop());
-        mailbox.push_all((0..BACKLOG).map(|_| Mail::Relieve { cut: false }));
-        assert!(pin!(mailbox.room()).poll(&mut look).is_ready());
-        mailbox.push(Mail::Relieve { cut: false });
+        let mut cx = Context::from_waker(Waker::noop());
+        mailbox.push_all((0..CONGESTED_LEN).map(|_| ShardMessage::Relieve { cut: false }));
+        assert!(pin!(mailbox.room()).poll(&mut cx).is_ready());
+        mailbox.push(ShardMessage::Relieve { cut: false });
         let mut room = pin!(mailbox.room());
-        assert!(room.as_mut().poll(&mut look).is_pending());
+        assert!(room.as_mut().poll(&mut cx).is_pending());
         // A congested mailbox still accepts messages.
-        mailbox.push_all((BACKLOG..CROWD).map(|_| Mail::Relieve { cut: false }));
+        mailbox.push_all((CONGESTED_LEN..CROWDED_LEN).map(|_| ShardMessage::Relieve { cut: false }));
         assert!(mailbox.is_crowded());
         let mut mail = Vec::new();
         mailbox.take(&mut mail);
-        assert_eq!(mail.len(), CROWD + 1);
-        assert!(room.as_mut().poll(&mut look).is_ready());
+        assert_eq!(mail.len(), CROWDED_LEN + 1);
+        assert!(room.as_mut().poll(&mut cx).is_ready());
     }
 }

@@ -13,16 +13,16 @@ use std::thread::JoinHandle;
 
 /// Creates the future that runs a shard from start to end. Call it on the shard's thread, inside a `LocalSet` or local
 /// runtime.
-pub type Life = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+pub type ShardMain = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 /// Runs a shard on a new thread with its own runtime.
 ///
 /// # Errors
 /// The operating system refuses the thread.
-pub fn on_thread(name: String, life: Life) -> std::io::Result<JoinHandle<()>> {
+pub fn on_thread(name: String, main: ShardMain) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name(name).spawn(move || {
         if let Some(runtime) = shard_runtime() {
-            runtime.block_on(life());
+            runtime.block_on(main());
         }
     })
 }
@@ -53,7 +53,7 @@ pub trait Platform {
     ///
     /// # Errors
     /// The operating system refuses the thread.
-    fn run_shard(&self, name: String, life: Life) -> io::Result<Option<JoinHandle<()>>>;
+    fn run_shard(&self, name: String, main: ShardMain) -> io::Result<Option<JoinHandle<()>>>;
 
     /// Whether [`Platform::run_shard`] gives each shard an operating system thread, as [`on_thread`] does.
     fn has_threads(&self) -> bool {
@@ -111,8 +111,8 @@ impl Platform for Machine {
         crate::entropy::entropy()
     }
 
-    fn run_shard(&self, name: String, life: Life) -> io::Result<Option<JoinHandle<()>>> {
-        on_thread(name, life).map(Some)
+    fn run_shard(&self, name: String, main: ShardMain) -> io::Result<Option<JoinHandle<()>>> {
+        on_thread(name, main).map(Some)
     }
 
     fn has_threads(&self) -> bool {
@@ -133,3 +133,6 @@ impl Platform for Machine {
         Ok((Box::new(store), restored))
     }
 }
+
+// Released path.
+pub use ShardMain as Life;

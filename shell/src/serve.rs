@@ -41,7 +41,7 @@ pub struct Context {
 }
 
 /// Returns true while all of the engine's threads are making progress.
-pub type Pulse = Box<dyn Fn() -> bool + Send>;
+pub type LivenessCheck = Box<dyn Fn() -> bool + Send>;
 
 /// Serves the listeners, with shard threads, a store and acceptors. An engine registers its metrics and health components
 /// when it is started, and may become ready later.
@@ -53,7 +53,7 @@ pub trait Engine {
     }
 
     /// The check behind the service manager's watchdog.
-    fn pulse(&self) -> Pulse {
+    fn pulse(&self) -> LivenessCheck {
         Box::new(|| true)
     }
 
@@ -140,13 +140,13 @@ impl Host for ProcessHost<'_> {
         self.signals.next().await
     }
 
-    fn started(&mut self, _: Addresses, pulse: Pulse) {
-        notify::tell(Phase::Ready);
+    fn started(&mut self, _: Addresses, pulse: LivenessCheck) {
+        notify::send(Phase::Ready);
         tokio::spawn(notify::watchdog(pulse));
     }
 
     fn report(&self, phase: Phase) {
-        notify::tell(phase);
+        notify::send(phase);
     }
 
     fn load_config(&self) -> Result<Config, ConfigErrors> {
@@ -187,3 +187,6 @@ pub fn load_tls(config: &Config) -> Result<TlsByName, TlsError> {
     }
     Ok(all)
 }
+
+// Released path.
+pub use LivenessCheck as Pulse;

@@ -131,7 +131,7 @@ impl Authenticator {
                         certificate_cn: certificate.and_then(|c| c.names.cn().ok()),
                     },
                 };
-                let certified = || certified(config, &chain, certificate);
+                let certified = || certificate_user(config, &chain, certificate);
                 let answer = self.login(given, certified, now, &mut trail).await;
                 (client_id, username, answer)
             }
@@ -146,9 +146,9 @@ impl Authenticator {
             let own_list = listener.acl_file.is_some().then_some(&*listener.name);
             identity.claims = std::mem::take(&mut identity.claims).with_listener(own_list);
         }
-        let answer = self.not_flapping(config, &client_id, answer, now, &mut trail);
+        let answer = self.ban_if_flapping(config, &client_id, answer, now, &mut trail);
         if matches!(answer, AuthAnswer::Refuse { .. }) {
-            self.remember(
+            self.record_for_tenant(
                 listener,
                 Attempt::new(&client_id, user.as_deref(), ip, trail.said),
                 trail.owner,
@@ -160,7 +160,7 @@ impl Authenticator {
 
     /// Determines the tenant of a refused login and records it for that tenant's admins. Recording runs in a separate task,
     /// because its duration depends on the tenant, which the response time must not reveal.
-    fn remember(&self, listener: &Listener, attempt: Attempt, owner: Option<Owner>, now: Now) {
+    fn record_for_tenant(&self, listener: &Listener, attempt: Attempt, owner: Option<Owner>, now: Now) {
         let tenant = match (owner, &listener.tenant) {
             (Some(Owner::Tenant(name)), _) => Some(name),
             (Some(Owner::Default) | None, Some(name)) => Some(name.clone()),
@@ -330,7 +330,7 @@ impl Authenticator {
     }
 
     /// Counts a successful login, and bans the client if it connects too often.
-    fn not_flapping(
+    fn ban_if_flapping(
         &self,
         config: &Config,
         client_id: &str,
@@ -371,7 +371,7 @@ impl Authenticator {
     /// set if the listener belongs to one tenant.
     pub(super) fn identify(
         &self,
-        fixed: Option<&str>,
+        listener_tenant: Option<&str>,
         user: Option<User>,
         client_id: &str,
         ip: Option<IpAddr>,
@@ -379,9 +379,9 @@ impl Authenticator {
         trail: &mut Trail,
     ) -> AuthAnswer {
         let proven = user.as_ref().and_then(|u| u.tenant.as_deref());
-        let name = match (proven, fixed) {
+        let name = match (proven, listener_tenant) {
             // A tenant's listener refuses the users of other tenants, even with valid credentials.
-            (Some(proven), Some(fixed)) if proven != fixed => {
+            (Some(proven), Some(listener_tenant)) if proven != listener_tenant => {
                 // Report the refusal to the credential's tenant, not to the listener's.
                 trail.owner = Some(Owner::Tenant(proven.to_owned()));
                 trail.say("listener", "the credential belongs to another tenant");
@@ -413,7 +413,7 @@ impl Authenticator {
 }
 
 /// The user for a client certificate: from the certificate rules, or else from the listener's `username_from`.
-fn certified(
+fn certificate_user(
     config: &Config,
     chain: &[Link],
     certificate: Option<&ClientCertificate>,

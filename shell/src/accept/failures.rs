@@ -19,7 +19,7 @@ pub enum Failure {
     Error,
 }
 
-const WORDS: [(Failure, &str); 5] = [
+const LABELS: [(Failure, &str); 5] = [
     (Failure::Timeout, "timeout"),
     (Failure::Refused, "refused"),
     (Failure::Violation, "violation"),
@@ -29,7 +29,7 @@ const WORDS: [(Failure, &str); 5] = [
 
 /// One counter for each cause.
 #[derive(Debug, Default)]
-pub struct Failures([AtomicU64; WORDS.len()]);
+pub struct Failures([AtomicU64; LABELS.len()]);
 
 impl Failures {
     /// Counts a failed handshake.
@@ -41,7 +41,7 @@ impl Failures {
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
         let failures = Arc::clone(self);
         metrics.register(move |out| {
-            for (failure, word) in WORDS {
+            for (failure, word) in LABELS {
                 let help = "Connections that ended before CONNACK.";
                 let n = failures.0[failure as usize].load(Ordering::Relaxed);
                 out.counter("mast_handshakes_failed_total", help, &[("reason", word)], n);

@@ -3,7 +3,7 @@
 use super::Acceptor;
 use crate::listen::socket::Socket;
 use crate::listen::transport::Transport;
-use crate::mailbox::{Arrival, LastLook, Mail, Permit};
+use crate::mailbox::{Arrival, FinalCheck, Permit, ShardMessage};
 use bytes::{Bytes, BytesMut};
 use mast_core::codec::{self, Connect};
 use mast_core::codec::{Packet, Props, Version};
@@ -43,7 +43,7 @@ pub(crate) fn attach(
         .admission
         .admit(&Arc::from(format!("({source})")), 0, None, Duration::from_micros(acceptor.clock.mono().0))
         .map_err(refused)?;
-    admitted.known().map_err(refused)?;
+    admitted.check_memory().map_err(refused)?;
     admitted.established();
 
     let frame = codec::cut(connect, u32::MAX).ok().flatten().ok_or(io::ErrorKind::InvalidData)?;
@@ -67,14 +67,14 @@ pub(crate) fn attach(
         leftover: Vec::new(),
     });
     let (stream, other) = UnixStream::pair()?;
-    acceptor.shards[usize::from(shard.0)].push(Mail::Arrival(Box::new(Arrival {
+    acceptor.shards[usize::from(shard.0)].push(ShardMessage::Arrival(Box::new(Arrival {
         socket: Socket::Unix(other.into_std()?),
         transport: Transport::default(),
         admission,
         unwritten: Vec::new(),
         peer: format!("{source} ({client_id})").into(),
         permit: Some(Permit(Box::new(admitted))),
-        last_look: LastLook(Box::new(|_| true)),
+        last_look: FinalCheck(Box::new(|_| true)),
     })));
     Ok(stream)
 }

@@ -3,7 +3,7 @@
 
 pub mod authenticate;
 pub mod failures;
-pub mod greet;
+pub mod handshake;
 pub(crate) mod local;
 mod prefixed;
 mod scram;
@@ -11,7 +11,7 @@ mod socket;
 
 use crate::accept::authenticate::Authenticator;
 use crate::accept::failures::Failures;
-use crate::accept::greet::Greeter;
+use crate::accept::handshake::Handshaker;
 use crate::clock::Clock;
 use crate::config::{Config, Endpoint, Listener};
 use crate::listen::OpenListener;
@@ -33,7 +33,7 @@ use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
 /// The acceptor's settings, which a reload replaces.
-pub struct InForce {
+pub struct ActiveConfig {
     /// The configuration.
     pub config: Arc<Config>,
     /// The limits for CONNECT.
@@ -43,7 +43,7 @@ pub struct InForce {
 /// The state that all listeners share.
 pub struct Acceptor {
     /// The configuration in use.
-    pub in_force: ArcSwap<InForce>,
+    pub in_force: ArcSwap<ActiveConfig>,
     /// Authenticates clients.
     pub authenticator: Arc<Authenticator>,
     /// Enforces the connection limits.
@@ -69,7 +69,7 @@ pub struct Accepted {
 }
 
 /// The pause after a failed accept, for example when file descriptors have run out.
-const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 impl Acceptor {
     /// Starts listening on a listener's sockets, and spawns their accept loops.
@@ -84,7 +84,8 @@ impl Acceptor {
             tokio::spawn(Arc::clone(tls).watch());
         }
         let name = Arc::from(settings.name.as_str());
-        let greeter = Arc::new(Greeter { acceptor: Arc::clone(self), name, opened: Arc::new(settings), tls });
+        let handshaker =
+            Arc::new(Handshaker { acceptor: Arc::clone(self), name, opened: Arc::new(settings), tls });
         let mut loops = Vec::new();
         match sockets {
             Bound::Tcp(sockets) => {
@@ -92,26 +93,26 @@ impl Acceptor {
                     let socket = AcceptSocket::register(socket)?;
                     loops.push(tokio::spawn(Acceptor::tcp_loop(
                         Arc::clone(self),
-                        Arc::clone(&greeter),
+                        Arc::clone(&handshaker),
                         socket,
                     )));
                 }
             }
             Bound::Unix(unix) => {
                 let socket = UnixListener::from_std(unix.socket.try_clone()?)?;
-                let (acceptor, greeter) = (Arc::clone(self), Arc::clone(&greeter));
+                let (acceptor, handshaker) = (Arc::clone(self), Arc::clone(&handshaker));
                 loops.push(tokio::spawn(async move {
                     // The socket file is removed when this guard is dropped.
                     let _file = unix;
-                    Acceptor::unix_loop(acceptor, greeter, socket).await;
+                    Acceptor::unix_loop(acceptor, handshaker, socket).await;
                 }));
             }
             Bound::Other(mut accepted) => {
-                let (acceptor, greeter) = (Arc::clone(self), Arc::clone(&greeter));
+                let (acceptor, handshaker) = (Arc::clone(self), Arc::clone(&handshaker));
                 loops.push(tokio::spawn(async move {
                     while let Some((stream, address)) = accepted.recv().await {
                         let (ip, peer) = (Some(canonical(address.ip())), address.to_string());
-                        acceptor.admit(&greeter, Accepted { socket: Socket::Other(stream), ip, peer });
+                        acceptor.admit(&handshaker, Accepted { socket: Socket::Other(stream), ip, peer });
                     }
                 }));
             }
@@ -119,57 +120,57 @@ impl Acceptor {
         Ok(loops)
     }
 
-    async fn tcp_loop(self: Arc<Self>, greeter: Arc<Greeter>, socket: AcceptSocket) {
+    async fn tcp_loop(self: Arc<Self>, handshaker: Arc<Handshaker>, socket: AcceptSocket) {
         loop {
             match socket.accept().await {
                 Ok((stream, address)) => {
                     let (ip, peer) = (Some(canonical(address.ip())), address.to_string());
-                    self.admit(&greeter, Accepted { socket: Socket::Tcp(stream), ip, peer });
+                    self.admit(&handshaker, Accepted { socket: Socket::Tcp(stream), ip, peer });
                 }
-                Err(error) => self.accept_failed(&greeter.name, &error).await,
+                Err(error) => self.accept_failed(&handshaker.name, &error).await,
             }
         }
     }
 
-    async fn unix_loop(self: Arc<Self>, greeter: Arc<Greeter>, socket: UnixListener) {
+    async fn unix_loop(self: Arc<Self>, handshaker: Arc<Handshaker>, socket: UnixListener) {
         loop {
             match socket.accept().await {
                 Ok((stream, _)) => match stream.into_std() {
                     Ok(stream) => {
-                        let peer = unix_peer(&greeter.opened);
-                        self.admit(&greeter, Accepted { socket: Socket::Unix(stream), ip: None, peer });
+                        let peer = unix_peer(&handshaker.opened);
+                        self.admit(&handshaker, Accepted { socket: Socket::Unix(stream), ip: None, peer });
                     }
                     Err(error) => tracing::debug!(%error, "connection closed before the handshake"),
                 },
-                Err(error) => self.accept_failed(&greeter.name, &error).await,
+                Err(error) => self.accept_failed(&handshaker.name, &error).await,
             }
         }
     }
 
     /// Applies a configuration to new connections.
-    pub fn reconfigure(&self, in_force: InForce) {
+    pub fn reconfigure(&self, in_force: ActiveConfig) {
         self.admission.reconfigure(&in_force.config.limits);
         self.authenticator.gate.reconfigure(&in_force.config.limits);
         self.in_force.store(Arc::new(in_force));
     }
 
     /// Starts the handshake of a connection, or closes it if a limit refuses it.
-    fn admit(&self, greeter: &Arc<Greeter>, accepted: Accepted) {
+    fn admit(&self, handshaker: &Arc<Handshaker>, accepted: Accepted) {
         let now = Duration::from_micros(self.clock.mono().0);
         let in_force = self.in_force.load_full();
-        let listener = greeter.listener(&in_force.config);
+        let listener = handshaker.listener(&in_force.config);
         // A trusted proxy is exempt from per-source limits. They apply to each client once its PROXY header has arrived.
         let behind_proxy = |ip: &IpAddr| listener.proxy.as_ref().is_some_and(|proxy| proxy.trusts(*ip));
         let source = accepted.ip.filter(|ip| !behind_proxy(ip));
-        match self.admission.admit(&greeter.name, listener.max_connections, source, now) {
+        match self.admission.admit(&handshaker.name, listener.max_connections, source, now) {
             Ok(admitted) => {
-                tokio::spawn(Arc::clone(greeter).greet(accepted, admitted, listener, in_force));
+                tokio::spawn(Arc::clone(handshaker).run(accepted, admitted, listener, in_force));
             }
-            Err(refusal) => self.turn_away(&accepted.peer, refusal),
+            Err(refusal) => self.log_refusal(&accepted.peer, refusal),
         }
     }
 
-    fn turn_away(&self, peer: &str, refusal: Refusal) {
+    fn log_refusal(&self, peer: &str, refusal: Refusal) {
         let now = Duration::from_micros(self.clock.mono().0);
         if let Some(held_back) = self.log_limit.permit(refusal.reason(), now) {
             tracing::warn!(%peer, reason = refusal.reason(), held_back, "connection refused");
@@ -181,7 +182,7 @@ impl Acceptor {
         if let Some(held_back) = self.log_limit.permit("accept", now) {
             tracing::error!(listener, %error, held_back, "failed to accept a connection");
         }
-        tokio::time::sleep(EXHAUSTED_PAUSE).await;
+        tokio::time::sleep(ACCEPT_ERROR_PAUSE).await;
     }
 }
 
@@ -218,3 +219,8 @@ fn canonical(ip: IpAddr) -> IpAddr {
         IpAddr::V4(_) => ip,
     }
 }
+
+// Released path.
+pub use handshake as greet;
+// Released path.
+pub use ActiveConfig as InForce;

@@ -1,12 +1,12 @@
 //! The socket of a connection before CONNACK. It is registered with the acceptor's runtime only if it has to be waited for;
 //! a CONNECT that has already arrived costs no registration.
 
-use crate::listen::socket::{Got, Registered, Socket};
+use crate::listen::socket::{ReadOutcome, Registered, Socket};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 
 /// Bytes read at a time.
-pub(super) const READ: usize = 4096;
+pub(super) const READ_BYTES: usize = 4096;
 
 pub(super) enum NewSocket {
     Unregistered(Socket),
@@ -40,7 +40,7 @@ impl NewSocket {
     /// Waits for bytes and appends them. Returns false once the peer has closed the connection.
     pub async fn receive(&mut self, into: &mut Vec<u8>) -> io::Result<bool> {
         if let NewSocket::Unregistered(socket) = self {
-            let mut block = [0; READ];
+            let mut block = [0; READ_BYTES];
             if let Some(read) = socket.read_pending(&mut block) {
                 into.extend_from_slice(&block[..read]);
                 return Ok(true);
@@ -49,14 +49,14 @@ impl NewSocket {
         let socket = self.registered()?;
         loop {
             poll_fn(|cx| socket.poll_readable(cx)).await?;
-            let mut block = [0; READ];
+            let mut block = [0; READ_BYTES];
             match socket.read(&mut block)? {
-                Got::Bytes(read) | Got::Last(read) => {
+                ReadOutcome::Bytes(read) | ReadOutcome::Last(read) => {
                     into.extend_from_slice(&block[..read]);
                     return Ok(true);
                 }
-                Got::Nothing => {}
-                Got::End => return Ok(false),
+                ReadOutcome::Nothing => {}
+                ReadOutcome::End => return Ok(false),
             }
         }
     }

@@ -3,8 +3,8 @@
 
 use crate::driver::flush::wake;
 use crate::driver::revocation::Revocable;
-use crate::driver::{Driver, EARLY_FLUSH, READ_BLOCK};
-use crate::listen::socket::{Got, Registered};
+use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
+use crate::listen::socket::{ReadOutcome, Registered};
 use crate::listen::transport::{Flow, Transport};
 use crate::mailbox::{Arrival, Permit};
 use mast_core::codec::Reason;
@@ -15,9 +15,9 @@ use std::task::{Context, Poll, Waker};
 /// Reads from one connection before the others get their turn.
 const READS_PER_TURN: usize = 16;
 /// Dirty connections that are checked for large output after one read.
-const LOOKS: usize = 16;
+const FLUSH_CHECKS_PER_READ: usize = 16;
 /// Parked connections that are woken per timer tick. Waking all at once would cause a burst of reads.
-const UNPARK: usize = 512;
+const UNPARKS_PER_TICK: usize = 512;
 /// How long a closing connection may take to send its last bytes.
 const LINGER_MICROS: u64 = 2_000_000;
 
@@ -71,7 +71,7 @@ pub(super) struct ConnIo {
 
 impl Driver {
     /// Gives an authenticated connection to the shard. If it returns an ID, the caller must spawn the connection's task.
-    pub(super) fn arrive(&mut self, arrival: Arrival) -> Option<ConnId> {
+    pub(super) fn admit(&mut self, arrival: Arrival) -> Option<ConnId> {
         let Arrival { socket, mut transport, admission, unwritten, peer, permit, last_look } = arrival;
         let revocable = transport.take_certificate().map(|own| Revocable::new(own, &admission.client_id));
         let revoked = revocable.as_deref().is_some_and(Revocable::is_revoked);
@@ -80,7 +80,7 @@ impl Driver {
             let mut raw = unwritten;
             if transport.send(&admission.refusal(reason), &mut raw).is_ok() {
                 // The socket's buffer is empty, so the write fails only if the client is gone.
-                socket.say(&raw).unwrap_or_default();
+                socket.write_now(&raw).unwrap_or_default();
             }
             return None;
         }
@@ -119,19 +119,19 @@ impl Driver {
         self.slots[id.idx as usize].io = Some(io);
         self.trace_arrival(id, &admission);
         self.feed(Input::Admit { conn: id, admission });
-        self.mark(id);
+        self.mark_dirty(id);
         Some(id)
     }
 
     /// A client's new connection can be admitted before the last packets of its previous one are read.
     fn read_before_takeover(&mut self, id: ConnId) {
         let mut block = std::mem::take(&mut self.block);
-        block.resize(READ_BLOCK, 0);
+        block.resize(READ_BUFFER_BYTES, 0);
         for _ in 0..READS_PER_TURN {
             let reading =
                 self.slot(id).filter(|io| io.closing == Closing::No && !io.ended && !io.paused && !io.parked);
             let Some(n) = reading.and_then(|io| io.socket.read_pending(&mut block)) else { break };
-            self.bytes(id, &block[..n]);
+            self.receive(id, &block[..n]);
         }
         self.block = block;
     }
@@ -150,15 +150,15 @@ impl Driver {
             match io.socket.poll_writable(cx) {
                 Poll::Ready(Ok(())) => {
                     io.blocked = false;
-                    self.mark(id);
+                    self.mark_dirty(id);
                 }
-                Poll::Ready(Err(_)) => return self.gone(id),
+                Poll::Ready(Err(_)) => return self.finish_close(id),
                 Poll::Pending => {}
             }
         }
         let Some(io) = self.slot(id) else { return Poll::Ready(()) };
         match io.closing {
-            Closing::Now => return self.gone(id),
+            Closing::Now => return self.finish_close(id),
             Closing::No | Closing::Flushing | Closing::Lingering => {}
         }
         self.read_some(id, cx)
@@ -166,7 +166,7 @@ impl Driver {
 
     fn read_some(&mut self, id: ConnId, cx: &mut Context<'_>) -> Poll<()> {
         let mut block = std::mem::take(&mut self.block);
-        block.resize(READ_BLOCK, 0);
+        block.resize(READ_BUFFER_BYTES, 0);
         let mut result = Poll::Pending;
         for turn in 0.. {
             let Some(io) = self.slot(id) else {
@@ -182,13 +182,13 @@ impl Driver {
                     self.park(id);
                     break;
                 }
-                self.read_again(id);
+                self.resume_reading(id);
             }
             let Some(io) = self.slot(id) else { break };
             match io.socket.poll_readable(cx) {
                 Poll::Pending => break,
                 Poll::Ready(Err(_)) => {
-                    result = self.gone(id);
+                    result = self.finish_close(id);
                     break;
                 }
                 Poll::Ready(Ok(())) => {}
@@ -198,15 +198,15 @@ impl Driver {
                 break;
             }
             match io.socket.read(&mut block) {
-                Ok(Got::Bytes(n)) => self.bytes(id, &block[..n]),
-                Ok(Got::Last(n)) => self.bytes(id, &block[..n]),
-                Ok(Got::Nothing) => {}
-                Ok(Got::End) | Err(_) => {
+                Ok(ReadOutcome::Bytes(n)) => self.receive(id, &block[..n]),
+                Ok(ReadOutcome::Last(n)) => self.receive(id, &block[..n]),
+                Ok(ReadOutcome::Nothing) => {}
+                Ok(ReadOutcome::End) | Err(_) => {
                     if !self.peer_ended(id) {
                         // The peer may have closed only its own direction, so it still gets its pending output.
                         self.flush_conn(id);
                         if !self.slot(id).is_some_and(|io| io.blocked && io.closing == Closing::Flushing) {
-                            result = self.gone(id);
+                            result = self.finish_close(id);
                         }
                     }
                     break;
@@ -221,7 +221,7 @@ impl Driver {
     }
 
     /// Decodes received bytes through TLS and WebSocket, and feeds them to the shard.
-    fn bytes(&mut self, id: ConnId, raw: &[u8]) {
+    fn receive(&mut self, id: ConnId, raw: &[u8]) {
         let Some(io) = self.slot(id) else { return };
         if io.closing != Closing::No {
             return;
@@ -234,14 +234,14 @@ impl Driver {
             let mut mqtt = Vec::new();
             let mut out = std::mem::take(&mut io.raw);
             let flow = io.transport.receive(raw, &mut mqtt, &mut out);
-            let answers = out.len() > io.raw_at;
+            let has_response = out.len() > io.raw_at;
             io.raw = out;
             if !mqtt.is_empty() {
                 self.trace_input(id, &mqtt);
                 self.feed(Input::Received { conn: id, bytes: &mqtt });
             }
-            if answers {
-                self.mark(id);
+            if has_response {
+                self.mark_dirty(id);
             }
             match flow {
                 Ok(Flow::Open) => {}
@@ -279,7 +279,7 @@ impl Driver {
 
     /// Closes a connection: after its pending output if `flush` is set, otherwise at once.
     pub(super) fn close(&mut self, id: ConnId, flush: bool) {
-        let by = self.clock.mono().after_micros(LINGER_MICROS);
+        let deadline = self.clock.mono().after_micros(LINGER_MICROS);
         let Some(io) = self.slot(id) else { return };
         let begins = flush && io.closing == Closing::No;
         if !flush {
@@ -291,12 +291,12 @@ impl Driver {
             waker.wake_by_ref();
         }
         if begins {
-            self.closing.push_back((by, id));
+            self.closing.push_back((deadline, id));
             if self.closing.len() == 1 {
                 self.wake_timer();
             }
         }
-        self.mark(id);
+        self.mark_dirty(id);
     }
 
     /// Stops reading from a connection until there is room for its input.
@@ -316,7 +316,7 @@ impl Driver {
         }
     }
 
-    fn read_again(&mut self, id: ConnId) {
+    fn resume_reading(&mut self, id: ConnId) {
         if self.slot(id).is_some_and(|io| std::mem::take(&mut io.unread)) {
             let now = self.now();
             self.shard.set_unread(now, id, false);
@@ -328,7 +328,7 @@ impl Driver {
         if self.is_crowded() {
             return;
         }
-        for _ in 0..self.parked.len().min(UNPARK) {
+        for _ in 0..self.parked.len().min(UNPARKS_PER_TICK) {
             let Some(id) = self.parked.pop_front() else { return };
             if self.must_wait(id) {
                 self.parked.push_back(id);
@@ -340,7 +340,7 @@ impl Driver {
     }
 
     /// Closes paused and parked connections that the peer has reset. They are not being read, so nothing else would notice.
-    pub(super) fn end_dead(&mut self) {
+    pub(super) fn close_reset_connections(&mut self) {
         if self.paused == 0 && self.parked.is_empty() {
             return;
         }
@@ -358,7 +358,7 @@ impl Driver {
     }
 
     /// Tells the shard that the connection has ended, and frees its slot.
-    fn gone(&mut self, id: ConnId) -> Poll<()> {
+    fn finish_close(&mut self, id: ConnId) -> Poll<()> {
         self.feed(Input::Closed { conn: id });
         self.release(id);
         if !self.dirty.is_empty() {
@@ -368,10 +368,10 @@ impl Driver {
     }
 
     /// Ends the closing connections whose deadline has passed. The timer calls this.
-    pub(super) fn reap(&mut self) {
+    pub(super) fn end_expired_closes(&mut self) {
         let now = self.clock.mono();
-        while let Some((by, id)) = self.closing.front().copied()
-            && by <= now
+        while let Some((deadline, id)) = self.closing.front().copied()
+            && deadline <= now
         {
             self.closing.pop_front();
             if let Some(io) = self.slot(id) {
@@ -382,7 +382,7 @@ impl Driver {
     }
 
     /// Puts a connection on the dirty list.
-    pub(super) fn mark(&mut self, id: ConnId) {
+    pub(super) fn mark_dirty(&mut self, id: ConnId) {
         if let Some(io) = self.slot(id)
             && !io.queued
         {
@@ -409,11 +409,12 @@ impl Driver {
     /// Writes large output immediately instead of at the end of the turn.
     fn flush_large(&mut self) {
         // Check only a few: checking all of them after every read would cost more than it saves.
-        for _ in 0..self.dirty.len().min(LOOKS) {
-            self.look_at = if self.look_at >= self.dirty.len() { 0 } else { self.look_at };
-            let id = self.dirty[self.look_at];
-            self.look_at += 1;
-            let large = self.shard.output(id).is_some_and(|out| out.len() >= EARLY_FLUSH);
+        for _ in 0..self.dirty.len().min(FLUSH_CHECKS_PER_READ) {
+            self.flush_check_index =
+                if self.flush_check_index >= self.dirty.len() { 0 } else { self.flush_check_index };
+            let id = self.dirty[self.flush_check_index];
+            self.flush_check_index += 1;
+            let large = self.shard.output(id).is_some_and(|out| out.len() >= EARLY_FLUSH_BYTES);
             if large {
                 self.flush_conn(id);
             }

@@ -2,7 +2,7 @@
 
 use crate::auth::refused::{Attempt, Said};
 use crate::driver::Driver;
-use crate::mailbox::Mail;
+use crate::mailbox::ShardMessage;
 use mast_core::ask::{Answer, SessionInfo};
 use mast_core::cluster::wire;
 use mast_core::ids::OpId;
@@ -13,7 +13,7 @@ impl Driver {
     /// Executes one poll's output.
     pub(super) fn execute(&mut self) {
         while let Some(id) = self.outbox.dirty.pop() {
-            self.mark(id);
+            self.mark_dirty(id);
         }
         while let Some((tenant, shapes)) = self.outbox.interest.pop() {
             self.store.set_interest(self.setup.shard, tenant, shapes);
@@ -26,14 +26,14 @@ impl Driver {
             self.effect(effect);
         }
         self.outbox.effects = effects;
-        if self.post.iter().any(|mail| !mail.is_empty()) {
+        if self.outgoing.iter().any(|mail| !mail.is_empty()) {
             self.wake_flusher();
         }
     }
 
     /// Sends this turn's messages to the other shards, with one lock and at most one wakeup for each.
-    pub(super) fn post(&mut self) {
-        for (to, mail) in self.post.iter_mut().enumerate() {
+    pub(super) fn send_to_shards(&mut self) {
+        for (to, mail) in self.outgoing.iter_mut().enumerate() {
             if mail.is_empty() {
                 continue;
             }
@@ -64,8 +64,8 @@ impl Driver {
                 }
             }
             Effect::Peer { to, msg } => {
-                if let Some(mail) = self.post.get_mut(to.0 as usize) {
-                    mail.push(Mail::Peer(self.setup.shard, msg));
+                if let Some(mail) = self.outgoing.get_mut(to.0 as usize) {
+                    mail.push(ShardMessage::Peer(self.setup.shard, msg));
                 }
             }
             Effect::Cast(cast) => {
@@ -80,12 +80,12 @@ impl Driver {
             }
             Effect::Commit { op, writes, class } => {
                 // Earlier messages to other shards must arrive before the store announces this commit.
-                self.post();
+                self.send_to_shards();
                 if let Err(refusal) = self.store.commit(self.setup.shard, op, writes, class) {
                     let refused = CommitResult::Refused(refusal);
                     let now = self.now();
                     self.shard.handle(now, Input::CommitDone { op, result: refused });
-                    self.again = true;
+                    self.poll_again = true;
                 }
             }
             Effect::Read { op, read: Read::Log(read) } => {
@@ -119,7 +119,7 @@ impl Driver {
             let now = self.now();
             self.page_reads.finished(op);
             self.shard.handle(now, Input::ReadDone { op, result: failed });
-            self.again = true;
+            self.poll_again = true;
         }
     }
 

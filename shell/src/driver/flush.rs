@@ -8,7 +8,7 @@ use std::io::{self, IoSlice};
 use std::task::{Context, Poll};
 
 /// The most chunks in one write call.
-const CHUNKS: usize = 16;
+const CHUNKS_PER_WRITE: usize = 16;
 
 impl Driver {
     /// Polls the flusher, which never completes. It runs after all tasks that were ready when it was woken.
@@ -18,7 +18,7 @@ impl Driver {
         }
         self.now();
         // Do this first, so that the other shards work while this one writes.
-        self.post();
+        self.send_to_shards();
         let mut batch = std::mem::take(&mut self.dirty);
         for id in batch.drain(..) {
             if let Some(io) = self.slot(id) {
@@ -27,7 +27,7 @@ impl Driver {
             self.flush_conn(id);
         }
         // Writing freed buffer space, which may have produced more messages for other shards.
-        self.post();
+        self.send_to_shards();
         self.flush_due = !self.dirty.is_empty();
         if self.dirty.is_empty() {
             self.dirty = batch;
@@ -53,7 +53,7 @@ impl Driver {
             if io.raw_at == io.raw.len() && !plain {
                 io.raw.clear();
                 io.raw_at = 0;
-                let sealed = seal(&mut self.shard, id, io);
+                let sealed = encode_output(&mut self.shard, id, io);
                 match sealed {
                     Ok(0) => {}
                     Ok(n) => {
@@ -83,12 +83,12 @@ impl Driver {
                 result.map(|_| 0)
             } else {
                 let Some(out) = self.shard.output(id).filter(|out| plain && !out.is_empty()) else {
-                    self.flushed(id);
+                    self.output_written(id);
                     return;
                 };
-                let mut slices = [IoSlice::new(&[]); CHUNKS];
+                let mut slices = [IoSlice::new(&[]); CHUNKS_PER_WRITE];
                 let mut n = 0;
-                out.for_chunks(CHUNKS, |chunk| {
+                out.for_chunks(CHUNKS_PER_WRITE, |chunk| {
                     slices[n] = IoSlice::new(chunk);
                     n += 1;
                 });
@@ -117,18 +117,18 @@ impl Driver {
     }
 
     /// Continues closing a connection once all its output is written.
-    fn flushed(&mut self, id: ConnId) {
+    fn output_written(&mut self, id: ConnId) {
         let Some(io) = self.slot(id) else { return };
         if io.closing != Closing::Flushing {
             return;
         }
         if !io.transport.is_plain() {
             let mut out = std::mem::take(&mut io.raw);
-            let said = io.transport.close(&mut out);
+            let encoded = io.transport.close(&mut out);
             io.raw = out;
             io.raw_at = 0;
             // Try only once: a peer whose socket is full would not read the close messages either.
-            if said.is_err() || io.socket.write(&[IoSlice::new(&io.raw)]).is_err() {
+            if encoded.is_err() || io.socket.write(&[IoSlice::new(&io.raw)]).is_err() {
                 io.closing = Closing::Now;
                 wake(io);
                 return;
@@ -150,13 +150,13 @@ pub(super) fn wake(io: &super::conn::ConnIo) {
 }
 
 /// Encodes the shard's output for WebSocket and TLS. Returns the number of MQTT bytes consumed.
-fn seal(shard: &mut Recorded, id: ConnId, io: &mut super::conn::ConnIo) -> io::Result<usize> {
+fn encode_output(shard: &mut Recorded, id: ConnId, io: &mut super::conn::ConnIo) -> io::Result<usize> {
     let Some(out) = shard.output(id) else { return Ok(0) };
     let mut taken = 0;
     let mut result = Ok(());
     let raw = &mut io.raw;
     let transport = &mut io.transport;
-    out.for_chunks(CHUNKS, |chunk| {
+    out.for_chunks(CHUNKS_PER_WRITE, |chunk| {
         if result.is_ok() {
             result = transport.send(chunk, raw);
             taken += chunk.len();

@@ -278,6 +278,6 @@ fn store_samples(client: &StoreHandle, out: &mut Samples) {
     let help = "Duration of a journal sync.";
     out.histogram("mast_store_sync_seconds", help, &[], &bounds, &stats.sync_buckets, sum);
     let health = client.health();
-    let takes = u64::from(health.writable && !health.full);
-    out.gauge("mast_store_writable", "1 if the store accepts messages.", &[], takes);
+    let writable = u64::from(health.writable && !health.full);
+    out.gauge("mast_store_writable", "1 if the store accepts messages.", &[], writable);
 }

@@ -29,8 +29,8 @@ pub use crate::{clock, mailbox};
 
 use crate::clock::Clock;
 use crate::driver::conn::ConnIo;
-use crate::mailbox::{Mail, Mailbox};
-use crate::recording::tape::Tape;
+use crate::mailbox::{Mailbox, ShardMessage};
+use crate::recording::writer::RecordingWriter;
 use crate::store_handle::StoreHandle;
 use mast_core::ids::ConnId;
 use mast_core::recording::{End, Recorded};
@@ -41,10 +41,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 /// The size of the read buffer that all connections of a shard share.
-const READ_BLOCK: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// A socket with this much output is written immediately instead of at the end of the turn. This bounds the memory and the
 /// delay that batching adds.
-const EARLY_FLUSH: usize = 128 * 1024;
+const EARLY_FLUSH_BYTES: usize = 128 * 1024;
 /// Consecutive polls of the shard before the sockets get their turn.
 const POLLS_PER_TURN: usize = 32;
 
@@ -59,7 +59,7 @@ struct Slot {
 pub(crate) struct Driver {
     shard: Recorded,
     /// Set while the shard is being recorded.
-    tape: Option<Tape>,
+    recording: Option<RecordingWriter>,
     clock: Clock,
     /// When the clock was last read.
     now: Now,
@@ -69,7 +69,7 @@ pub(crate) struct Driver {
     outbox: Outbox,
     dirty: Vec<ConnId>,
     /// The index in `dirty` at which the next check for large output starts.
-    look_at: usize,
+    flush_check_index: usize,
     flusher: Option<Waker>,
     /// The flusher is running or has been woken.
     flush_due: bool,
@@ -88,11 +88,11 @@ pub(crate) struct Driver {
     page_reads: reads::PageReads,
     peers: Vec<Arc<Mailbox>>,
     /// This turn's messages to other shards, indexed by the receiving shard.
-    post: Vec<Vec<Mail>>,
+    outgoing: Vec<Vec<ShardMessage>>,
     store: StoreHandle,
     setup: Arc<ShardSetup>,
     /// Executing an effect gave the shard another input, so it must be polled again.
-    again: bool,
+    poll_again: bool,
     /// Reports the end of a drain.
     drained: Option<tokio::sync::oneshot::Sender<()>>,
 }
@@ -122,28 +122,28 @@ impl Driver {
     }
 
     /// Gives the shard one of several inputs. Call [`Driver::run`] after the last.
-    fn hand(&mut self, now: Now, input: Input<'_>) {
+    fn feed_batched(&mut self, now: Now, input: Input<'_>) {
         self.shard.handle(now, input);
     }
 
     fn run(&mut self, now: Now) {
-        if let Some(tape) = &mut self.tape {
-            tape.take_from(&mut self.shard, false);
+        if let Some(recording) = &mut self.recording {
+            recording.take_from(&mut self.shard, false);
         }
         for _ in 0..POLLS_PER_TURN {
             let step = self.shard.poll(now, &mut self.outbox);
             self.execute();
             match step {
                 Step::More => {}
-                Step::Idle { .. } if std::mem::take(&mut self.again) => {}
+                Step::Idle { .. } if std::mem::take(&mut self.poll_again) => {}
                 Step::Idle { wake } => {
-                    if let Some(tape) = &mut self.tape {
-                        tape.write_down(now, &mut self.shard);
+                    if let Some(recording) = &mut self.recording {
+                        recording.snapshot_if_due(now, &mut self.shard);
                     }
                     if self.outbox.drained
                         && let Some(drained) = self.drained.take()
                     {
-                        self.end_tape(Some(End::Drained));
+                        self.finish_recording(Some(End::Drained));
                         // The caller may have stopped waiting.
                         drained.send(()).unwrap_or_default();
                     }
@@ -163,8 +163,8 @@ impl Driver {
             }
         }
         // An overloaded shard is never idle, but a ring recording must still start new files to stay within its size.
-        if let Some(tape) = &mut self.tape {
-            tape.write_down(now, &mut self.shard);
+        if let Some(recording) = &mut self.recording {
+            recording.snapshot_if_due(now, &mut self.shard);
         }
         if let Some(worker) = &self.worker {
             worker.wake_by_ref();
@@ -172,27 +172,27 @@ impl Driver {
     }
 
     /// Writes out the recording so far. It is called periodically, so that a crash loses little.
-    fn keep_tape(&mut self) {
+    fn flush_recording(&mut self) {
         let now = self.now();
-        match &mut self.tape {
-            Some(tape) if tape.is_over(now) => self.record(None),
-            Some(tape) => tape.take_from(&mut self.shard, true),
+        match &mut self.recording {
+            Some(recording) if recording.is_over(now) => self.record(None),
+            Some(recording) => recording.take_from(&mut self.shard, true),
             None => {}
         }
     }
 
     /// Ends the current recording, if any, and continues with the given one.
-    fn record(&mut self, tape: Option<Tape>) {
-        if let Some(tape) = &mut self.tape {
-            tape.end(&mut self.shard, Some(End::Stopped));
+    fn record(&mut self, recording: Option<RecordingWriter>) {
+        if let Some(recording) = &mut self.recording {
+            recording.end(&mut self.shard, Some(End::Stopped));
         }
-        self.tape = tape;
+        self.recording = recording;
     }
 
     /// Ends the recording, and waits for the disk. `end` is `None` after a panic.
-    fn end_tape(&mut self, end: Option<End>) {
-        if let Some(mut tape) = self.tape.take() {
-            tape.finish(&mut self.shard, end);
+    fn finish_recording(&mut self, end: Option<End>) {
+        if let Some(mut recording) = self.recording.take() {
+            recording.finish(&mut self.shard, end);
         }
     }
 
@@ -247,6 +247,6 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        self.end_tape(None);
+        self.finish_recording(None);
     }
 }

@@ -119,13 +119,13 @@ mod tests {
 
     #[test]
     fn a_panic_ends_the_thread_before_another_task_runs() {
-        let life = || async {
+        let main = || async {
             let tasks = Tasks::new(0, None);
             tasks.spawn_future(async { panic!("first") });
             tasks.spawn_future(async { panic!("second") });
             resume_unwind(tasks.panicked().await)
         };
-        let thread = on_thread("shard".into(), Box::new(move || Box::pin(life()))).expect("a thread");
+        let thread = on_thread("shard".into(), Box::new(move || Box::pin(main()))).expect("a thread");
         assert_eq!(thread.join().expect_err("a panic").downcast_ref::<&str>(), Some(&"first"));
     }
 
@@ -140,14 +140,14 @@ mod tests {
         };
         on_thread("first".into(), Box::new(move || Box::pin(host()))).expect("a thread");
         ready.recv().expect("the first thread runs");
-        let life = move || async move {
+        let main = move || async move {
             let tasks = Tasks::new(1, Some(threads));
             tasks.spawn(tasks.home(), |_, place| {
                 panic!("{:?} {}", std::thread::current().name(), place.moved)
             });
             resume_unwind(tasks.panicked().await)
         };
-        let thread = on_thread("second".into(), Box::new(move || Box::pin(life()))).expect("a thread");
+        let thread = on_thread("second".into(), Box::new(move || Box::pin(main()))).expect("a thread");
         let panic = thread.join().expect_err("a panic");
         assert_eq!(panic.downcast_ref::<String>().map(String::as_str), Some("Some(\"first\") true"));
     }

@@ -3,12 +3,12 @@
 use crate::clock::Clock;
 use crate::driver::tasks::Tasks;
 use crate::driver::{Driver, Shared, Threads};
-use crate::mailbox::{Mail, Mailbox};
+use crate::mailbox::{Mailbox, ShardMessage};
 use crate::nats::bus::Bus;
 use crate::obs::memory::Pressure;
 use crate::obs::reclaim::release_free_memory;
 use crate::platform::Platform;
-use crate::recording::tape::Tape;
+use crate::recording::writer::RecordingWriter;
 use crate::store::Event;
 use crate::store_handle::StoreHandle;
 use mast_core::ask::Answer;
@@ -31,14 +31,14 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Mailbox messages that the shard handles before its effects are executed. This bounds the memory of one turn.
-const MAIL_PER_TURN: usize = 256;
+const MESSAGES_PER_TURN: usize = 256;
 
 /// Starts the re-authentication of a connected client.
-pub type AskAuth = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
+pub type Reauthenticate = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
 /// Receives the response to an admin request: its token, the response and the client addresses in it.
-pub type Answered = Box<dyn Fn(u64, Answer, Vec<Box<str>>) + Send + Sync>;
+pub type AdminResponder = Box<dyn Fn(u64, Answer, Vec<Box<str>>) + Send + Sync>;
 /// Calls the given logging function, unless log lines with this cause are being rate limited.
-pub type LogBy = Box<dyn Fn(&'static str, &dyn Fn()) + Send + Sync>;
+pub type RateLimitedLog = Box<dyn Fn(&'static str, &dyn Fn()) + Send + Sync>;
 
 /// Authentication services for connections whose tenant is known.
 pub trait TenantLogins: Send + Sync {
@@ -57,7 +57,7 @@ pub struct ShardSetup {
     /// The link to other nodes, in a cluster.
     pub bus: Option<Arc<Bus>>,
     /// Re-authentication.
-    pub auth: AskAuth,
+    pub auth: Reauthenticate,
     /// Tenant-aware authentication. Without it, `auth` is used and refusals are not recorded.
     pub logins: Option<Box<dyn TenantLogins>>,
     /// Memory pressure of the process.
@@ -65,11 +65,11 @@ pub struct ShardSetup {
     /// The process's clock.
     pub clock: Clock,
     /// Receives the responses to admin requests.
-    pub answer: Answered,
+    pub answer: AdminResponder,
     /// The shard's heartbeat: when its periodic task last ran, in microseconds of `clock`.
     pub beat: AtomicU64,
     /// Rate-limited logging.
-    pub log: LogBy,
+    pub log: RateLimitedLog,
     /// The counters for metrics, updated every second.
     pub published: Mutex<Published>,
 }
@@ -109,9 +109,9 @@ pub fn spawn(
     setup: Arc<ShardSetup>,
     store: StoreHandle,
     restored: Arc<Vec<Restored>>,
-    tape: Option<Tape>,
+    recording: Option<RecordingWriter>,
 ) -> std::io::Result<ShardHandle> {
-    spawn_among((platform, None), config, setup, store, restored, tape)
+    spawn_among((platform, None), config, setup, store, restored, recording)
 }
 
 /// Like [`spawn`]. With `threads`, the shard shares a thread with others while the load is low.
@@ -121,23 +121,25 @@ pub(crate) fn spawn_among(
     setup: Arc<ShardSetup>,
     store: StoreHandle,
     restored: Arc<Vec<Restored>>,
-    tape: Option<Tape>,
+    recording: Option<RecordingWriter>,
 ) -> std::io::Result<ShardHandle> {
     let (drained_tx, drained) = oneshot::channel();
     let (restored_tx, restored_rx) = oneshot::channel();
-    let for_life = Arc::clone(&setup);
+    let shard_setup = Arc::clone(&setup);
     let name = format!("mast-shard-{}", config.shard.0);
-    let life = move || live(config, for_life, store, restored, tape, threads, (restored_tx, drained_tx));
-    let thread = platform.run_shard(name, Box::new(move || Box::pin(life())))?;
+    let main = move || {
+        run_shard(config, shard_setup, store, restored, recording, threads, (restored_tx, drained_tx))
+    };
+    let thread = platform.run_shard(name, Box::new(move || Box::pin(main())))?;
     Ok(ShardHandle { setup, drained, restored: restored_rx, thread })
 }
 
-async fn live(
+async fn run_shard(
     config: ShardConfig,
     setup: Arc<ShardSetup>,
     store: StoreHandle,
     restored: Arc<Vec<Restored>>,
-    tape: Option<Tape>,
+    recording: Option<RecordingWriter>,
     threads: Option<Arc<Threads>>,
     (restored_tx, drained_tx): (oneshot::Sender<()>, oneshot::Sender<()>),
 ) {
@@ -150,8 +152,8 @@ async fn live(
         .map(|(_, m)| Arc::clone(m))
         .collect();
     let mut driver = Driver {
-        shard: Recorded::new(config, clock.now(), tape.as_ref().map(|tape| tape.payloads)),
-        tape,
+        shard: Recorded::new(config, clock.now(), recording.as_ref().map(|recording| recording.payloads)),
+        recording,
         clock,
         now: clock.now(),
         slots: Vec::new(),
@@ -159,7 +161,7 @@ async fn live(
         block: Vec::new(),
         outbox: Outbox::default(),
         dirty: Vec::new(),
-        look_at: 0,
+        flush_check_index: 0,
         flusher: None,
         flush_due: true,
         worker: None,
@@ -171,10 +173,10 @@ async fn live(
         traces: super::trace::Traces::default(),
         page_reads: super::reads::PageReads::default(),
         peers,
-        post: setup.mailboxes.iter().map(|_| Vec::new()).collect(),
+        outgoing: setup.mailboxes.iter().map(|_| Vec::new()).collect(),
         store,
         setup: Arc::clone(&setup),
-        again: false,
+        poll_again: false,
         drained: Some(drained_tx),
     };
     for record in restored.iter() {
@@ -189,17 +191,17 @@ async fn live(
     spawn_worker(&tasks, driver.clone());
     tasks.spawn_future(timer_task(driver.clone()));
     spawn_publisher(&tasks, driver.clone(), Arc::clone(&setup));
-    spawn_mail_reader(&tasks, driver.clone(), Arc::clone(&setup.mailboxes[usize::from(setup.shard.0)]));
+    spawn_mailbox_reader(&tasks, driver.clone(), Arc::clone(&setup.mailboxes[usize::from(setup.shard.0)]));
     let panic = tokio::select! {
         panic = tasks.panicked() => panic,
-        never = give_back_when_tight(&setup.pressure) => match never {},
+        never = release_memory_under_pressure(&setup.pressure) => match never {},
     };
-    driver.lock().end_tape(None);
+    driver.lock().finish_recording(None);
     std::panic::resume_unwind(panic);
 }
 
 /// Memory that a thread has allocated returns to the system only through that thread, even while its shard runs on another.
-async fn give_back_when_tight(pressure: &Pressure) -> std::convert::Infallible {
+async fn release_memory_under_pressure(pressure: &Pressure) -> std::convert::Infallible {
     loop {
         pressure.tight().await;
         release_free_memory();
@@ -235,7 +237,7 @@ fn spawn_worker(tasks: &Arc<Tasks>, driver: Shared) {
 /// reads.
 async fn timer_task(driver: Shared) {
     loop {
-        let (due, short) = {
+        let (due, retry_soon) = {
             let driver = driver.lock();
             let close_by = driver.closing.front().map(|(by, _)| *by);
             let due = [driver.wake_at, close_by].into_iter().flatten().min();
@@ -251,7 +253,7 @@ async fn timer_task(driver: Shared) {
             }
         };
         let park = async {
-            if short {
+            if retry_soon {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             } else {
                 std::future::pending::<()>().await;
@@ -270,7 +272,7 @@ async fn timer_task(driver: Shared) {
             () = moved => {}
         }
         let mut driver = driver.lock();
-        driver.reap();
+        driver.end_expired_closes();
         driver.unpark();
         let now = driver.now();
         driver.start_page_reads();
@@ -296,8 +298,8 @@ async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
         setup.beat.store(setup.clock.mono().0, Ordering::Relaxed);
         {
             let mut driver = driver.lock();
-            driver.end_dead();
-            driver.keep_tape();
+            driver.close_reset_connections();
+            driver.flush_recording();
             let tenants = driver.shard.tenant_counters().map(|(n, c)| (n.to_owned(), c.clone())).collect();
             let limited = driver.shard.tenant_usage().filter(|(_, u)| u.is_limited());
             let usage = limited.map(|(n, u)| (n.to_owned(), u)).collect();
@@ -311,7 +313,7 @@ async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
 }
 
 /// Handles the shard's mailbox, and starts a task for each connection that arrives.
-fn spawn_mail_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) {
+fn spawn_mailbox_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) {
     let (own, mut mail) = (Arc::clone(tasks), Vec::new());
     tasks.spawn(tasks.home(), move |cx, place| {
         let mut locked = driver.lock();
@@ -321,7 +323,7 @@ fn spawn_mail_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) 
             return Poll::Pending;
         }
         mailbox.take_and_listen(&mut mail, cx.waker());
-        for id in take_all(&mut locked, &mut mail) {
+        for id in handle_messages(&mut locked, &mut mail) {
             let driver = driver.clone();
             own.spawn(place, move |cx, place| driver.lock().poll_conn(id, cx, place.moved));
         }
@@ -334,16 +336,16 @@ fn spawn_mail_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) 
 }
 
 /// Handles the messages in bounded batches. Returns the new connections.
-fn take_all(driver: &mut Driver, mail: &mut Vec<Mail>) -> Vec<ConnId> {
+fn handle_messages(driver: &mut Driver, mail: &mut Vec<ShardMessage>) -> Vec<ConnId> {
     let mut arrived = Vec::new();
-    let mut left = MAIL_PER_TURN;
+    let mut left = MESSAGES_PER_TURN;
     let mut now = driver.now();
-    for piece in mail.drain(..) {
-        arrived.extend(take_mail(driver, now, piece));
+    for message in mail.drain(..) {
+        arrived.extend(handle_message(driver, now, message));
         left -= 1;
         if left == 0 {
             driver.run(now);
-            left = MAIL_PER_TURN;
+            left = MESSAGES_PER_TURN;
             now = driver.now();
         }
     }
@@ -351,32 +353,38 @@ fn take_all(driver: &mut Driver, mail: &mut Vec<Mail>) -> Vec<ConnId> {
     arrived
 }
 
-fn take_mail(driver: &mut Driver, now: Now, mail: Mail) -> Option<ConnId> {
+fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<ConnId> {
     match mail {
-        Mail::Arrival(arrival) => return driver.arrive(*arrival),
-        Mail::Store(Event::Committed(batch)) => driver.hand(now, Input::Committed(batch)),
-        Mail::Store(Event::CommitDone { op, result }) => driver.hand(now, Input::CommitDone { op, result }),
-        Mail::Store(Event::ReadDone { op, result }) => {
+        ShardMessage::Arrival(arrival) => return driver.admit(*arrival),
+        ShardMessage::Store(Event::Committed(batch)) => driver.feed_batched(now, Input::Committed(batch)),
+        ShardMessage::Store(Event::CommitDone { op, result }) => {
+            driver.feed_batched(now, Input::CommitDone { op, result })
+        }
+        ShardMessage::Store(Event::ReadDone { op, result }) => {
             driver.page_reads.finished(op);
             driver.start_page_reads();
-            driver.hand(now, Input::ReadDone { op, result });
+            driver.feed_batched(now, Input::ReadDone { op, result });
         }
-        Mail::Peer(from, msg) => driver.hand(now, Input::Peer { from, msg }),
-        Mail::Cast(from, cast) => driver.hand(now, Input::Cast { from, cast }),
-        Mail::Letter(from, shard, letter) => driver.hand(now, Input::Letter { from, shard, letter }),
-        Mail::Auth(op, answer) => driver.hand(now, Input::AuthDone { op, answer }),
-        Mail::Reconfigure(settings, tenancy) => driver.hand(now, Input::Reconfigure { settings, tenancy }),
-        Mail::Ask(token, ask) => driver.hand(now, Input::Ask { token, ask }),
-        Mail::Relieve { cut } => {
+        ShardMessage::Peer(from, msg) => driver.feed_batched(now, Input::Peer { from, msg }),
+        ShardMessage::Cast(from, cast) => driver.feed_batched(now, Input::Cast { from, cast }),
+        ShardMessage::Letter(from, shard, letter) => {
+            driver.feed_batched(now, Input::Letter { from, shard, letter })
+        }
+        ShardMessage::Auth(op, answer) => driver.feed_batched(now, Input::AuthDone { op, answer }),
+        ShardMessage::Reconfigure(settings, tenancy) => {
+            driver.feed_batched(now, Input::Reconfigure { settings, tenancy })
+        }
+        ShardMessage::Ask(token, ask) => driver.feed_batched(now, Input::Ask { token, ask }),
+        ShardMessage::Relieve { cut } => {
             if cut {
-                driver.hand(now, Input::Relieve);
+                driver.feed_batched(now, Input::Relieve);
             }
             release_free_memory();
         }
-        Mail::Trace(trace) => driver.start_trace(trace),
-        Mail::Move(order) => driver.hand(now, Input::Move(order)),
-        Mail::Record(tape) => driver.record(tape.map(|tape| *tape)),
-        Mail::Drain(reason) => driver.hand(now, Input::Drain { reason }),
+        ShardMessage::Trace(trace) => driver.start_trace(trace),
+        ShardMessage::Move(order) => driver.feed_batched(now, Input::Move(order)),
+        ShardMessage::Record(recording) => driver.record(recording.map(|recording| *recording)),
+        ShardMessage::Drain(reason) => driver.feed_batched(now, Input::Drain { reason }),
     }
     None
 }

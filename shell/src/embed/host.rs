@@ -8,7 +8,7 @@ use crate::engine::AllInOne;
 use crate::obs::log::LogError;
 use crate::obs::notify::Phase;
 use crate::obs::signals::Request;
-use crate::serve::Pulse;
+use crate::serve::LivenessCheck;
 use crate::serve::lifecycle::{Addresses, Host, Prepared};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
@@ -61,7 +61,7 @@ impl Host for EmbeddedHost {
         self.requests.recv().await.unwrap_or(Request::StopNow)
     }
 
-    fn started(&mut self, addresses: Addresses, _: Pulse) {
+    fn started(&mut self, addresses: Addresses, _: LivenessCheck) {
         self.started.send(addresses).unwrap_or_default();
     }
 

@@ -1,7 +1,7 @@
 //! The platform of an embedded broker: the real machine, but with shard threads that can be stopped.
 
 use crate::clock::Clock;
-use crate::platform::{Life, Machine, Platform, RunningStore, shard_runtime};
+use crate::platform::{Machine, Platform, RunningStore, ShardMain, shard_runtime};
 use crate::store::{Sink, StoreError, StoreOptions, TenantsOf};
 use mast_core::store::port::Restored;
 use std::convert::Infallible;
@@ -58,7 +58,7 @@ impl Platform for EmbeddedPlatform {
         Machine.entropy()
     }
 
-    fn run_shard(&self, name: String, life: Life) -> io::Result<Option<JoinHandle<()>>> {
+    fn run_shard(&self, name: String, main: ShardMain) -> io::Result<Option<JoinHandle<()>>> {
         let (mut stop, running, polling) =
             (self.stop.clone(), self.running.clone(), Arc::clone(&self.polling));
         let run = move || {
@@ -67,7 +67,7 @@ impl Platform for EmbeddedPlatform {
             let is_polling = polling.read();
             runtime.block_on(async {
                 tokio::select! {
-                    () = life() => {}
+                    () = main() => {}
                     _ = stop.wait_for(|stop| *stop) => {}
                 }
             });

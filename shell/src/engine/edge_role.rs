@@ -8,7 +8,7 @@ use crate::engine::{AllInOne, Clustered};
 use crate::nats::NatsOptions;
 use crate::nats::options::Resize;
 use crate::nats::plan;
-use crate::serve::{Context, Engine, Pulse};
+use crate::serve::{Context, Engine, LivenessCheck};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -82,7 +82,7 @@ impl Engine for Edge {
         self.broker.ready().await
     }
 
-    fn pulse(&self) -> Pulse {
+    fn pulse(&self) -> LivenessCheck {
         self.broker.pulse()
     }
 

@@ -4,7 +4,7 @@ use crate::accept::authenticate::Authenticator;
 use crate::auth::Attempt;
 use crate::clock::Clock;
 use crate::driver::TenantLogins;
-use crate::mailbox::{Mail, Mailbox};
+use crate::mailbox::{Mailbox, ShardMessage};
 use mast_core::conn::handshake::AuthQuestion;
 use mast_core::ids::{OpId, TenantId};
 use std::sync::Arc;
@@ -32,7 +32,10 @@ impl TenantLogins for ShardLogins {
     fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion) {
         let ShardLogins { authenticator, runtime, mailbox, clock } = self.clone();
         runtime.spawn(async move {
-            mailbox.push(Mail::Auth(op, authenticator.reauthenticate(tenant, question, clock.now()).await));
+            mailbox.push(ShardMessage::Auth(
+                op,
+                authenticator.reauthenticate(tenant, question, clock.now()).await,
+            ));
         });
     }
 

@@ -41,7 +41,7 @@ impl OpenStore {
 pub(super) type Opened = (OpenStore, Vec<Restored>, State, Registry);
 
 /// Opens the cluster's store.
-pub(super) fn open_stream(
+pub(super) fn open_cluster_store(
     config: &Config,
     clustered: &Clustered,
     sinks: Vec<Box<dyn Sink>>,

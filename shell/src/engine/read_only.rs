@@ -2,7 +2,7 @@
 
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::platform::Life;
+use crate::platform::ShardMain;
 use crate::platform::{Machine, Platform, RunningStore};
 use crate::store::files::{Files, Lock, os::OsFiles, overlay::OverlayFiles};
 use crate::store::{Sink, Store, StoreClient, StoreError, StoreOptions, TenantsOf, state};
@@ -45,7 +45,7 @@ impl Platform for ReadOnly {
         Machine.entropy()
     }
 
-    fn run_shard(&self, name: String, life: Life) -> io::Result<Option<JoinHandle<()>>> {
+    fn run_shard(&self, name: String, life: ShardMain) -> io::Result<Option<JoinHandle<()>>> {
         Machine.run_shard(name, life)
     }
 

@@ -29,7 +29,7 @@ use crate::{
 const MAX_SOURCES: usize = 65_536;
 /// With this many accepted connections whose handshake has not started, the broker counts as behind. A burst at an
 /// otherwise idle broker stays below it.
-const BEHIND: usize = 256;
+const MAX_UNSTARTED: usize = 256;
 
 /// The limit that refused a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub struct Admission {
 
 /// The active limits, with a configured 0 (unlimited) already resolved.
 #[derive(Debug, Clone, Copy)]
-struct Bounds {
+struct ActiveLimits {
     connections: usize,
     per_source: usize,
     /// The limit on connections before CONNACK, and the setting that it comes from.
@@ -91,7 +91,7 @@ struct Bounds {
 }
 
 struct State {
-    bounds: Bounds,
+    bounds: ActiveLimits,
     connections: usize,
     per_listener: HashMap<Arc<str>, usize>,
     per_source: HashMap<IpAddr, usize>,
@@ -101,7 +101,7 @@ struct State {
     handshakes: BTreeMap<u64, oneshot::Sender<Refusal>>,
     next_handshake: u64,
     /// How many of them have not started their handshake.
-    not_greeted: usize,
+    unstarted: usize,
 }
 
 impl State {
@@ -122,7 +122,7 @@ pub struct Admitted {
     /// Its key in the handshake pool, until CONNACK.
     handshake: Option<u64>,
     /// Signals eviction. It is taken when the handshake starts.
-    cut: Option<oneshot::Receiver<Refusal>>,
+    evicted: Option<oneshot::Receiver<Refusal>>,
 }
 
 /// The key for per-source limits: a whole IPv4 address, or the /64 network of an IPv6 address.
@@ -133,7 +133,7 @@ pub fn source_of(ip: IpAddr) -> IpAddr {
     }
 }
 
-impl Bounds {
+impl ActiveLimits {
     fn new(limits: &Limits, open_files: usize) -> Self {
         let bound = |n: usize| if n == 0 { usize::MAX } else { n };
         let percent = usize::from(limits.max_unauthenticated_percent);
@@ -168,7 +168,7 @@ impl Admission {
             open_files,
             pressure,
             state: Mutex::new(State {
-                bounds: Bounds::new(limits, open_files),
+                bounds: ActiveLimits::new(limits, open_files),
                 connections: 0,
                 per_listener: HashMap::new(),
                 per_source: HashMap::new(),
@@ -176,7 +176,7 @@ impl Admission {
                 source_rate,
                 handshakes: BTreeMap::new(),
                 next_handshake: 0,
-                not_greeted: 0,
+                unstarted: 0,
             }),
             refused: Default::default(),
         })
@@ -185,7 +185,7 @@ impl Admission {
     /// Applies new limits to future connections.
     pub fn reconfigure(&self, limits: &Limits) {
         let mut state = self.state();
-        state.bounds = Bounds::new(limits, self.open_files);
+        state.bounds = ActiveLimits::new(limits, self.open_files);
         (state.rate, state.source_rate) = rates(limits);
     }
 
@@ -201,12 +201,12 @@ impl Admission {
     ) -> Result<Admitted, Refusal> {
         let source = peer.map(source_of);
         match self.try_admit(listener, listener_max, source, now) {
-            Ok((number, cut)) => Ok(Admitted {
+            Ok((number, evicted)) => Ok(Admitted {
                 admission: Arc::clone(self),
                 listener: Arc::clone(listener),
                 source,
                 handshake: Some(number),
-                cut: Some(cut),
+                evicted: Some(evicted),
             }),
             Err(refusal) => Err(self.refuse(refusal)),
         }
@@ -234,7 +234,7 @@ impl Admission {
             return Err(Refusal::ListenerConnections);
         }
         let (most, bound) = bounds.handshakes;
-        if state.handshakes.len() >= most && state.not_greeted >= BEHIND {
+        if state.handshakes.len() >= most && state.unstarted >= MAX_UNSTARTED {
             return Err(bound);
         }
         if let Some(source) = source {
@@ -255,11 +255,11 @@ impl Admission {
         if let Some(source) = source {
             *state.per_source.entry(source).or_default() += 1;
         }
-        let (number, (give_way, cut)) = (state.next_handshake, oneshot::channel());
+        let (number, (evict, evicted)) = (state.next_handshake, oneshot::channel());
         state.next_handshake += 1;
-        state.handshakes.insert(number, give_way);
-        state.not_greeted += 1;
-        Ok((number, cut))
+        state.handshakes.insert(number, evict);
+        state.unstarted += 1;
+        Ok((number, evicted))
     }
 
     /// The number of open connections.
@@ -306,19 +306,24 @@ impl Admitted {
 
     /// Marks the handshake as started. The future resolves with the limit if a newer connection evicts this one, and never
     /// once it is established.
-    pub fn greeted(&mut self) -> impl Future<Output = Refusal> + use<> {
-        let cut = self.cut.take();
-        if cut.is_some() {
-            self.admission.state().not_greeted -= 1;
+    pub fn start_handshake(&mut self) -> impl Future<Output = Refusal> + use<> {
+        let evicted = self.evicted.take();
+        if evicted.is_some() {
+            self.admission.state().unstarted -= 1;
         }
         async move {
-            if let Some(cut) = cut
-                && let Ok(bound) = cut.await
+            if let Some(evicted) = evicted
+                && let Ok(bound) = evicted.await
             {
                 return bound;
             }
             std::future::pending().await
         }
+    }
+
+    /// The released name of [`Self::start_handshake`].
+    pub fn greeted(&mut self) -> impl Future<Output = Refusal> + use<> {
+        self.start_handshake()
     }
 
     /// Counts the connection for the client that its PROXY header names. On an error the caller must close it.
@@ -333,8 +338,13 @@ impl Admitted {
         Ok(())
     }
 
-    /// Checks, after authentication, that there is memory for one more client. On an error the caller must refuse it.
+    /// The released name of [`Self::check_memory`].
     pub fn known(&self) -> Result<(), Refusal> {
+        self.check_memory()
+    }
+
+    /// Checks, after authentication, that there is memory for one more client. On an error the caller must refuse it.
+    pub fn check_memory(&self) -> Result<(), Refusal> {
         if self.admission.pressure.refuses() { Err(self.admission.refuse(Refusal::Memory)) } else { Ok(()) }
     }
 }
@@ -342,7 +352,7 @@ impl Admitted {
 impl Drop for Admitted {
     fn drop(&mut self) {
         // If the handshake never started, this removes the connection from the count of those waiting.
-        drop(self.greeted());
+        drop(self.start_handshake());
         self.established();
         let mut state = self.admission.state();
         state.connections -= 1;
@@ -385,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bound_refuses_by_its_name_and_a_dropped_connection_gives_its_place_back() {
+    fn each_limit_refuses_with_its_own_reason_and_a_dropped_connection_frees_its_slot() {
         let name: Arc<str> = "main".into();
         for (key, max, refusal) in [
             ("MAX_CONNECTIONS", 0, Refusal::Connections),
@@ -404,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_hold_and_count_refusals() {
+    fn the_accept_rate_is_enforced_and_refusals_are_counted() {
         let name: Arc<str> = "main".into();
         let admission = admission(&[("ACCEPT_RATE", "10"), ("ACCEPT_BURST", "3")]);
         let metrics = Metrics::default();
@@ -423,7 +433,7 @@ mod tests {
         let address = |text: &str| ip(text).expect("an address");
         let admission = admission(&[("MAX_CONNECTIONS_PER_SOURCE", "1"), ("ACCEPT_RATE_PER_SOURCE", "1")]);
         let mut all: Vec<_> =
-            (0..5).map(|_| admission.admit(&name, 0, None, NOW).expect("the proxy has no bound")).collect();
+            (0..5).map(|_| admission.admit(&name, 0, None, NOW).expect("the proxy is not limited")).collect();
         assert_eq!(all[0].comes_from(address("2001:db8::1"), NOW), Ok(()));
         let same = address("2001:db8::ffff");
         assert_eq!(all[1].comes_from(same, NOW), Err(Refusal::SourceConnections), "the same /64");
@@ -445,7 +455,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_handshake_gives_way_and_an_established_connection_does_not() {
+    async fn a_full_pool_evicts_the_oldest_handshake_but_no_established_connection() {
         let name: Arc<str> = "main".into();
         // 1% of the 1024 open files is also 10.
         for (setting, value, bound) in [
@@ -456,10 +466,10 @@ mod tests {
             let mut held: Vec<_> =
                 (0..10).map(|_| admission.admit(&name, 0, ip("192.0.2.1"), NOW).expect("room")).collect();
             held[0].established();
-            let cut = held[1].greeted();
+            let evicted = held[1].start_handshake();
             held.push(admission.admit(&name, 0, ip("192.0.2.1"), NOW).expect("the pool has room"));
-            held.push(admission.admit(&name, 0, ip("192.0.2.1"), NOW).expect("the oldest gives way"));
-            assert_eq!(cut.await, bound);
+            held.push(admission.admit(&name, 0, ip("192.0.2.1"), NOW).expect("the oldest is evicted"));
+            assert_eq!(evicted.await, bound);
             assert_eq!((admission.connections(), admission.handshakes()), (12, 10));
             drop(held);
             assert_eq!((admission.connections(), admission.handshakes()), (0, 0));
@@ -467,26 +477,26 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_is_behind_refuses_the_newest_instead() {
+    fn a_full_pool_of_unstarted_handshakes_refuses_the_newest_connection() {
         let name: Arc<str> = "main".into();
         let admission = admission(&[("MAX_UNAUTHENTICATED_PERCENT", "100"), ("MAX_HANDSHAKES", "300")]);
         let admit = || admission.admit(&name, 0, ip("192.0.2.1"), NOW);
         let mut held: Vec<_> = (0..300).map(|_| admit().expect("room")).collect();
         assert_eq!(admit().err(), Some(Refusal::Handshakes));
-        let greeted: Vec<_> = held.iter_mut().take(50).map(Admitted::greeted).collect();
-        assert!(admit().is_ok(), "the oldest gives way");
-        drop((greeted, held));
-        assert_eq!(admission.state().not_greeted, 0);
+        let start_handshake: Vec<_> = held.iter_mut().take(50).map(Admitted::start_handshake).collect();
+        assert!(admit().is_ok(), "the oldest is evicted");
+        drop((start_handshake, held));
+        assert_eq!(admission.state().unstarted, 0);
     }
 
     #[test]
-    fn under_memory_pressure_nobody_becomes_a_tenants_client() {
+    fn authenticated_clients_are_refused_under_memory_pressure() {
         let name: Arc<str> = "main".into();
         let admission = admission(&[]);
         admission.pressure.set(85, 80, 90, 95);
         let admitted = admission.admit(&name, 0, None, NOW).expect("room");
-        assert_eq!(admitted.known(), Err(Refusal::Memory));
+        assert_eq!(admitted.check_memory(), Err(Refusal::Memory));
         admission.pressure.set(10, 80, 90, 95);
-        assert_eq!(admitted.known(), Ok(()));
+        assert_eq!(admitted.check_memory(), Ok(()));
     }
 }

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_named_with_the_way_out() {
+    fn the_error_for_a_port_in_use_names_it_and_gives_a_hint() {
         let first = tcp(([127, 0, 0, 1], 0).into(), 16).expect("a free port");
         let port = first.local_addr().expect("address").port();
         let error = open(&loopback(port)).expect_err("the port is taken").to_string();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unix_socket_has_its_mode_replaces_a_stale_file_and_goes_with_its_owner() {
+    fn a_unix_socket_gets_its_mode_replaces_a_stale_file_and_is_removed_on_drop() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("mast.sock");
         drop(UnixListener::bind(&path).expect("bind"));
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_socket_is_left_alone() {
+    fn a_file_that_is_not_a_socket_is_not_replaced() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("precious");
         std::fs::write(&path, "data").expect("write");

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_holder_of_a_port_is_found_and_a_free_port_has_none() {
+    fn the_process_listening_on_a_port_is_found_and_a_free_port_has_none() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
         let port = socket.local_addr().expect("address").port();
         assert_eq!(holder_of(port).map(|h| h.pid), Some(std::process::id()));

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_gives_the_client_and_leaves_what_follows() {
+    fn a_version_1_header_yields_the_client_address_and_its_own_length() {
         let bytes = b"PROXY TCP4 192.0.2.1 198.51.100.2 56324 1883\r\n\x10\x00";
         let source = "192.0.2.1:56324".parse().ok();
         assert_eq!(whole(bytes), Ok(Parsed::Header { length: 46, source }));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_gives_the_client_and_skips_further_fields() {
+    fn a_version_2_header_yields_the_client_address_and_skips_extra_fields() {
         let mut body = vec![192, 0, 2, 1, 198, 51, 100, 2, 0xdc, 4, 7, 91];
         body.extend([4, 0, 1, 0]);
         let bytes = v2(1, 0x11, &body);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_or_too_long_is_refused() {
+    fn malformed_and_oversized_headers_are_refused() {
         for bytes in [
             &b"PROXY TCP4 1.2.3.4 5.6.7.8 9\r\n"[..],
             b"PROXY TCP4 1.2.3.4 5.6.7.8 9 10 11\r\n",
@@ -261,7 +261,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_bytes_make_it_panic_or_run_past_the_end(bytes in proptest::collection::vec(0u8.., 0..200), v2 in 0..2) {
+        fn arbitrary_input_never_panics_or_yields_a_length_past_its_end(bytes in proptest::collection::vec(0u8.., 0..200), v2 in 0..2) {
             let mut input = if v2 == 1 { V2_SIGNATURE.to_vec() } else { b"PROXY ".to_vec() };
             input.extend(bytes);
             if let Ok(Parsed::Header { length, .. }) = parse(&input, 536) {

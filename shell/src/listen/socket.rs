@@ -37,7 +37,7 @@ pub enum Registered {
 pub trait Stream: std::fmt::Debug + Send + Sync {
     fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
     fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
-    fn read(&self, room: &mut [u8]) -> io::Result<Got>;
+    fn read(&self, buffer: &mut [u8]) -> io::Result<ReadOutcome>;
     fn write(&self, chunks: &[IoSlice<'_>]) -> io::Result<usize>;
     fn is_dead(&self) -> bool;
     fn finish(&self) -> io::Result<()>;
@@ -45,7 +45,7 @@ pub trait Stream: std::fmt::Debug + Send + Sync {
 
 /// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Got {
+pub enum ReadOutcome {
     /// This many bytes were read, and the socket may have more.
     Bytes(usize),
     /// This many bytes were read, fewer than requested, so the socket is now empty.
@@ -61,7 +61,7 @@ impl Socket {
     ///
     /// # Errors
     /// The write fails, or the socket cannot take all the bytes now.
-    pub fn say(&self, bytes: &[u8]) -> io::Result<()> {
+    pub fn write_now(&self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Socket::Tcp(s) => io::Write::write_all(&mut { s }, bytes),
             Socket::Unix(s) => io::Write::write_all(&mut { s }, bytes),
@@ -70,10 +70,15 @@ impl Socket {
         }
     }
 
+    /// The released name of [`Self::write_now`].
+    pub fn say(&self, bytes: &[u8]) -> io::Result<()> {
+        self.write_now(bytes)
+    }
+
     /// Reads input that has already arrived, without a runtime. `None` if there is none.
-    pub(crate) fn read_pending(&self, room: &mut [u8]) -> Option<usize> {
+    pub(crate) fn read_pending(&self, buffer: &mut [u8]) -> Option<usize> {
         match self {
-            Socket::Tcp(s) => recv(s, room).ok().filter(|read| *read > 0),
+            Socket::Tcp(s) => recv(s, buffer).ok().filter(|read| *read > 0),
             Socket::Unix(_) | Socket::Other(_) => None,
         }
     }
@@ -91,9 +96,9 @@ impl Socket {
     }
 }
 
-fn recv(fd: impl rustix::fd::AsFd, room: &mut [u8]) -> Result<usize, Errno> {
+fn recv(fd: impl rustix::fd::AsFd, buffer: &mut [u8]) -> Result<usize, Errno> {
     loop {
-        match rustix::net::recv(&fd, &mut *room, rustix::net::RecvFlags::empty()) {
+        match rustix::net::recv(&fd, &mut *buffer, rustix::net::RecvFlags::empty()) {
             Ok((n, _)) => return Ok(n),
             Err(Errno::INTR) => {}
             Err(error) => return Err(error),
@@ -147,47 +152,47 @@ impl Registered {
     ///
     /// # Errors
     /// A socket error.
-    pub fn read(&self, room: &mut [u8]) -> io::Result<Got> {
-        let mut got = Got::Nothing;
-        let full = room.len();
+    pub fn read(&self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
+        let mut outcome = ReadOutcome::Nothing;
+        let full = buffer.len();
         let mut once = |result: Result<usize, Errno>| -> io::Result<()> {
             match result {
                 Ok(0) => {
-                    got = Got::End;
+                    outcome = ReadOutcome::End;
                     Ok(())
                 }
                 Ok(n) if n < full => {
-                    got = Got::Last(n);
+                    outcome = ReadOutcome::Last(n);
                     // This makes tokio clear the readiness; the next segment sets it again.
                     Err(io::ErrorKind::WouldBlock.into())
                 }
                 Ok(n) => {
-                    got = Got::Bytes(n);
+                    outcome = ReadOutcome::Bytes(n);
                     Ok(())
                 }
                 Err(error) => Err(error.into()),
             }
         };
         let result = match self {
-            Registered::Tcp(s) => s.try_io(Interest::READABLE, || once(recv(s, room))),
-            Registered::Unix(s) => s.try_io(Interest::READABLE, || once(recv(s, room))),
-            Registered::Other(s) => return s.read(room),
+            Registered::Tcp(s) => s.try_io(Interest::READABLE, || once(recv(s, buffer))),
+            Registered::Unix(s) => s.try_io(Interest::READABLE, || once(recv(s, buffer))),
+            Registered::Other(s) => return s.read(buffer),
         };
         match result {
-            Ok(()) => Ok(got),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(got),
+            Ok(()) => Ok(outcome),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(outcome),
             Err(error) => Err(error),
         }
     }
 
     /// Reads input that the runtime may not have reported yet. `None` if there is none.
-    pub(crate) fn read_pending(&self, room: &mut [u8]) -> Option<usize> {
+    pub(crate) fn read_pending(&self, buffer: &mut [u8]) -> Option<usize> {
         let read = match self {
-            Registered::Tcp(s) => recv(s, room).ok()?,
-            Registered::Unix(s) => recv(s, room).ok()?,
-            Registered::Other(s) => match s.read(room).ok()? {
-                Got::Bytes(n) | Got::Last(n) => n,
-                Got::Nothing | Got::End => 0,
+            Registered::Tcp(s) => recv(s, buffer).ok()?,
+            Registered::Unix(s) => recv(s, buffer).ok()?,
+            Registered::Other(s) => match s.read(buffer).ok()? {
+                ReadOutcome::Bytes(n) | ReadOutcome::Last(n) => n,
+                ReadOutcome::Nothing | ReadOutcome::End => 0,
             },
         };
         (read > 0).then_some(read)
@@ -255,3 +260,6 @@ impl Socket {
         }
     }
 }
+
+// Released path.
+pub use ReadOutcome as Got;

@@ -208,7 +208,7 @@ async fn a_client_connects_with_and_without_an_application_protocol() {
 }
 
 #[tokio::test]
-async fn a_client_certificate_is_asked_for_and_names_the_user() {
+async fn a_client_certificate_is_required_and_provides_the_user_name() {
     let setup = Setup::new();
     let listener = load(&setup.files(true, false));
     let identity = leaf(&setup.authority, "dev1", 2);
@@ -238,7 +238,7 @@ async fn a_revoked_certificate_is_refused_as_soon_as_the_list_is_loaded() {
 }
 
 #[tokio::test]
-async fn a_resumed_session_needs_a_good_certificate_and_ends_with_a_reload() {
+async fn resumption_needs_a_valid_certificate_and_a_reload_invalidates_tickets() {
     let setup = Setup::new();
     let files = setup.files(true, false);
     let listener = load(&files);
@@ -250,7 +250,10 @@ async fn a_resumed_session_needs_a_good_certificate_and_ends_with_a_reload() {
     assert_eq!(kind(now).await, Ok(Some(HandshakeKind::Resumed)));
     // The certificates of these tests are valid from 1975 until 4096.
     let year = 31_556_952_000;
-    assert!(kind(Wall(now.0 + 3000 * year)).await.is_err_and(|e| e.contains("expired")), "it has ended");
+    assert!(
+        kind(Wall(now.0 + 3000 * year)).await.is_err_and(|e| e.contains("expired")),
+        "the certificate has expired"
+    );
     listener.reload(&files).expect("reload");
     assert_eq!(kind(now).await, Ok(Some(HandshakeKind::Full)));
 }
@@ -290,9 +293,9 @@ const VERSION_1_AUTHORITY: &str = include_str!("../../tests/fixtures/v1-authorit
 
 /// Presents a client certificate without parsing it.
 #[derive(Debug)]
-struct Shows(Arc<rustls::sign::CertifiedKey>);
+struct FixedCertificate(Arc<rustls::sign::CertifiedKey>);
 
-impl rustls::client::ResolvesClientCert for Shows {
+impl rustls::client::ResolvesClientCert for FixedCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<rustls::sign::CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
@@ -303,7 +306,7 @@ impl rustls::client::ResolvesClientCert for Shows {
 }
 
 #[tokio::test]
-async fn a_certificate_of_version_1_loads_for_the_server_and_is_named_for_a_client() {
+async fn a_version_1_certificate_loads_for_the_server_and_is_refused_with_a_hint_for_a_client() {
     let setup = Setup::new();
     setup.write("cert.pem", VERSION_1);
     setup.write("key.pem", VERSION_1);
@@ -317,25 +320,25 @@ async fn a_certificate_of_version_1_loads_for_the_server_and_is_named_for_a_clie
     let cert = CertificateDer::from_pem_slice(VERSION_1.as_bytes()).expect("PEM");
     let key = PrivateKeyDer::from_pem_slice(VERSION_1.as_bytes()).expect("PEM");
     let key = provider.key_provider.load_private_key(key).expect("a key");
-    let shows = Shows(Arc::new(rustls::sign::CertifiedKey::new(vec![cert], key)));
+    let resolver = FixedCertificate(Arc::new(rustls::sign::CertifiedKey::new(vec![cert], key)));
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(setup.authority.pem.as_bytes()).expect("PEM")).expect("root");
     let config = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_root_certificates(roots)
-        .with_client_cert_resolver(Arc::new(shows));
+        .with_client_cert_resolver(Arc::new(resolver));
     let (near, far) = tokio::io::duplex(16_384);
     let name = ServerName::try_from("localhost").expect("name");
     let connector = TlsConnector::from(Arc::new(config));
     let (served, _) = tokio::join!(listener.accept(near, Clock::wall()), connector.connect(name, far));
     let error = served.map(|_| ()).expect_err("refused");
-    let error = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()).expect("of TLS");
+    let error = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()).expect("a TLS error");
     assert!(super::tls::explain(error).contains("X.509 version 1"), "{error}");
 }
 
 #[test]
-fn names_come_from_where_they_are_asked_for() {
+fn the_user_name_comes_from_the_configured_certificate_field() {
     let (pem, _) = leaf(&authority(), "dev1.example", 2);
     let cert = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");
     assert_eq!(user_name(&cert, UsernameFrom::None), Ok(None));

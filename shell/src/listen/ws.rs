@@ -39,7 +39,7 @@ impl Handshake {
         let end = received.get(from..).and_then(|new| new.windows(4).position(|w| w == b"\r\n\r\n"));
         self.scanned = received.len();
         match end.map(|at| from + at + 4) {
-            Some(length) if length <= max_header => judge(&received[..length], settings),
+            Some(length) if length <= max_header => check_request(&received[..length], settings),
             None if received.len() < max_header => Upgrade::Incomplete,
             Some(_) | None => refuse("431 Request Header Fields Too Large", "request header too long", ""),
         }
@@ -58,7 +58,7 @@ struct Request<'a> {
     subprotocol: Option<&'static str>,
 }
 
-fn judge(bytes: &[u8], settings: &WsSettings) -> Upgrade {
+fn check_request(bytes: &[u8], settings: &WsSettings) -> Upgrade {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
     match parsed.parse(bytes) {

@@ -18,7 +18,7 @@ fn request(line: &str, headers: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-fn judge(bytes: &[u8], origins: &[&str]) -> Upgrade {
+fn check_request(bytes: &[u8], origins: &[&str]) -> Upgrade {
     Handshake::default().advance(bytes, &settings(origins), 8192)
 }
 
@@ -31,7 +31,7 @@ fn status(upgrade: &Upgrade) -> &str {
 }
 
 #[test]
-fn the_accept_value_is_the_one_of_the_rfc() {
+fn the_accept_value_matches_the_example_in_the_rfc() {
     assert_eq!(accept_value("dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
 }
 
@@ -40,7 +40,7 @@ fn an_upgrade_is_accepted_with_the_best_subprotocol_that_is_offered() {
     let mut bytes = request("GET /mqtt HTTP/1.1", "Sec-WebSocket-Protocol: foo, mqttv3.1, mqtt\r\n");
     let length = bytes.len();
     bytes.extend([0x82, 0x80]);
-    let Upgrade::Accepted { length: used, response, subprotocol } = judge(&bytes, &[]) else {
+    let Upgrade::Accepted { length: used, response, subprotocol } = check_request(&bytes, &[]) else {
         panic!("refused")
     };
     assert_eq!((used, subprotocol), (length, "mqtt"));
@@ -60,7 +60,7 @@ fn the_request_may_come_byte_by_byte() {
 }
 
 #[test]
-fn what_is_no_proper_upgrade_is_refused_with_the_fitting_status() {
+fn an_invalid_upgrade_request_is_refused_with_the_matching_status() {
     let mqtt = "Sec-WebSocket-Protocol: mqtt\r\n";
     for (line, headers, expected) in [
         ("GET /other HTTP/1.1", mqtt, "404"),
@@ -71,22 +71,22 @@ fn what_is_no_proper_upgrade_is_refused_with_the_fitting_status() {
         ("GET /mqtt HTTP/1.1", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n", "400"),
         ("nonsense", mqtt, "400"),
     ] {
-        assert_eq!(status(&judge(&request(line, headers), &[])), expected, "{line} {headers}");
+        assert_eq!(status(&check_request(&request(line, headers), &[])), expected, "{line} {headers}");
     }
     let plain = b"GET /mqtt HTTP/1.1\r\nHost: x\r\n\r\n";
-    assert_eq!(status(&judge(plain, &[])), "426");
+    assert_eq!(status(&check_request(plain, &[])), "426");
     let two_ends = request("GET /mqtt HTTP/1.1", &format!("{mqtt}\nfirst: frames\r\n"));
-    assert_eq!(status(&judge(&two_ends, &[])), "400");
+    assert_eq!(status(&check_request(&two_ends, &[])), "400");
     let long = request("GET /mqtt HTTP/1.1", &format!("X: {}\r\n", "y".repeat(9000)));
-    assert_eq!(status(&judge(&long, &[])), "431");
-    assert_eq!(status(&judge(&long[..8192], &[])), "431");
+    assert_eq!(status(&check_request(&long, &[])), "431");
+    assert_eq!(status(&check_request(&long[..8192], &[])), "431");
 }
 
 #[test]
 fn origins_outside_the_list_are_refused() {
     let from = |origin: &str, allowed: &[&str]| {
         let headers = format!("Sec-WebSocket-Protocol: mqtt\r\nOrigin: {origin}\r\n");
-        status(&judge(&request("GET /mqtt HTTP/1.1", &headers), allowed)).to_owned()
+        status(&check_request(&request("GET /mqtt HTTP/1.1", &headers), allowed)).to_owned()
     };
     assert_eq!(from("https://evil.example", &[]), "101");
     assert_eq!(from("https://evil.example", &["https://good.example"]), "403");
@@ -95,7 +95,7 @@ fn origins_outside_the_list_are_refused() {
     assert_eq!(from("https://evil.example", &["same"]), "403");
     assert_eq!(from("null", &["same"]), "403");
     let none = request("GET /mqtt HTTP/1.1", "Sec-WebSocket-Protocol: mqtt\r\n");
-    assert_eq!(status(&judge(&none, &["same"])), "101", "programs that are no browsers send no origin");
+    assert_eq!(status(&check_request(&none, &["same"])), "101", "clients other than browsers send no origin");
 }
 
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
@@ -202,7 +202,7 @@ fn outgoing_frames_have_the_shortest_length_and_no_mask() {
 }
 
 #[test]
-fn a_client_and_a_server_understand_each_other_and_a_server_takes_no_unmasked_frames() {
+fn client_and_server_codecs_interoperate_and_a_client_refuses_masked_frames() {
     let (mut server, mut client) = (WsCodec::new(1000), WsCodec::client(1000));
     let (mut wire, mut mqtt, mut out) = (vec![], vec![], vec![]);
     wrap_masked(b"to the server", MASK, &mut wire);
@@ -219,7 +219,7 @@ fn a_client_and_a_server_understand_each_other_and_a_server_takes_no_unmasked_fr
 
 proptest::proptest! {
     #[test]
-    fn no_bytes_make_it_panic_and_splitting_changes_nothing(
+    fn arbitrary_input_never_panics_and_decodes_the_same_however_it_is_split(
         bytes in proptest::collection::vec(0u8.., 0..300),
         step in 1usize..20,
     ) {

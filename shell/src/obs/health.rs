@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ready_means_every_component_is() {
+    fn the_broker_is_ready_only_if_every_component_is() {
         let health = Health::default();
         assert!(health.is_ready());
         let (store, listeners) = (health.register("store"), health.register("listeners"));

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_events_are_held_back_and_counted() {
+    fn repeated_events_are_suppressed_and_counted() {
         let limited = RateLimited::new(Duration::from_secs(10), 2);
         let at = Duration::from_secs;
         assert_eq!(limited.permit("a", at(0)), Some(0));

@@ -20,13 +20,13 @@ use crate::config::Limits;
 pub use super::reclaim::release_free_memory as give_back;
 
 /// The usual time between two measurements.
-const BEAT: Duration = Duration::from_millis(500);
-/// Above this share of the budget, or with less headroom than a burst can fill, memory is measured `FAST_BEATS` times as often.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Above this share of the budget, or with less headroom than a burst can fill, memory is measured `FAST_SAMPLES` times as often.
 const TIGHT_PERCENT: u64 = 50;
-const FAST_HEADROOM: u64 = 128 << 20;
-const FAST_BEATS: u32 = 25;
+const FAST_HEADROOM_BYTES: u64 = 128 << 20;
+const FAST_SAMPLES: u32 = 25;
 /// Threads are asked to release their free memory once per this many fast measurements.
-const GIVE_BACK_BEATS: u32 = 5;
+const SAMPLES_PER_RELEASE: u32 = 5;
 /// The time between two calls of [`release_code`] while no threshold is reached.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -92,12 +92,12 @@ pub(crate) async fn watch_process(
     relieve: impl Fn(bool),
     owns_process: bool,
 ) {
-    let (mut last, mut beat, mut settings, mut budget) = (0, 0, limits(), None);
+    let (mut last, mut sample, mut settings, mut budget) = (0, 0, limits(), None);
     let (log_limit, started) =
         (super::log::RateLimited::new(Duration::from_secs(5), 4), tokio::time::Instant::now());
     let mut released: Option<Duration> = None;
     loop {
-        if beat == 0 {
+        if sample == 0 {
             settings = limits();
             budget = super::budget::bytes(&settings);
         }
@@ -119,28 +119,28 @@ pub(crate) async fn watch_process(
             }
             let level = pressure.set(percent, refuse, pause, settings.memory_cut_percent);
             let tight = level > 0 || percent >= TIGHT_PERCENT;
-            fast = tight || budget.saturating_sub(used) < FAST_HEADROOM;
-            if level > 0 && beat == 0 {
+            fast = tight || budget.saturating_sub(used) < FAST_HEADROOM_BYTES;
+            if level > 0 && sample == 0 {
                 relieve(level == 3);
             }
-            if level > last || tight && beat % GIVE_BACK_BEATS == 0 {
+            if level > last || tight && sample % SAMPLES_PER_RELEASE == 0 {
                 pressure.tight.notify_waiters();
                 super::reclaim::release_free_memory();
             }
             if std::mem::replace(&mut last, level) != level
                 && log_limit.permit(level, started.elapsed()).is_some()
             {
-                let does = [
+                let effects = [
                     "all traffic is accepted",
                     "new clients are refused",
                     "publishers are paused",
                     "large QoS 0 consumers are disconnected",
                 ];
-                tracing::warn!(percent, budget, "memory: {}", does[usize::from(level)]);
+                tracing::warn!(percent, budget, "memory: {}", effects[usize::from(level)]);
             }
         }
-        beat = if fast { (beat + 1) % FAST_BEATS } else { 0 };
-        tokio::time::sleep(if fast { BEAT / FAST_BEATS } else { BEAT }).await;
+        sample = if fast { (sample + 1) % FAST_SAMPLES } else { 0 };
+        tokio::time::sleep(if fast { SAMPLE_INTERVAL / FAST_SAMPLES } else { SAMPLE_INTERVAL }).await;
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_levels_follow_the_percentages() {
+    fn the_pressure_level_counts_the_thresholds_reached() {
         let pressure = Pressure::default();
         for (percent, level) in
             [(0, 0), (79, 0), (80, 1), (90, 2), (94, 2), (95, 3), (200, 3), (85, 1), (1, 0)]

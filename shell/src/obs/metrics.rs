@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_of_one_metric_stand_together_under_one_head() {
+    fn samples_of_one_metric_are_grouped_under_one_header() {
         let metrics = Metrics::default();
         for tenant in ["a", "b\"\\\n"] {
             metrics.register(move |s| {

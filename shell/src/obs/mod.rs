@@ -2,7 +2,7 @@
 
 pub(crate) mod budget;
 pub mod health;
-pub mod http_door;
+pub mod http_server;
 pub mod log;
 pub mod memory;
 pub mod metrics;
@@ -18,3 +18,6 @@ pub use crate::serve::http;
 
 pub use health::Health;
 pub use metrics::{Metrics, Samples};
+
+// Released path.
+pub use http_server as http_door;

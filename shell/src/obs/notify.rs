@@ -13,7 +13,7 @@ pub enum Phase {
 }
 
 /// Notifies the service manager. A failure is only logged.
-pub fn tell(phase: Phase) {
+pub fn send(phase: Phase) {
     let sent = match phase {
         Phase::Ready => sd_notify::notify(&[NotifyState::Ready]),
         // Type=notify-reload requires a timestamp.
@@ -43,3 +43,6 @@ pub async fn watchdog(alive: impl Fn() -> bool + Send) {
         }
     }
 }
+
+// Released path.
+pub use send as tell;

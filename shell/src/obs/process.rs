@@ -3,7 +3,7 @@
 use super::metrics::{Metrics, Samples};
 
 /// Clock ticks per second in /proc/self/stat. Linux fixes this at 100 for user space.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Registers build and process metrics.
 pub fn register(metrics: &Metrics, node: &str) {
@@ -88,7 +88,7 @@ fn stat_field(number: usize) -> Option<u64> {
 }
 
 fn cpu_seconds() -> Option<f64> {
-    Some((stat_field(14)? + stat_field(15)?) as f64 / TICKS)
+    Some((stat_field(14)? + stat_field(15)?) as f64 / TICKS_PER_SECOND)
 }
 
 /// The machine's number of CPUs, and the time that other processes have used on them in microseconds.
@@ -99,7 +99,10 @@ pub(crate) fn others_cpu() -> Option<(usize, u64)> {
     let ticks =
         lines.next()?.split_whitespace().skip(1).take(7).map(|field| field.parse::<u64>().unwrap_or(0));
     let busy: u64 = ticks.enumerate().filter(|(at, _)| ![3, 4].contains(at)).map(|(_, ticks)| ticks).sum();
-    Some((lines.count(), busy.saturating_sub(stat_field(14)? + stat_field(15)?) * (1e6 / TICKS) as u64))
+    Some((
+        lines.count(),
+        busy.saturating_sub(stat_field(14)? + stat_field(15)?) * (1e6 / TICKS_PER_SECOND) as u64,
+    ))
 }
 
 fn start_time() -> Option<u64> {
@@ -109,7 +112,7 @@ fn start_time() -> Option<u64> {
         .find_map(|line| line.strip_prefix("btime "))?
         .parse()
         .ok()?;
-    Some(boot + stat_field(22)? / TICKS as u64)
+    Some(boot + stat_field(22)? / TICKS_PER_SECOND as u64)
 }
 
 /// The soft limit on open files.
@@ -177,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_process_is_measured() {
+    fn build_memory_cpu_and_file_metrics_are_reported() {
         let metrics = Metrics::default();
         register(&metrics, "n1");
         let text = metrics.render();

@@ -6,9 +6,9 @@ use mast_core::recording::FORMAT;
 use std::io::{self, Read, Write};
 
 /// The first bytes of every recording.
-const MARK: &[u8; 8] = b"mastrec\n";
+const MAGIC: &[u8; 8] = b"mastrec\n";
 /// A longer block indicates damage, because the largest input is a packet or a page of the log.
-const BLOCK_MAX: u32 = 1 << 30;
+const MAX_BLOCK_BYTES: u32 = 1 << 30;
 /// The extension of recordings.
 pub const EXTENSION: &str = "mastrec";
 
@@ -40,7 +40,7 @@ pub fn write_head(out: &mut impl Write, head: &Head) -> io::Result<()> {
     block.extend_from_slice(&head.format.to_le_bytes());
     block.extend_from_slice(&head.build.to_le_bytes());
     block.extend_from_slice(head.version.as_bytes());
-    out.write_all(MARK)?;
+    out.write_all(MAGIC)?;
     write_block(out, &block)
 }
 
@@ -84,10 +84,10 @@ impl<R: Read> Blocks<R> {
     /// # Errors
     /// An I/O error.
     pub fn open(mut input: R) -> io::Result<Option<(Head, Blocks<R>)>> {
-        let mut mark = Vec::new();
-        input.by_ref().take(MARK.len() as u64).read_to_end(&mut mark)?;
-        let mut blocks = Blocks { input, at: mark.len() as u64 };
-        if mark != MARK {
+        let mut magic = Vec::new();
+        input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+        let mut blocks = Blocks { input, at: magic.len() as u64 };
+        if magic != MAGIC {
             return Ok(None);
         }
         let Ok(block) = blocks.block()? else { return Ok(None) };
@@ -109,7 +109,7 @@ impl<R: Read> Blocks<R> {
         };
         let [a, b, c, d, sum @ ..] = head;
         let len = u32::from_le_bytes([a, b, c, d]);
-        if len > BLOCK_MAX {
+        if len > MAX_BLOCK_BYTES {
             return Ok(Err(Ends::Damaged));
         }
         let mut block = Vec::new();
@@ -130,10 +130,10 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8]) -> Option<(Head, Vec<Vec<u8>>, Ends)> {
-        let (head, mut blocks) = Blocks::open(bytes).expect("no error of a file")?;
+        let (head, mut blocks) = Blocks::open(bytes).expect("no I/O error")?;
         let mut all = Vec::new();
         loop {
-            match blocks.block().expect("no error of a file") {
+            match blocks.block().expect("no I/O error") {
                 Ok(block) => all.push(block),
                 Err(ends) => return Some((head, all, ends)),
             }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_good_up_to_where_it_is_cut_or_damaged() {
+    fn a_truncated_or_damaged_file_is_readable_up_to_the_damage() {
         let head = Head { format: 7, build: 9, version: "1.2.3".into() };
         let mut file = Vec::new();
         write_head(&mut file, &head).expect("written");

@@ -1,11 +1,11 @@
 //! Recordings of a shard's inputs, which `mast replay` replays. [`mast_core::recording`] defines their content; this module
 //! handles the files.
 
+pub mod directory;
 pub mod file;
 pub(crate) mod packet_trace;
-pub mod shelf;
-pub mod tape;
 pub mod trace;
+pub mod writer;
 
 /// Identifies this build by the checksum of its executable; 0 if that cannot be read. The same build replays to the same
 /// outputs.
@@ -25,3 +25,8 @@ pub fn build() -> u32 {
         0
     })
 }
+
+// Released path.
+pub use directory as shelf;
+// Released path.
+pub use writer as tape;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
 
 /// The longest text for one value, in characters.
-const LONGEST: usize = 400;
+const MAX_VALUE_CHARS: usize = 400;
 
 /// The incomplete packet in each direction of a connection.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ fn line(out: &mut String, time: &str, text: &str) {
 
 fn clipped(value: &impl Debug) -> String {
     let text = format!("{value:?}");
-    match text.char_indices().nth(LONGEST) {
+    match text.char_indices().nth(MAX_VALUE_CHARS) {
         Some((at, _)) => format!("{}…", &text[..at]),
         None => text,
     }

@@ -13,7 +13,7 @@ use axum::{
 use subtle::ConstantTimeEq;
 
 use crate::admin::api::{self, wire, wire::Door};
-use crate::obs::http_door::{Secure, Stream};
+use crate::obs::http_server::{Secure, Stream};
 
 use crate::obs::{
     health::Health,
@@ -58,8 +58,8 @@ async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response
     }
     if let Some(token) = &state.token {
         let given = headers.get(header::AUTHORIZATION).and_then(|v| v.as_bytes().strip_prefix(b"Bearer "));
-        let right = given.is_some_and(|g| bool::from(g.ct_eq(token.as_bytes())));
-        if !right {
+        let authorized = given.is_some_and(|g| bool::from(g.ct_eq(token.as_bytes())));
+        if !authorized {
             let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
             return (StatusCode::UNAUTHORIZED, challenge, "a bearer token is needed (admin.token)\n")
                 .into_response();
@@ -106,7 +106,7 @@ pub fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, HttpBindError>
 mod tests {
     use super::*;
     use crate::config::{Limits, Place, Sources};
-    use crate::obs::http_door::HttpDoor;
+    use crate::obs::http_server::HttpServer;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     fn limits() -> Limits {
@@ -114,18 +114,18 @@ mod tests {
         sources.load().unwrap_or_else(|e| panic!("{e}")).limits
     }
 
-    async fn ask(state: &HttpState, request: &str) -> String {
+    async fn request(state: &HttpState, request: &str) -> String {
         let socket = bind(&[([127, 0, 0, 1], 0).into()]).expect("a free port").pop().expect("one socket");
         let address = socket.local_addr().expect("address");
-        let door = HttpDoor::new(&limits());
-        let server = tokio::spawn(door.serve(socket, router(state.clone(), 1024)));
+        let http = HttpServer::new(&limits());
+        let server = tokio::spawn(http.serve(socket, router(state.clone(), 1024)));
         let mut client = tokio::net::TcpStream::connect(address).await.expect("connect");
         let text = format!("{request}\r\nHost: x\r\nConnection: close\r\n\r\n");
         client.write_all(text.as_bytes()).await.expect("write");
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.expect("read");
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.expect("read");
         server.abort();
-        answer
+        response
     }
 
     #[tokio::test]
@@ -137,19 +137,19 @@ mod tests {
             door: Door::default(),
         };
         let store = state.health.register("store");
-        let answer = ask(&state, "GET /readyz HTTP/1.1").await;
+        let response = request(&state, "GET /readyz HTTP/1.1").await;
         assert!(
-            answer.starts_with("HTTP/1.1 503") && answer.ends_with("store: not ready: starting\n"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 503") && response.ends_with("store: not ready: starting\n"),
+            "{response}"
         );
         store.ready();
-        assert!(ask(&state, "GET /readyz HTTP/1.1").await.starts_with("HTTP/1.1 200"));
-        assert!(ask(&state, "GET /livez HTTP/1.1").await.starts_with("HTTP/1.1 200"));
-        assert!(ask(&state, "GET /other HTTP/1.1").await.starts_with("HTTP/1.1 404"));
+        assert!(request(&state, "GET /readyz HTTP/1.1").await.starts_with("HTTP/1.1 200"));
+        assert!(request(&state, "GET /livez HTTP/1.1").await.starts_with("HTTP/1.1 200"));
+        assert!(request(&state, "GET /other HTTP/1.1").await.starts_with("HTTP/1.1 404"));
     }
 
     #[tokio::test]
-    async fn metrics_ask_for_the_token_if_there_is_one() {
+    async fn metrics_require_the_token_if_one_is_configured() {
         let mut state = HttpState {
             metrics: Metrics::default(),
             health: Health::default(),
@@ -157,13 +157,13 @@ mod tests {
             door: Door::default(),
         };
         crate::obs::process::register(&state.metrics, "n1");
-        let answer = ask(&state, "GET /metrics HTTP/1.1").await;
-        assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("mast_build_info"), "{answer}");
+        let response = request(&state, "GET /metrics HTTP/1.1").await;
+        assert!(response.starts_with("HTTP/1.1 200") && response.contains("mast_build_info"), "{response}");
         state.token = Some("t0ken".into());
-        assert!(ask(&state, "GET /metrics HTTP/1.1").await.starts_with("HTTP/1.1 401"));
-        let wrong = ask(&state, "GET /metrics HTTP/1.1\r\nAuthorization: Bearer t0kem").await;
+        assert!(request(&state, "GET /metrics HTTP/1.1").await.starts_with("HTTP/1.1 401"));
+        let wrong = request(&state, "GET /metrics HTTP/1.1\r\nAuthorization: Bearer t0kem").await;
         assert!(wrong.starts_with("HTTP/1.1 401"));
-        let right = ask(&state, "GET /metrics HTTP/1.1\r\nAuthorization: Bearer t0ken").await;
-        assert!(right.starts_with("HTTP/1.1 200"));
+        let authorized = request(&state, "GET /metrics HTTP/1.1\r\nAuthorization: Bearer t0ken").await;
+        assert!(authorized.starts_with("HTTP/1.1 200"));
     }
 }

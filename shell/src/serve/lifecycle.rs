@@ -3,7 +3,7 @@
 
 use super::http::{self, HttpState};
 use super::reload::Reloader;
-use super::{Context, Engine, Pulse, ServeError, TlsByName, load_tls};
+use super::{Context, Engine, LivenessCheck, ServeError, TlsByName, load_tls};
 use crate::admin::api::wire::Door;
 use crate::admin::process::{ADMIN_LISTENER, Process, Reloads};
 use crate::auth::{AuthState, Checked};
@@ -12,7 +12,7 @@ use crate::config::{Config, ConfigErrors, Listener, LogLevel};
 use crate::listen::OpenListener;
 use crate::listen::bind::{self, BindError, Bound};
 use crate::obs::health::Component;
-use crate::obs::http_door::HttpDoor;
+use crate::obs::http_server::HttpServer;
 use crate::obs::log::LogError;
 use crate::obs::notify::Phase;
 use crate::obs::signals::Request;
@@ -27,7 +27,7 @@ pub(crate) trait Host {
     async fn next_request(&mut self) -> Request;
 
     /// Called once, when clients can connect.
-    fn started(&mut self, addresses: Addresses, pulse: Pulse);
+    fn started(&mut self, addresses: Addresses, pulse: LivenessCheck);
 
     /// Reports a reload or the start of a drain.
     fn report(&self, phase: Phase);
@@ -90,8 +90,8 @@ impl Prepared {
         let admin_sockets = http::bind(&config.admin_addresses)?;
         let listeners = bind_listeners(config, tls)?;
         let addresses = Addresses::of(&listeners, &admin_sockets);
-        banner::starts(config);
-        let announcements = banner::doors(&listeners);
+        banner::log_start(config);
+        let announcements = banner::listener_addresses(&listeners);
         let api = Door::default();
         let context = Context {
             config: Arc::clone(config),
@@ -122,7 +122,7 @@ impl Prepared {
             handle.attach(&admin, &metrics);
         }
         banner::log_advice(config, auth);
-        announcements.iter().for_each(banner::Door::log);
+        announcements.iter().for_each(banner::ListenerAddress::log);
         listening.ready();
         host.started(addresses, engine.pulse());
         let mut reloader = Reloader::new(self);
@@ -142,7 +142,7 @@ fn spawn_admin_endpoint(context: &Context, tls: &TlsByName, sockets: Vec<TcpList
         door: Arc::clone(admin),
     };
     let router = http::router(state, usize::try_from(config.limits.max_admin_body).unwrap_or(usize::MAX));
-    let server = HttpDoor::with_tls(&config.limits, tls.get(ADMIN_LISTENER).cloned().map(http::secure));
+    let server = HttpServer::with_tls(&config.limits, tls.get(ADMIN_LISTENER).cloned().map(http::secure));
     server.register(metrics);
     for socket in sockets {
         let serving = Arc::clone(&server).serve(socket, router.clone());

@@ -1,8 +1,8 @@
 //! Writes a shard's recording on a separate thread, so that the shard never waits for the disk. If the disk is too slow or
 //! the size limit is reached, the recording stops and the broker continues.
 
+use crate::recording::directory::{RecordingOptions, SEGMENTS, ShardFiles};
 use crate::recording::file::{HEAD, write_block};
-use crate::recording::shelf::{Place, SEGMENTS, Wanted};
 use mast_core::ids::ShardIx;
 use mast_core::recording::{End, Payloads, Recorded};
 use mast_core::time::{Mono, Now};
@@ -17,11 +17,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Recorded bytes are written in blocks of at least this size.
-const BLOCK: usize = 64 * 1024;
+const BLOCK_BYTES: usize = 64 * 1024;
 /// The most bytes that may wait for the disk, apart from a snapshot. Beyond this the disk counts as too slow.
-const QUEUE: usize = 32 * 1024 * 1024;
+const MAX_QUEUED_BYTES: usize = 32 * 1024 * 1024;
 /// Space reserved for a file's header and for the step that ends a recording.
-const ENDS: u64 = 64 + 2 * HEAD as u64 + 64;
+const RESERVED_BYTES: u64 = 64 + 2 * HEAD as u64 + 64;
 
 /// The state of a recording, shared with other threads.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Progress {
 }
 
 /// A command for the writer thread.
-enum Item {
+enum Command {
     Block(Vec<u8>),
     /// Continue in a new file.
     Next,
@@ -66,20 +66,20 @@ pub struct TooLarge {
 
 /// Sends one shard's recording to its writer thread.
 #[derive(Debug)]
-pub struct Tape {
+pub struct RecordingWriter {
     /// `None` once the recording has ended.
-    to: Option<mpsc::Sender<Item>>,
+    sender: Option<mpsc::Sender<Command>>,
     progress: Arc<Progress>,
     writer: Option<JoinHandle<()>>,
     /// The size limit of one file.
-    each: u64,
+    file_bytes: u64,
     /// The space left in the current file.
     left: u64,
     /// Bytes that may wait for the disk.
     queue: usize,
     ring: bool,
     /// A snapshot of the shard is due. Later inputs are recorded after it.
-    due: bool,
+    snapshot_due: bool,
     /// Receives the outcome of the first snapshot.
     began: Option<oneshot::Sender<Result<(), TooLarge>>>,
     time: Option<Duration>,
@@ -88,56 +88,67 @@ pub struct Tape {
     pub payloads: Payloads,
 }
 
-impl Tape {
+impl RecordingWriter {
     /// Opens the first file of a recording that may use `max_bytes`.
     ///
     /// # Errors
     /// The file or the writer thread cannot be created.
-    pub fn begin(place: Place, max_bytes: u64, wanted: Wanted) -> io::Result<Tape> {
-        let (path, file) = place.create()?;
-        let (to, items) = mpsc::channel();
+    pub fn begin(
+        shard_files: ShardFiles,
+        max_bytes: u64,
+        options: RecordingOptions,
+    ) -> io::Result<RecordingWriter> {
+        let (path, file) = shard_files.create()?;
+        let (sender, commands) = mpsc::channel();
         let progress = Arc::new(Progress {
-            shard: place.shard,
+            shard: shard_files.shard,
             file: Mutex::new(Some(path)),
             queued: AtomicUsize::new(0),
             failed: AtomicBool::new(false),
         });
         let for_thread = Arc::clone(&progress);
         let writer = std::thread::Builder::new().name("mast-record".into()).spawn(move || {
-            if let Err(error) = write_all(file, &place, &items, &for_thread) {
+            if let Err(error) = write_all(file, &shard_files, &commands, &for_thread) {
                 for_thread.failed.store(true, Ordering::Relaxed);
                 let file = for_thread.file().unwrap_or_default();
                 tracing::error!(file = %file.display(), %error, "recording stopped; the broker keeps running");
             }
             for_thread.set_file(None);
         })?;
-        let each = if wanted.ring { max_bytes / SEGMENTS } else { max_bytes }.saturating_sub(ENDS);
-        Ok(Tape {
-            to: Some(to),
+        let file_bytes =
+            if options.ring { max_bytes / SEGMENTS } else { max_bytes }.saturating_sub(RESERVED_BYTES);
+        Ok(RecordingWriter {
+            sender: Some(sender),
             progress,
             writer: Some(writer),
-            each,
-            left: each,
-            queue: QUEUE,
-            ring: wanted.ring,
-            due: false,
+            file_bytes,
+            left: file_bytes,
+            queue: MAX_QUEUED_BYTES,
+            ring: options.ring,
+            snapshot_due: false,
             began: None,
-            time: wanted.time,
+            time: options.time,
             until: None,
-            payloads: wanted.payloads,
+            payloads: options.payloads,
         })
     }
 
     /// Starts the recording with a snapshot, for a shard that is already running. `began` receives the outcome.
     #[must_use]
-    pub fn amid(mut self, began: oneshot::Sender<Result<(), TooLarge>>) -> Tape {
-        (self.due, self.began) = (true, Some(began));
+    pub fn with_snapshot(mut self, began: oneshot::Sender<Result<(), TooLarge>>) -> RecordingWriter {
+        (self.snapshot_due, self.began) = (true, Some(began));
         self
+    }
+
+    /// The released name of [`Self::with_snapshot`].
+    #[must_use]
+    pub fn amid(self, began: oneshot::Sender<Result<(), TooLarge>>) -> RecordingWriter {
+        self.with_snapshot(began)
     }
 
     /// Abandons the recording and deletes its file.
     pub fn discard(mut self) {
-        self.send(Item::Remove);
+        self.send(Command::Remove);
     }
 
     /// The recording's shared state.
@@ -151,20 +162,20 @@ impl Tape {
     }
 
     /// Writes a snapshot of the shard if one is due. It is postponed while the shard has pending effects.
-    pub fn write_down(&mut self, now: Now, shard: &mut Recorded) {
-        if !self.due {
+    pub fn snapshot_if_due(&mut self, now: Now, shard: &mut Recorded) {
+        if !self.snapshot_due {
             return;
         }
         let Ok(last) = shard.begin_recording(now, self.payloads) else { return };
-        self.due = false;
+        self.snapshot_due = false;
         if let Some(last) = last {
-            self.send(Item::Block(last));
-            self.send(Item::Next);
+            self.send(Command::Block(last));
+            self.send(Command::Next);
         }
-        let moment = shard.recorder().map(|recorder| recorder.take()).unwrap_or_default();
-        let size = (HEAD + moment.len()) as u64;
+        let snapshot = shard.recorder().map(|recorder| recorder.take()).unwrap_or_default();
+        let size = (HEAD + snapshot.len()) as u64;
         // If a snapshot nearly filled a file of a ring, the ring would write snapshots constantly.
-        let room = if self.ring { self.each / 2 } else { self.each };
+        let room = if self.ring { self.file_bytes / 2 } else { self.file_bytes };
         let fits = size <= room;
         if !fits {
             tracing::warn!(
@@ -175,12 +186,12 @@ impl Tape {
             );
             // The recording never started, so its final step is not written.
             drop(shard.end_recording(End::Full));
-            self.send(Item::Remove);
-            self.to = None;
+            self.send(Command::Remove);
+            self.sender = None;
         } else {
-            self.left = self.each - size;
-            self.queue = QUEUE + moment.len();
-            self.send(Item::Block(moment));
+            self.left = self.file_bytes - size;
+            self.queue = MAX_QUEUED_BYTES + snapshot.len();
+            self.send(Command::Block(snapshot));
             self.until = self.until.or_else(|| self.time.map(|time| now.mono.after(time)));
         }
         if let Some(began) = self.began.take() {
@@ -189,11 +200,16 @@ impl Tape {
         }
     }
 
+    /// The released name of [`Self::snapshot_if_due`].
+    pub fn write_down(&mut self, now: Now, shard: &mut Recorded) {
+        self.snapshot_if_due(now, shard);
+    }
+
     /// Sends the recorded bytes to the writer thread once they fill a block, or immediately if `all` is set.
     pub fn take_from(&mut self, shard: &mut Recorded, all: bool) {
         let Some(recorder) = shard.recorder() else { return };
         let waiting = recorder.waiting();
-        if waiting == 0 || (waiting < BLOCK && !all) {
+        if waiting == 0 || (waiting < BLOCK_BYTES && !all) {
             return;
         }
         let size = (HEAD + waiting) as u64;
@@ -214,15 +230,15 @@ impl Tape {
             );
             End::Slow
         } else {
-            self.due |= size > self.left;
+            self.snapshot_due |= size > self.left;
             self.left = self.left.saturating_sub(size);
             let block = recorder.take();
-            self.send(Item::Block(block));
+            self.send(Command::Block(block));
             return;
         };
         let last = shard.cut_recording(why);
-        self.send(Item::Block(last.unwrap_or_default()));
-        self.to = None;
+        self.send(Command::Block(last.unwrap_or_default()));
+        self.sender = None;
     }
 
     /// Whether the recording's duration has passed.
@@ -235,9 +251,9 @@ impl Tape {
     pub fn end(&mut self, shard: &mut Recorded, why: Option<End>) {
         self.take_from(shard, true);
         if let Some(last) = why.and_then(|why| shard.end_recording(why)) {
-            self.send(Item::Block(last));
+            self.send(Command::Block(last));
         }
-        self.to = None;
+        self.sender = None;
     }
 
     /// Ends the recording and blocks until it is written. Use it only for a shard that has stopped.
@@ -250,42 +266,42 @@ impl Tape {
         }
     }
 
-    fn send(&mut self, item: Item) {
-        if let Item::Block(block) = &item {
+    fn send(&mut self, command: Command) {
+        if let Command::Block(block) = &command {
             self.progress.queued.fetch_add(block.len(), Ordering::Relaxed);
         }
         // Sending fails only if the writer thread has failed, which it has logged.
-        if self.to.as_ref().is_some_and(|to| to.send(item).is_err()) {
-            self.to = None;
+        if self.sender.as_ref().is_some_and(|sender| sender.send(command).is_err()) {
+            self.sender = None;
         }
     }
 }
 
 fn write_all(
     mut file: File,
-    place: &Place,
-    items: &mpsc::Receiver<Item>,
+    shard_files: &ShardFiles,
+    commands: &mpsc::Receiver<Command>,
     progress: &Progress,
 ) -> io::Result<()> {
     let mut files: VecDeque<PathBuf> = progress.file().into_iter().collect();
-    for item in items {
-        match item {
-            Item::Block(block) => {
+    for command in commands {
+        match command {
+            Command::Block(block) => {
                 write_block(&mut file, &block)?;
                 progress.queued.fetch_sub(block.len(), Ordering::Relaxed);
             }
-            Item::Next => {
+            Command::Next => {
                 if files.len() as u64 >= SEGMENTS
                     && let Some(oldest) = files.pop_front()
                 {
                     remove(&oldest)?;
                 }
-                let (path, next) = place.create()?;
+                let (path, next) = shard_files.create()?;
                 file = next;
                 files.push_back(path.clone());
                 progress.set_file(Some(path));
             }
-            Item::Remove => {
+            Command::Remove => {
                 if let Some(last) = files.pop_back() {
                     remove(&last)?;
                 }
@@ -302,3 +318,6 @@ fn remove(file: &std::path::Path) -> io::Result<()> {
         other => other,
     }
 }
+
+// Released path.
+pub use RecordingWriter as Tape;

@@ -3,7 +3,7 @@
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::recording::file::{EXTENSION, Head, write_head};
-use crate::recording::tape::{Progress, Tape};
+use crate::recording::writer::{Progress, RecordingWriter};
 use crate::timestamp::iso;
 use mast_core::ids::ShardIx;
 use mast_core::recording::Payloads;
@@ -17,11 +17,11 @@ use std::time::{Duration, SystemTime};
 /// The number of files per shard in a ring recording.
 pub const SEGMENTS: u64 = 4;
 /// A recording does not start with less space than this for each shard.
-const LEAST: u64 = 64 * 1024;
+const MIN_SHARD_BYTES: u64 = 64 * 1024;
 
 /// The options of a recording.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct RecordingOptions {
     /// Which payloads to include.
     pub payloads: Payloads,
     /// The size limit for all files together.
@@ -34,7 +34,7 @@ pub struct Wanted {
 
 /// Why a recording did not start.
 #[derive(Debug)]
-pub enum Refused {
+pub enum StartError {
     /// One of the shards is already being recorded.
     Runs,
     /// The existing recordings, with this many bytes, use all the space.
@@ -43,15 +43,15 @@ pub enum Refused {
     Io(io::Error),
 }
 
-impl From<io::Error> for Refused {
-    fn from(error: io::Error) -> Refused {
-        Refused::Io(error)
+impl From<io::Error> for StartError {
+    fn from(error: io::Error) -> StartError {
+        StartError::Io(error)
     }
 }
 
 /// A recording in the directory.
 #[derive(Debug)]
-pub struct Kept {
+pub struct RecordingFile {
     /// The file name.
     pub name: String,
     /// The current size.
@@ -62,18 +62,18 @@ pub struct Kept {
 
 /// The directory of recordings.
 #[derive(Debug)]
-pub struct Shelf {
+pub struct RecordingDirectory {
     dir: PathBuf,
     /// The recordings in progress. Finished ones are removed at the next access.
     running: Mutex<Vec<Arc<Progress>>>,
 }
 
-impl Shelf {
+impl RecordingDirectory {
     /// Uses `record.dir`, or else a subdirectory of the data directory.
     #[must_use]
-    pub fn new(config: &Config) -> Shelf {
+    pub fn new(config: &Config) -> RecordingDirectory {
         let dir = config.record.dir.clone().unwrap_or_else(|| config.data_dir.join("recordings"));
-        Shelf { dir, running: Mutex::default() }
+        RecordingDirectory { dir, running: Mutex::default() }
     }
 
     /// The directory.
@@ -87,52 +87,57 @@ impl Shelf {
     /// deletes the oldest.
     ///
     /// # Errors
-    /// See [`Refused`].
-    pub fn open(&self, shards: &[ShardIx], wanted: Wanted) -> Result<Vec<Tape>, Refused> {
+    /// See [`StartError`].
+    pub fn open(
+        &self,
+        shards: &[ShardIx],
+        options: RecordingOptions,
+    ) -> Result<Vec<RecordingWriter>, StartError> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        running.retain(|tape| tape.file().is_some());
-        if running.iter().any(|tape| shards.contains(&tape.shard)) {
-            return Err(Refused::Runs);
+        running.retain(|writer| writer.file().is_some());
+        if running.iter().any(|writer| shards.contains(&writer.shard)) {
+            return Err(StartError::Runs);
         }
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let mut there = self.files()?;
-        let mut size: u64 = there.iter().map(|(_, _, bytes)| bytes).sum();
-        if wanted.ring {
-            there.retain(|(_, path, _)| !running.iter().any(|tape| tape.file().as_deref() == Some(path)));
-            there.sort();
-            for (_, path, bytes) in there {
-                if size <= wanted.max_bytes / 2 {
+        let mut existing = self.files()?;
+        let mut size: u64 = existing.iter().map(|(_, _, bytes)| bytes).sum();
+        if options.ring {
+            existing
+                .retain(|(_, path, _)| !running.iter().any(|writer| writer.file().as_deref() == Some(path)));
+            existing.sort();
+            for (_, path, bytes) in existing {
+                if size <= options.max_bytes / 2 {
                     break;
                 }
                 std::fs::remove_file(path)?;
                 size -= bytes;
             }
         }
-        let each = wanted.max_bytes.saturating_sub(size) / shards.len().max(1) as u64;
-        if each < LEAST {
-            return Err(Refused::NoRoom(size));
+        let bytes_per_shard = options.max_bytes.saturating_sub(size) / shards.len().max(1) as u64;
+        if bytes_per_shard < MIN_SHARD_BYTES {
+            return Err(StartError::NoRoom(size));
         }
         let head = Head::own();
-        let mut tapes = Vec::with_capacity(shards.len());
+        let mut writers = Vec::with_capacity(shards.len());
         for shard in shards {
-            let place = Place { dir: self.dir.clone(), shard: *shard, head: head.clone() };
-            match Tape::begin(place, each, wanted) {
-                Ok(tape) => tapes.push(tape),
+            let files = ShardFiles { dir: self.dir.clone(), shard: *shard, head: head.clone() };
+            match RecordingWriter::begin(files, bytes_per_shard, options) {
+                Ok(writer) => writers.push(writer),
                 Err(error) => {
-                    tapes.into_iter().for_each(Tape::discard);
+                    writers.into_iter().for_each(RecordingWriter::discard);
                     return Err(error.into());
                 }
             }
         }
-        running.extend(tapes.iter().map(Tape::progress));
-        Ok(tapes)
+        running.extend(writers.iter().map(RecordingWriter::progress));
+        Ok(writers)
     }
 
     /// The recordings in progress.
     #[must_use]
     pub fn running(&self) -> Vec<Arc<Progress>> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        running.retain(|tape| tape.file().is_some());
+        running.retain(|writer| writer.file().is_some());
         running.clone()
     }
 
@@ -140,16 +145,16 @@ impl Shelf {
     ///
     /// # Errors
     /// An I/O error in the directory.
-    pub fn list(&self) -> io::Result<Vec<Kept>> {
+    pub fn list(&self) -> io::Result<Vec<RecordingFile>> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let mut all = self.files()?;
         all.sort();
-        let kept = all.into_iter().map(|(_, path, bytes)| Kept {
+        let listed = all.into_iter().map(|(_, path, bytes)| RecordingFile {
             name: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             bytes,
-            runs: running.iter().any(|tape| tape.file().as_ref() == Some(&path)),
+            runs: running.iter().any(|writer| writer.file().as_ref() == Some(&path)),
         });
-        Ok(kept.collect())
+        Ok(listed.collect())
     }
 
     /// The modification time, path and size of each recording.
@@ -163,7 +168,7 @@ impl Shelf {
             let path = entry?.path();
             if path.extension().is_some_and(|e| e == EXTENSION) {
                 match path.metadata() {
-                    Ok(about) => files.push((about.modified()?, path, about.len())),
+                    Ok(metadata) => files.push((metadata.modified()?, path, metadata.len())),
                     // A running ring recording may have just deleted it.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
@@ -176,14 +181,14 @@ impl Shelf {
 
 /// Creates the files of one shard's recording.
 #[derive(Debug)]
-pub struct Place {
+pub struct ShardFiles {
     dir: PathBuf,
     /// The recorded shard.
     pub shard: ShardIx,
     head: Head,
 }
 
-impl Place {
+impl ShardFiles {
     /// Creates a file named after the current time, and writes its header.
     pub fn create(&self) -> io::Result<(PathBuf, File)> {
         let now = iso(Duration::from_millis(Clock::wall().0), false);
@@ -209,3 +214,14 @@ impl Place {
         }
     }
 }
+
+// Released path.
+pub use RecordingDirectory as Shelf;
+// Released path.
+pub use RecordingOptions as Wanted;
+// Released path.
+pub use StartError as Refused;
+// Released path.
+pub use RecordingFile as Kept;
+// Released path.
+pub use ShardFiles as Place;

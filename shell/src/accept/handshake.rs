@@ -4,8 +4,8 @@
 use crate::accept::authenticate::{ClientCertificate, refuse};
 use crate::accept::failures::Failure;
 use crate::accept::prefixed::Prefixed;
-use crate::accept::socket::{NewSocket, READ};
-use crate::accept::{Accepted, Acceptor, InForce};
+use crate::accept::socket::{NewSocket, READ_BYTES};
+use crate::accept::{Accepted, Acceptor, ActiveConfig};
 use crate::auth::{CertificateNameError, CertificateNames};
 use crate::config::{Config, Endpoint, Listener, UsernameFrom};
 use crate::listen::admission::{Admitted, Refusal};
@@ -15,7 +15,7 @@ use crate::listen::tls::{self, TlsListener};
 use crate::listen::transport::{Flow, Transport};
 use crate::listen::ws::{Handshake as WsHandshake, Upgrade};
 use crate::listen::ws_codec::WsCodec;
-use crate::mailbox::{Arrival, LastLook, Mail, Permit};
+use crate::mailbox::{Arrival, FinalCheck, Permit, ShardMessage};
 use crate::obs::log::ClientText;
 use mast_core::codec::{Reason, Violation};
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake, Progress, shard_of};
@@ -33,7 +33,7 @@ const TLS_TIMEOUTS: u32 = 4;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs the handshakes of one listener's connections.
-pub struct Greeter {
+pub struct Handshaker {
     pub(super) acceptor: Arc<Acceptor>,
     pub(super) name: Arc<str>,
     /// The settings with which the listener was opened.
@@ -43,38 +43,38 @@ pub struct Greeter {
 
 /// Classifies a TLS error. A refused certificate or an incompatible client is logged as a warning, like a wrong password;
 /// other failures are routine.
-fn refused_certificate(error: io::Error) -> Ended {
+fn classify_tls_error(error: io::Error) -> HandshakeError {
     match error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()) {
         Some(why @ (rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) => {
-            Ended::Refused(format!("client certificate: {}", tls::explain(why)))
+            HandshakeError::Refused(format!("client certificate: {}", tls::explain(why)))
         }
         Some(why @ rustls::Error::PeerIncompatible(_)) => {
-            Ended::Refused(format!("TLS: {}", tls::explain(why)))
+            HandshakeError::Refused(format!("TLS: {}", tls::explain(why)))
         }
-        Some(_) | None => Ended::Io(error),
+        Some(_) | None => HandshakeError::Io(error),
     }
 }
 
 /// Why a connection ended before it was admitted.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum HandshakeError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0} timed out")]
-    Late(&'static str),
+    TimedOut(&'static str),
     #[error("the peer closed the connection")]
-    Left,
+    PeerClosed,
     #[error("{0}")]
     Refused(String),
     /// A connection limit was reached after the accept.
     #[error("{}", .0.reason())]
-    Bound(Refusal),
+    Limit(Refusal),
     #[error("{}", .0.why)]
     Violation(Violation),
 }
 
 /// A connection whose handshake is in progress.
-struct Greeting {
+struct PendingConnection {
     socket: NewSocket,
     transport: Transport,
     peer: String,
@@ -84,10 +84,10 @@ struct Greeting {
     certificate: Option<Box<ClientCertificate>>,
     admitted: Admitted,
     listener: Arc<Listener>,
-    in_force: Arc<InForce>,
+    in_force: Arc<ActiveConfig>,
 }
 
-impl Greeter {
+impl Handshaker {
     /// The listener's settings in `config`, or those it was opened with if the change needs a restart.
     pub(super) fn listener(&self, config: &Config) -> Arc<Listener> {
         fn place(l: &Listener) -> (&str, &Endpoint, bool, bool) {
@@ -115,68 +115,83 @@ impl Greeter {
     }
 
     /// Runs a connection's handshake until its shard has it, it fails, or a newer connection evicts it.
-    pub async fn greet(
+    pub async fn run(
         self: Arc<Self>,
         accepted: Accepted,
         mut admitted: Admitted,
         listener: Arc<Listener>,
-        in_force: Arc<InForce>,
+        in_force: Arc<ActiveConfig>,
     ) {
         let peer = accepted.peer.clone();
-        let give_way = admitted.greeted();
-        let ended = tokio::select! {
-            done = self.try_greet(accepted, admitted, listener, in_force) => done,
-            bound = give_way => Err(Ended::Bound(bound)),
+        let evicted = admitted.start_handshake();
+        let result = tokio::select! {
+            done = self.try_run(accepted, admitted, listener, in_force) => done,
+            limit = evicted => Err(HandshakeError::Limit(limit)),
         };
-        if let Err(ended) = ended {
-            self.note(&peer, &ended);
+        if let Err(error) = result {
+            self.report_failure(&peer, &error);
         }
     }
 
-    fn note(&self, peer: &str, ended: &Ended) {
-        let failure = match ended {
-            Ended::Io(_) => Some(Failure::Error),
-            Ended::Late(_) => Some(Failure::Timeout),
-            Ended::Left => Some(Failure::Left),
-            Ended::Refused(_) => Some(Failure::Refused),
-            Ended::Violation(_) => Some(Failure::Violation),
+    /// The released name of [`Self::run`].
+    pub async fn greet(
+        self: Arc<Self>,
+        accepted: Accepted,
+        admitted: Admitted,
+        listener: Arc<Listener>,
+        in_force: Arc<ActiveConfig>,
+    ) {
+        self.run(accepted, admitted, listener, in_force).await;
+    }
+
+    fn report_failure(&self, peer: &str, error: &HandshakeError) {
+        let failure = match error {
+            HandshakeError::Io(_) => Some(Failure::Error),
+            HandshakeError::TimedOut(_) => Some(Failure::Timeout),
+            HandshakeError::PeerClosed => Some(Failure::Left),
+            HandshakeError::Refused(_) => Some(Failure::Refused),
+            HandshakeError::Violation(_) => Some(Failure::Violation),
             // Already counted by the limit.
-            Ended::Bound(_) => None,
+            HandshakeError::Limit(_) => None,
         };
         if let Some(failure) = failure {
             self.acceptor.failures.count(failure);
         }
-        let cause = match ended {
-            Ended::Io(_) | Ended::Left => {
-                tracing::debug!(listener = %self.name, %peer, "ended before CONNACK: {ended}");
+        let cause = match error {
+            HandshakeError::Io(_) | HandshakeError::PeerClosed => {
+                tracing::debug!(listener = %self.name, %peer, "ended before CONNACK: {error}");
                 return;
             }
             // Already logged with client, user and cause.
-            Ended::Violation(Violation { statement: "MQTT-3.1.4-2", .. }) => return,
-            Ended::Late(_) => "handshake timeout",
-            Ended::Refused(_) => "handshake refused",
-            Ended::Bound(refusal) => refusal.reason(),
-            Ended::Violation(violation) => violation.why,
+            HandshakeError::Violation(Violation { statement: "MQTT-3.1.4-2", .. }) => return,
+            HandshakeError::TimedOut(_) => "handshake timeout",
+            HandshakeError::Refused(_) => "handshake refused",
+            HandshakeError::Limit(refusal) => refusal.reason(),
+            HandshakeError::Violation(violation) => violation.why,
         };
         let now = Duration::from_micros(self.acceptor.clock.mono().0);
         if let Some(held_back) = self.acceptor.log_limit.permit(cause, now) {
-            let reason = match ended {
-                Ended::Violation(violation) => Some(format!("{:#04x}", violation.reason.0)),
-                Ended::Io(_) | Ended::Late(_) | Ended::Left | Ended::Refused(_) | Ended::Bound(_) => None,
+            let reason = match error {
+                HandshakeError::Violation(violation) => Some(format!("{:#04x}", violation.reason.0)),
+                HandshakeError::Io(_)
+                | HandshakeError::TimedOut(_)
+                | HandshakeError::PeerClosed
+                | HandshakeError::Refused(_)
+                | HandshakeError::Limit(_) => None,
             };
-            tracing::warn!(listener = %self.name, %peer, reason, held_back, "not admitted: {ended}");
+            tracing::warn!(listener = %self.name, %peer, reason, held_back, "not admitted: {error}");
         }
     }
 
-    async fn try_greet(
+    async fn try_run(
         &self,
         accepted: Accepted,
         admitted: Admitted,
         listener: Arc<Listener>,
-        in_force: Arc<InForce>,
-    ) -> Result<(), Ended> {
+        in_force: Arc<ActiveConfig>,
+    ) -> Result<(), HandshakeError> {
         let Accepted { socket, ip, peer } = accepted;
-        let mut greeting = Greeting {
+        let mut pending = PendingConnection {
             socket: NewSocket::Unregistered(socket),
             transport: Transport::default(),
             peer,
@@ -187,32 +202,32 @@ impl Greeter {
             listener,
             in_force,
         };
-        let limits = &greeting.in_force.config.limits;
+        let limits = &pending.in_force.config.limits;
         let (step, connect_timeout) = (limits.handshake_timeout, limits.connect_timeout);
         let mut early = Vec::new();
-        if greeting.listener.proxy.is_some() {
-            early = timed("the PROXY header", step, Box::pin(self.proxy(&mut greeting))).await?;
+        if pending.listener.proxy.is_some() {
+            early = timed("the PROXY header", step, Box::pin(self.proxy(&mut pending))).await?;
         }
         if let Some(tls) = self.tls.clone() {
-            greeting =
-                timed("the TLS handshake", step * TLS_TIMEOUTS, Box::pin(self.secure(greeting, &tls, early)))
+            pending =
+                timed("the TLS handshake", step * TLS_TIMEOUTS, Box::pin(self.secure(pending, &tls, early)))
                     .await?;
             early = Vec::new();
         }
-        if greeting.listener.ws.is_some() {
-            timed("the WebSocket upgrade", step, Box::pin(self.upgrade(&mut greeting, &mut early))).await?;
+        if pending.listener.ws.is_some() {
+            timed("the WebSocket upgrade", step, Box::pin(self.upgrade(&mut pending, &mut early))).await?;
         }
-        let connect = self.connect(&mut greeting, early, Instant::now() + connect_timeout);
+        let connect = self.connect(&mut pending, early, Instant::now() + connect_timeout);
         let admission = timed("authentication", connect_timeout + AUTH_TIMEOUT, connect).await?;
-        self.hand_over(greeting, admission)
+        self.hand_over(pending, admission)
     }
 
     /// Reads the PROXY header, and returns the bytes that followed it.
-    async fn proxy(&self, greeting: &mut Greeting) -> Result<Vec<u8>, Ended> {
-        let listener = Arc::clone(&greeting.listener);
+    async fn proxy(&self, pending: &mut PendingConnection) -> Result<Vec<u8>, HandshakeError> {
+        let listener = Arc::clone(&pending.listener);
         let Some(policy) = &listener.proxy else { return Ok(Vec::new()) };
-        if !greeting.ip.is_some_and(|ip| policy.trusts(ip)) {
-            return Err(Ended::Refused("PROXY header from an address that is not trusted".into()));
+        if !pending.ip.is_some_and(|ip| policy.trusts(ip)) {
+            return Err(HandshakeError::Refused("PROXY header from an address that is not trusted".into()));
         }
         let mut received = Vec::new();
         loop {
@@ -221,46 +236,61 @@ impl Greeter {
                 Ok(Parsed::Header { length, source }) => {
                     if let Some(source) = source {
                         let now = Duration::from_micros(self.acceptor.clock.mono().0);
-                        greeting.admitted.comes_from(source.ip(), now).map_err(Ended::Bound)?;
-                        greeting.ip = Some(source.ip());
-                        greeting.peer = source.to_string();
+                        pending.admitted.comes_from(source.ip(), now).map_err(HandshakeError::Limit)?;
+                        pending.ip = Some(source.ip());
+                        pending.peer = source.to_string();
                         if listener.proxy_identity {
-                            greeting.certificate = proxied_certificate(&received[..length])?;
+                            pending.certificate = proxied_certificate(&received[..length])?;
                         }
                     }
                     received.drain(..length);
                     return Ok(received);
                 }
-                Err(error) => return Err(Ended::Refused(format!("PROXY header: {error}"))),
+                Err(error) => return Err(HandshakeError::Refused(format!("PROXY header: {error}"))),
             }
-            if received.len() > policy.max_header() + READ {
-                return Err(Ended::Refused("PROXY header too long".into()));
+            if received.len() > policy.max_header() + READ_BYTES {
+                return Err(HandshakeError::Refused("PROXY header too long".into()));
             }
-            receive(&mut greeting.socket, &mut received).await?;
+            receive(&mut pending.socket, &mut received).await?;
         }
     }
 
     /// Runs the TLS handshake. `early` holds the bytes that followed a PROXY header.
-    async fn secure(&self, greeting: Greeting, tls: &TlsListener, early: Vec<u8>) -> Result<Greeting, Ended> {
-        let Greeting { socket, peer, ip, mqtt, admitted, listener, in_force, certificate: proxied, .. } =
-            greeting;
+    async fn secure(
+        &self,
+        pending: PendingConnection,
+        tls: &TlsListener,
+        early: Vec<u8>,
+    ) -> Result<PendingConnection, HandshakeError> {
+        let PendingConnection {
+            socket,
+            peer,
+            ip,
+            mqtt,
+            admitted,
+            listener,
+            in_force,
+            certificate: proxied,
+            ..
+        } = pending;
         let Registered::Tcp(stream) = socket.into_registered()? else {
-            return Err(Ended::Refused("TLS on a unix socket".into()));
+            return Err(HandshakeError::Refused("TLS on a unix socket".into()));
         };
         let now = self.acceptor.clock.now().wall;
         let (progress, idle) = (Arc::new(Notify::new()), in_force.config.limits.handshake_timeout);
         let stalled = async { while tokio::time::timeout(idle, progress.notified()).await.is_ok() {} };
         let stream = Prefixed::new(early, stream, Arc::clone(&progress));
         let stream = tokio::select! {
-            stream = tls.accept(stream, now) => stream.map_err(refused_certificate)?,
-            () = stalled => return Err(Ended::Late("the TLS handshake")),
+            stream = tls.accept(stream, now) => stream.map_err(classify_tls_error)?,
+            () = stalled => return Err(HandshakeError::TimedOut("the TLS handshake")),
         };
         let (prefixed, session) = stream.into_inner();
         // On such a listener the TLS peer is the proxy, whose certificate must not identify its clients.
         let chain = session.peer_certificates().filter(|_| !listener.proxy_identity);
         let certificate = match chain.and_then(|chain| chain.first()) {
             Some(certificate) => {
-                let refused = |e: CertificateNameError| Ended::Refused(format!("client certificate: {e}"));
+                let refused =
+                    |e: CertificateNameError| HandshakeError::Refused(format!("client certificate: {e}"));
                 let names = CertificateNames::read(certificate).map_err(refused)?;
                 let user = names.user_name(tls.username_from()).map_err(refused)?;
                 Some(Box::new(ClientCertificate { user, names }))
@@ -277,97 +307,101 @@ impl Greeter {
         let tracked = tls.track(&session, now);
         let transport = Transport::new(Some(Box::new(session)), None).with_certificate(tracked);
         let socket = NewSocket::Registered(Registered::Tcp(prefixed.into_stream()));
-        Ok(Greeting { socket, transport, peer, ip, mqtt, certificate, admitted, listener, in_force })
+        Ok(PendingConnection { socket, transport, peer, ip, mqtt, certificate, admitted, listener, in_force })
     }
 
     /// Runs the WebSocket upgrade.
-    async fn upgrade(&self, greeting: &mut Greeting, early: &mut Vec<u8>) -> Result<(), Ended> {
-        let listener = Arc::clone(&greeting.listener);
+    async fn upgrade(
+        &self,
+        pending: &mut PendingConnection,
+        early: &mut Vec<u8>,
+    ) -> Result<(), HandshakeError> {
+        let listener = Arc::clone(&pending.listener);
         let Some(settings) = &listener.ws else { return Ok(()) };
-        let max_header = greeting.in_force.config.limits.max_http_header as usize;
+        let max_header = pending.in_force.config.limits.max_http_header as usize;
         let mut machine = WsHandshake::default();
         let mut received = Vec::new();
-        take_in(greeting, early, &mut received)?;
+        decrypt(pending, early, &mut received)?;
         early.clear();
         loop {
             match machine.advance(&received, settings, max_header) {
                 Upgrade::Incomplete => {}
                 Upgrade::Accepted { length, response, subprotocol: _ } => {
                     let mut out = Vec::new();
-                    greeting.transport.seal(&response, &mut out)?;
-                    send(&mut greeting.socket, &out).await?;
-                    let max_frame = u64::from(greeting.in_force.handshake.settings.max_packet) + 64 * 1024;
+                    pending.transport.seal(&response, &mut out)?;
+                    send(&mut pending.socket, &out).await?;
+                    let max_frame = u64::from(pending.in_force.handshake.settings.max_packet) + 64 * 1024;
                     let mut codec = WsCodec::new(max_frame);
                     let mut out = Vec::new();
-                    let rest = codec.decode(&received[length..], &mut greeting.mqtt, &mut out);
-                    rest.map_err(|e| Ended::Refused(e.to_string()))?;
-                    greeting.transport.set_ws(codec);
+                    let rest = codec.decode(&received[length..], &mut pending.mqtt, &mut out);
+                    rest.map_err(|e| HandshakeError::Refused(e.to_string()))?;
+                    pending.transport.set_ws(codec);
                     return Ok(());
                 }
                 Upgrade::Refused { response, reason } => {
                     let mut out = Vec::new();
-                    greeting.transport.seal(&response, &mut out)?;
-                    send(&mut greeting.socket, &out).await?;
-                    return Err(Ended::Refused(reason.into()));
+                    pending.transport.seal(&response, &mut out)?;
+                    send(&mut pending.socket, &out).await?;
+                    return Err(HandshakeError::Refused(reason.into()));
                 }
             }
             let mut raw = Vec::new();
-            receive(&mut greeting.socket, &mut raw).await?;
-            take_in(greeting, &raw, &mut received)?;
+            receive(&mut pending.socket, &mut raw).await?;
+            decrypt(pending, &raw, &mut received)?;
         }
     }
 
     /// Reads CONNECT and authenticates the client, which must have sent its packets by `deadline`.
     async fn connect(
         &self,
-        greeting: &mut Greeting,
+        pending: &mut PendingConnection,
         early: Vec<u8>,
         deadline: Instant,
-    ) -> Result<Box<Admission>, Ended> {
+    ) -> Result<Box<Admission>, HandshakeError> {
         let acceptor = &self.acceptor;
-        let mut machine = Handshake::new(Arc::clone(&greeting.in_force.handshake), acceptor.clock.mono());
+        let mut machine = Handshake::new(Arc::clone(&pending.in_force.handshake), acceptor.clock.mono());
         let mut rng = Rng::new(random()?);
-        let mut mqtt = std::mem::take(&mut greeting.mqtt);
+        let mut mqtt = std::mem::take(&mut pending.mqtt);
         let left = || deadline.saturating_duration_since(Instant::now());
         let (mut raw, mut exchange) = (early, None);
         loop {
             let mut layer_out = Vec::new();
-            let flow = greeting.transport.receive(&raw, &mut mqtt, &mut layer_out);
-            timed("CONNECT", left(), send(&mut greeting.socket, &layer_out)).await?;
+            let flow = pending.transport.receive(&raw, &mut mqtt, &mut layer_out);
+            timed("CONNECT", left(), send(&mut pending.socket, &layer_out)).await?;
             let flow = flow?;
             if !mqtt.is_empty() {
                 let mut out = Vec::new();
                 let mut progress = machine.receive(&mqtt, &mut rng, &mut out);
                 mqtt.clear();
                 loop {
-                    self.answer_client(greeting, &mut out).await?;
+                    self.send_to_client(pending, &mut out).await?;
                     match progress {
                         Progress::More => break,
                         Progress::Admit(admission) => return Ok(admission),
                         Progress::Close(violation) => {
-                            Box::pin(self.say_goodbye(greeting)).await?;
-                            return Err(Ended::Violation(violation));
+                            Box::pin(self.close_gracefully(pending)).await?;
+                            return Err(HandshakeError::Violation(violation));
                         }
                         Progress::Ask(question) => {
                             let (AuthQuestion::Password { client_id, .. }
                             | AuthQuestion::Step { client_id, .. }) = &question;
                             let client_id = client_id.clone();
                             let now = acceptor.clock.now();
-                            let certificate = greeting.certificate.as_deref();
+                            let certificate = pending.certificate.as_deref();
                             // Boxed, so that sockets that never send a CONNECT do not pay for this future.
                             let asked = Box::pin(acceptor.authenticator.answer_step(
                                 (question, &mut exchange),
-                                &greeting.in_force.config,
-                                &greeting.listener,
+                                &pending.in_force.config,
+                                &pending.listener,
                                 certificate,
-                                greeting.ip,
+                                pending.ip,
                                 now,
                             ));
                             let mut answer = asked.await;
                             if let AuthAnswer::Accept { identity, .. } = &answer
-                                && let Err(refusal) = greeting.admitted.known()
+                                && let Err(refusal) = pending.admitted.check_memory()
                             {
-                                acceptor.turn_away(&greeting.peer, refusal);
+                                acceptor.log_refusal(&pending.peer, refusal);
                                 acceptor.authenticator.record_overload(
                                     identity,
                                     &client_id,
@@ -391,39 +425,43 @@ impl Greeter {
                 }
             }
             if flow == Flow::Closed {
-                return Err(Ended::Left);
+                return Err(HandshakeError::PeerClosed);
             }
             raw.clear();
             if left().is_zero() {
-                return Err(Ended::Late("CONNECT"));
+                return Err(HandshakeError::TimedOut("CONNECT"));
             }
-            timed("CONNECT", left(), receive(&mut greeting.socket, &mut raw)).await?;
+            timed("CONNECT", left(), receive(&mut pending.socket, &mut raw)).await?;
         }
     }
 
-    async fn answer_client(&self, greeting: &mut Greeting, out: &mut Vec<u8>) -> Result<(), Ended> {
+    async fn send_to_client(
+        &self,
+        pending: &mut PendingConnection,
+        out: &mut Vec<u8>,
+    ) -> Result<(), HandshakeError> {
         if out.is_empty() {
             return Ok(());
         }
         let mut raw = Vec::new();
-        greeting.transport.send(out, &mut raw)?;
+        pending.transport.send(out, &mut raw)?;
         out.clear();
-        send(&mut greeting.socket, &raw).await
+        send(&mut pending.socket, &raw).await
     }
 
     /// Closes a refused connection so that the refusal arrives. It sends the WebSocket and TLS close messages and a FIN,
     /// and then reads the remaining input, because closing with unread bytes would send a reset.
-    async fn say_goodbye(&self, greeting: &mut Greeting) -> Result<(), Ended> {
+    async fn close_gracefully(&self, pending: &mut PendingConnection) -> Result<(), HandshakeError> {
         let mut raw = Vec::new();
-        greeting.transport.close(&mut raw)?;
-        send(&mut greeting.socket, &raw).await?;
-        greeting.socket.registered()?.finish()?;
+        pending.transport.close(&mut raw)?;
+        send(&mut pending.socket, &raw).await?;
+        pending.socket.registered()?.finish()?;
         let drain = async {
-            let mut waste = Vec::new();
+            let mut discarded = Vec::new();
             // The timeout below bounds the time, and this loop bounds the bytes from a peer that keeps sending.
             for _ in 0..64 {
-                waste.clear();
-                if receive(&mut greeting.socket, &mut waste).await.is_err() {
+                discarded.clear();
+                if receive(&mut pending.socket, &mut discarded).await.is_err() {
                     return;
                 }
             }
@@ -433,8 +471,8 @@ impl Greeter {
         Ok(())
     }
 
-    fn hand_over(&self, greeting: Greeting, admission: Box<Admission>) -> Result<(), Ended> {
-        let Greeting { socket, transport, peer, mut admitted, in_force, .. } = greeting;
+    fn hand_over(&self, pending: PendingConnection, admission: Box<Admission>) -> Result<(), HandshakeError> {
+        let PendingConnection { socket, transport, peer, mut admitted, in_force, .. } = pending;
         let client = ClientText::new(&admission.client_id, in_force.config.limits.max_log_text);
         let peer = format!("{peer} ({client})");
         admitted.established();
@@ -450,48 +488,53 @@ impl Greeter {
             unwritten: Vec::new(),
             peer: peer.into_boxed_str(),
             permit: Some(Permit(Box::new(admitted))),
-            last_look: LastLook(Box::new(move |admission| {
+            last_look: FinalCheck(Box::new(move |admission| {
                 acceptor.authenticator.may_stay(admission, acceptor.clock.now())
             })),
         };
         if let Some(mailbox) = shards.get(shard.0 as usize) {
-            mailbox.push(Mail::Arrival(Box::new(arrival)));
+            mailbox.push(ShardMessage::Arrival(Box::new(arrival)));
         }
         Ok(())
     }
 }
 
 /// The verified client certificate that a PROXY header reports. Version 1 headers have none.
-fn proxied_certificate(header: &[u8]) -> Result<Option<Box<ClientCertificate>>, Ended> {
+fn proxied_certificate(header: &[u8]) -> Result<Option<Box<ClientCertificate>>, HandshakeError> {
     let Ok(Some(name)) = proxy::verified_common_name(header) else { return Ok(None) };
     let names = CertificateNames { sans: Vec::new(), subject: vec![("CN", Some(name))] };
-    let user =
-        names.user_name(UsernameFrom::Cn).map_err(|e| Ended::Refused(format!("client certificate: {e}")))?;
+    let user = names
+        .user_name(UsernameFrom::Cn)
+        .map_err(|e| HandshakeError::Refused(format!("client certificate: {e}")))?;
     Ok(Some(Box::new(ClientCertificate { user, names })))
 }
 
 /// Decrypts received bytes, if the connection uses TLS, for the WebSocket upgrade.
-fn take_in(greeting: &mut Greeting, raw: &[u8], received: &mut Vec<u8>) -> Result<(), Ended> {
+fn decrypt(
+    pending: &mut PendingConnection,
+    raw: &[u8],
+    received: &mut Vec<u8>,
+) -> Result<(), HandshakeError> {
     let mut out = Vec::new();
-    match greeting.transport.receive(raw, received, &mut out)? {
+    match pending.transport.receive(raw, received, &mut out)? {
         Flow::Open => Ok(()),
-        Flow::Closed => Err(Ended::Left),
+        Flow::Closed => Err(HandshakeError::PeerClosed),
     }
 }
 
 async fn timed<T>(
     what: &'static str,
     limit: Duration,
-    step: impl Future<Output = Result<T, Ended>>,
-) -> Result<T, Ended> {
-    tokio::time::timeout(limit, step).await.unwrap_or(Err(Ended::Late(what)))
+    step: impl Future<Output = Result<T, HandshakeError>>,
+) -> Result<T, HandshakeError> {
+    tokio::time::timeout(limit, step).await.unwrap_or(Err(HandshakeError::TimedOut(what)))
 }
 
-async fn receive(socket: &mut NewSocket, into: &mut Vec<u8>) -> Result<(), Ended> {
-    if socket.receive(into).await? { Ok(()) } else { Err(Ended::Left) }
+async fn receive(socket: &mut NewSocket, into: &mut Vec<u8>) -> Result<(), HandshakeError> {
+    if socket.receive(into).await? { Ok(()) } else { Err(HandshakeError::PeerClosed) }
 }
 
-async fn send(socket: &mut NewSocket, bytes: &[u8]) -> Result<(), Ended> {
+async fn send(socket: &mut NewSocket, bytes: &[u8]) -> Result<(), HandshakeError> {
     Ok(socket.send(bytes).await?)
 }
 
@@ -499,3 +542,6 @@ async fn send(socket: &mut NewSocket, bytes: &[u8]) -> Result<(), Ended> {
 fn random() -> io::Result<u64> {
     crate::entropy::entropy()
 }
+
+// Released path.
+pub use Handshaker as Greeter;

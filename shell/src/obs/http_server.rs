@@ -27,12 +27,12 @@ use super::Metrics;
 use crate::config::Limits;
 
 /// The longest time from a request's headers to the start of its response.
-const ANSWER: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time a connection closes once its current response is complete. A client that reads that response too slowly
 /// is disconnected.
-const LIFETIME: Duration = Duration::from_secs(300);
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(300);
 /// The pause after a failed accept, for example when file descriptors have run out.
-const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -52,7 +52,7 @@ pub(crate) struct Streaming(pub std::sync::Weak<()>);
 struct Slot {
     /// A request is in progress, so the connection is not closed to make room.
     busy: Arc<AtomicBool>,
-    cut: AbortHandle,
+    task: AbortHandle,
 }
 
 #[derive(Default)]
@@ -63,51 +63,51 @@ struct Slots {
 }
 
 /// The server's limits and its open connections.
-pub struct HttpDoor {
+pub struct HttpServer {
     max_connections: usize,
     head_timeout: Duration,
     slots: Mutex<Slots>,
     secure: Option<Secure>,
-    cut_late: AtomicU64,
-    cut_full: AtomicU64,
+    closed_timeout: AtomicU64,
+    closed_full: AtomicU64,
 }
 
 // The TLS acceptor is only read.
-impl std::panic::UnwindSafe for HttpDoor {}
-impl std::panic::RefUnwindSafe for HttpDoor {}
+impl std::panic::UnwindSafe for HttpServer {}
+impl std::panic::RefUnwindSafe for HttpServer {}
 
 /// Removes a connection's slot when its task ends or is aborted.
-struct Held(Arc<HttpDoor>, u64);
+struct SlotGuard(Arc<HttpServer>, u64);
 
-impl Drop for Held {
+impl Drop for SlotGuard {
     fn drop(&mut self) {
         self.0.slots.lock().unwrap_or_else(PoisonError::into_inner).open.remove(&self.1);
     }
 }
 
-impl HttpDoor {
+impl HttpServer {
     /// A server without TLS.
-    pub fn new(limits: &Limits) -> Arc<HttpDoor> {
-        HttpDoor::with_tls(limits, None)
+    pub fn new(limits: &Limits) -> Arc<HttpServer> {
+        HttpServer::with_tls(limits, None)
     }
 
-    pub(crate) fn with_tls(limits: &Limits, secure: Option<Secure>) -> Arc<HttpDoor> {
-        Arc::new(HttpDoor {
+    pub(crate) fn with_tls(limits: &Limits, secure: Option<Secure>) -> Arc<HttpServer> {
+        Arc::new(HttpServer {
             max_connections: limits.max_admin_connections,
             head_timeout: limits.admin_timeout,
             slots: Mutex::default(),
             secure,
-            cut_late: AtomicU64::new(0),
-            cut_full: AtomicU64::new(0),
+            closed_timeout: AtomicU64::new(0),
+            closed_full: AtomicU64::new(0),
         })
     }
 
     /// Registers the count of connections that the server closed.
     pub fn register(self: &Arc<Self>, metrics: &Metrics) {
-        let door = Arc::clone(self);
+        let server = Arc::clone(self);
         metrics.register(move |out| {
             let help = "Connections to the administration endpoint closed by the broker, by reason.";
-            for (reason, count) in [("timeout", &door.cut_late), ("full", &door.cut_full)] {
+            for (reason, count) in [("timeout", &server.closed_timeout), ("full", &server.closed_full)] {
                 let count = count.load(Ordering::Relaxed);
                 out.counter("mast_admin_connections_cut_total", help, &[("reason", reason)], count);
             }
@@ -122,10 +122,10 @@ impl HttpDoor {
         let socket = tokio::net::TcpListener::from_std(socket)?;
         loop {
             match socket.accept().await {
-                Ok((stream, _)) => self.take(stream, router.clone()),
+                Ok((stream, _)) => self.admit(stream, router.clone()),
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection at the administration endpoint");
-                    tokio::time::sleep(EXHAUSTED_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_ERROR_PAUSE).await;
                 }
             }
         }
@@ -133,26 +133,26 @@ impl HttpDoor {
 
     /// Starts serving a connection. If the server is full, this replaces the oldest idle connection, or is closed if none
     /// is idle.
-    fn take(self: &Arc<Self>, stream: TcpStream, router: Router) {
+    fn admit(self: &Arc<Self>, stream: TcpStream, router: Router) {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         if slots.open.len() >= self.max_connections {
-            self.cut_full.fetch_add(1, Ordering::Relaxed);
-            let waits = slots.open.iter().find(|(_, slot)| !slot.busy.load(Ordering::Relaxed));
-            let Some(number) = waits.map(|(number, _)| *number) else { return };
+            self.closed_full.fetch_add(1, Ordering::Relaxed);
+            let idle = slots.open.iter().find(|(_, slot)| !slot.busy.load(Ordering::Relaxed));
+            let Some(number) = idle.map(|(number, _)| *number) else { return };
             if let Some(slot) = slots.open.remove(&number) {
-                slot.cut.abort();
+                slot.task.abort();
             }
         }
         let number = slots.next;
         slots.next += 1;
         let busy = Arc::new(AtomicBool::new(false));
-        let held = Held(Arc::clone(self), number);
+        let guard = SlotGuard(Arc::clone(self), number);
         let run = Arc::clone(self).run(stream, router, Arc::clone(&busy));
         let task = tokio::spawn(async move {
-            let _held = held;
+            let _guard = guard;
             run.await;
         });
-        slots.open.insert(number, Slot { busy, cut: task.abort_handle() });
+        slots.open.insert(number, Slot { busy, task: task.abort_handle() });
     }
 
     async fn run(self: Arc<Self>, stream: TcpStream, router: Router, busy: Arc<AtomicBool>) {
@@ -170,7 +170,7 @@ impl HttpDoor {
             },
         };
         let streaming = Arc::new(Mutex::new(Streaming::default()));
-        let service = Bounded {
+        let service = TimedRouter {
             inner: TowerToHyperService::new(router),
             busy,
             peer,
@@ -184,15 +184,15 @@ impl HttpDoor {
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = tokio::time::sleep(LIFETIME) => {
+            () = tokio::time::sleep(CONNECTION_LIFETIME) => {
                 connection.as_mut().graceful_shutdown();
                 loop {
                     let producing = streaming.lock().unwrap_or_else(PoisonError::into_inner).0.strong_count() > 0;
-                    match tokio::time::timeout(ANSWER, connection.as_mut()).await {
+                    match tokio::time::timeout(RESPONSE_TIMEOUT, connection.as_mut()).await {
                         Ok(ended) => break ended,
                         Err(_) if producing => {}
                         Err(_) => {
-                            self.cut_late.fetch_add(1, Ordering::Relaxed);
+                            self.closed_timeout.fetch_add(1, Ordering::Relaxed);
                             return;
                         }
                     }
@@ -202,7 +202,7 @@ impl HttpDoor {
         match ended {
             Ok(()) => {}
             Err(error) if error.is_timeout() => {
-                self.cut_late.fetch_add(1, Ordering::Relaxed);
+                self.closed_timeout.fetch_add(1, Ordering::Relaxed);
             }
             // The client disconnected, or did not speak HTTP.
             Err(error) => tracing::debug!(%error, "a connection to the administration endpoint ended"),
@@ -211,14 +211,14 @@ impl HttpDoor {
 }
 
 /// The router, with a deadline for each request.
-struct Bounded {
+struct TimedRouter {
     inner: TowerToHyperService<Router>,
     peer: std::net::SocketAddr,
     busy: Arc<AtomicBool>,
     streaming: Arc<Mutex<Streaming>>,
 }
 
-impl Service<Request<Incoming>> for Bounded {
+impl Service<Request<Incoming>> for TimedRouter {
     type Response = axum::response::Response;
     type Error = std::convert::Infallible;
     type Future = std::pin::Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
@@ -230,18 +230,21 @@ impl Service<Request<Incoming>> for Bounded {
         };
         request.extensions_mut().insert(ConnectInfo(self.peer));
         self.busy.store(true, Ordering::Relaxed);
-        let (answer, busy) = (self.inner.call(request), Arc::clone(&self.busy));
+        let (response, busy) = (self.inner.call(request), Arc::clone(&self.busy));
         let streaming = Arc::clone(&self.streaming);
         Box::pin(async move {
-            let answer = tokio::time::timeout(ANSWER, answer).await;
-            match answer.iter().flatten().find_map(|answer| answer.extensions().get::<Streaming>()) {
+            let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
+            match response.iter().flatten().find_map(|response| response.extensions().get::<Streaming>()) {
                 Some(body) => streaming.lock().unwrap_or_else(PoisonError::into_inner).clone_from(body),
                 None => busy.store(false, Ordering::Relaxed),
             }
-            answer.unwrap_or_else(|_| {
+            response.unwrap_or_else(|_| {
                 let close = [(CONNECTION, "close")];
                 Ok((StatusCode::REQUEST_TIMEOUT, close, "the request timed out\n").into_response())
             })
         })
     }
 }
+
+// Released path.
+pub use HttpServer as HttpDoor;
