@@ -156,7 +156,7 @@ fn check_validity(path: &Path, found: &mut Findings) {
         let subject = crate::obs::log::ClientText::new(&subject, 256);
         if now > to {
             let text =
-                format!("{place}: {subject} ended {}; replace it, then send SIGHUP", validity.not_after);
+                format!("{place}: {subject} expired {}; replace it, then send SIGHUP", validity.not_after);
             found.add(Grade::Bad, "certificates", text);
         } else if now < from {
             let text = format!(
@@ -165,7 +165,7 @@ fn check_validity(path: &Path, found: &mut Findings) {
             );
             found.add(Grade::Bad, "certificates", text);
         } else if to.saturating_sub(now) < EXPIRY_WARNING.as_secs() as i64 {
-            let text = format!("{place}: {subject} ends soon, {}; renew it", validity.not_after);
+            let text = format!("{place}: {subject} expires soon, {}; renew it", validity.not_after);
             found.add(Grade::Remark, "certificates", text);
         } else {
             found.add(

@@ -61,7 +61,7 @@ use self::shard_rpc::ShardRpc;
 use self::state::{Kind, State, Stored};
 use self::tenant_deletion::cluster::Deletions;
 use self::write::Writer;
-use crate::driver::clock::Clock;
+use crate::clock::Clock;
 use crate::model::excerpt::Excerpt;
 use crate::recording::shelf::Shelf;
 use mast_core::ask::Ask;

@@ -2,7 +2,7 @@
 //! status reports and administration only; no guarantee to MQTT clients depends on it.
 
 use super::REQUEST_TIMEOUT;
-use crate::driver::clock::Clock;
+use crate::clock::Clock;
 use crate::entropy::entropy;
 use async_nats::{Client, Subscriber};
 use futures_util::StreamExt;

@@ -34,7 +34,8 @@ pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, St
     let mut subject = Vec::new();
     for text in &keys.subject {
         let part = text.split_once('=').and_then(|(word, pattern)| {
-            let known = SUBJECT_ATTRIBUTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(word.trim()))?;
+            let known =
+                SUBJECT_ATTRIBUTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(word.trim()))?;
             Some((known.0, pattern.trim().to_owned()))
         });
         let words = || SUBJECT_ATTRIBUTES.map(|(word, _)| word).join(", ");

@@ -83,7 +83,7 @@ pub(super) fn check(layers: &mut Layers, http: &HttpAuth) {
         );
     }
     for header in &http.headers {
-        if crate::auth::http::header(header).is_none() {
+        if crate::config::http_request::header(header).is_none() {
             // Quote only the name: the value may be a secret.
             let name = header.split(':').next().unwrap_or_default().trim();
             let what = format!("invalid header \"{}\": expected \"name: value\"", name.escape_debug());

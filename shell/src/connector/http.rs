@@ -101,7 +101,8 @@ impl Sender {
         if let Some(secret) = &keys.hmac_secret {
             headers.insert("mast-signature", signature(secret, Clock::wall().0 / 1000, &body).try_into()?);
         }
-        for (name, value) in keys.headers.iter().filter_map(|text| crate::auth::http::header(text)) {
+        for (name, value) in keys.headers.iter().filter_map(|text| crate::config::http_request::header(text))
+        {
             // Configured headers must not change how the body is framed.
             if !["content-length", "transfer-encoding"].contains(&name.as_str()) {
                 headers.insert(name, value);

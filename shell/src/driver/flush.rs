@@ -64,7 +64,7 @@ impl Driver {
                         continue;
                     }
                     Err(error) => {
-                        tracing::debug!(peer = %io.peer, %error, "cannot seal output");
+                        tracing::debug!(peer = %io.peer, %error, "failed to encrypt output");
                         io.closing = Closing::Now;
                         wake(io);
                         return;

@@ -31,8 +31,10 @@ impl Trace {
     pub fn present(&mut self, time: &str, present: &Present<'_>) -> String {
         let Present { conn, client, version, received, waiting } = *present;
         let mut out = String::new();
-        let what =
-            format!("was there: client {client:?}, MQTT {}; {waiting} bytes wait for it", version.name());
+        let what = format!(
+            "already connected: client {client:?}, MQTT {}; {waiting} bytes of output pending",
+            version.name()
+        );
         line(&mut out, time, &format!("{} {what}", name(conn)));
         let state = Conn { version, received: received.to_vec(), sent: Vec::new(), unknown: waiting };
         self.conns.insert(conn, state);
@@ -66,7 +68,7 @@ impl Trace {
                 line(&mut out, time, &format!("{} closed", name(*conn)));
             }
             Seen::Input(Input::Ended { conn }) => {
-                line(&mut out, time, &format!("{} sends nothing more", name(*conn)));
+                line(&mut out, time, &format!("{} closed its sending direction", name(*conn)));
             }
             Seen::Input(input) => line(&mut out, time, &format!("in  {}", clipped(input))),
             Seen::Effect(effect) => line(&mut out, time, &format!("out {}", clipped(effect))),
@@ -82,7 +84,7 @@ impl Trace {
                 packets(&mut out, time, &format!("{} <", name(conn)), state.version, &mut state.sent);
             }
             Seen::Unread { conn, unread } => {
-                let what = if unread { "is not read for now" } else { "is read again" };
+                let what = if unread { "reading paused" } else { "reading resumed" };
                 line(&mut out, time, &format!("{} {what}", name(conn)));
             }
         }

@@ -150,7 +150,7 @@ fn doctor_reports_expired_and_soon_expiring_certificates() {
              [listener.tls]\nbind = [\"{{ip}}\"]\nport = 8883\nsecure = true\nallow_anonymous = true\n"
         )
     };
-    for (days, code, words) in [(-1, 1, "ended"), (10, 0, "ends soon"), (400, 0, "until")] {
+    for (days, code, words) in [(-1, 1, "expired"), (10, 0, "expires soon"), (400, 0, "until")] {
         write("s", days);
         broker.configure(&config("s"));
         let output = mast(broker.dir(), &["doctor", "-c", "mast.toml", "--data-dir", "data"]);

@@ -89,7 +89,7 @@ fn a_recording_started_with_existing_sessions_replays_on_its_own() {
         output_text(&traced)
     };
     let traces: String = started.iter().map(trace).collect();
-    assert!(traces.contains("was there: client \"early\", MQTT 3.1.1"), "{traces}");
+    assert!(traces.contains("already connected: client \"early\", MQTT 3.1.1"), "{traces}");
     // The broker keeps running and can be recorded again.
     let again = files(&api.post(PATH, &json!({ "seconds": 1 })).ok());
     broker.until("the recording to end by itself", || {
