@@ -2,25 +2,19 @@
 //! reach another tenant.
 
 use crate::authz::Denials;
-use crate::ids::{SessionId, ShardIx, TenantId};
+use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::message::Message;
-use crate::session::ClientKey;
+use crate::peer::{InterestChange, InterestKind};
 use crate::session::Sub;
-use crate::session::offline::FullSession;
-use crate::shard::context::Context;
-use crate::shard::peer::{InterestChange, InterestKind};
-use crate::store::key::Key;
-use crate::store::key::Space;
 use crate::store::position::{Partition, Seq};
 use crate::sys::tree::SysTree;
 use crate::sys::{TenantCounters, Usage};
-use crate::tenant::Tenancy;
-use crate::tenant::mount::TenantTopic;
 use crate::time::Wall;
 use crate::topic::{Interest, RetainedIndex, Subscriber, TopicIndex};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+
 use hashbrown::HashMap;
 
 /// A retained message and its position in the store's order.
@@ -184,117 +178,65 @@ impl TenantState {
     }
 }
 
-impl Context {
-    /// Applies the tenants with their rules and limits, and creates the state of new tenants. Clients of
-    /// removed tenants are refused from now on; [`crate::ask::Ask::EndTenant`] deletes their state.
-    pub(super) fn set_tenancy(&mut self, tenancy: Tenancy) {
-        let seeds = (self.hash_seed, self.interest_seed);
-        for number in self.tenants.len() as u32..tenancy.registry.numbers() {
-            let name = tenancy.registry.name(TenantId(number)).unwrap_or_default();
-            let mut state = TenantState::new(name, seeds.0, seeds.1, self.shards);
-            state.spread = tenancy.registry.is_spread(TenantId(number));
-            self.tenants.push(state);
+/// Whether a topic counts towards the limits. The broker's own `$SYS` topics do not.
+fn counts(topic: &str) -> bool {
+    !topic.starts_with("$SYS")
+}
+
+impl TenantState {
+    /// The number and size of the tenant's retained messages.
+    pub(crate) fn retained_usage(&self) -> (u64, u64) {
+        self.retained_totals
+            .filter(|_| !self.has_all_retained)
+            .unwrap_or((self.usage.retained_messages, self.usage.retained_bytes))
+    }
+
+    pub(crate) fn recount_retained(&mut self) {
+        self.counters.retained = self.retained_usage().0;
+    }
+
+    /// Sets a retained message and updates the usage.
+    pub(crate) fn set_retained(&mut self, topic: &str, retained: Retained) {
+        let size = u64::from(retained.size);
+        self.retained_resident += retained.resident_bytes();
+        let old = self.retained.set(topic, retained);
+        self.retained_resident -= old.as_ref().map_or(0, Retained::resident_bytes);
+        if counts(topic) {
+            self.usage.retained_messages += u64::from(old.is_none());
+            self.usage.retained_bytes += size;
+            self.usage.retained_bytes -= old.map_or(0, |o| u64::from(o.size));
         }
-        self.tenancy = tenancy;
+        self.recount_retained();
     }
 
-    /// Sets a retained message that a single node's store has. It stays in memory if the tenant's share has room.
-    pub(crate) fn set_stored_retained(&mut self, partition: Partition, seq: Seq, message: &Arc<Message>) {
-        let share = self.plane.settings.retained_memory / self.tenants.len().max(1) as u64;
-        let Some(tenant) = self.tenant(message.tenant) else { return };
-        let mut retained = Retained::new(partition, seq, message);
-        if tenant.retained_resident + retained.resident_bytes() > share {
-            let replaced = tenant.retained.get(message.topic()).map_or(0, Retained::resident_bytes);
-            if tenant.retained_resident - replaced + retained.resident_bytes() > share {
-                retained.message = None;
-            }
+    /// Removes a retained message and updates the usage.
+    pub(crate) fn remove_retained(&mut self, topic: &str) {
+        let old = self.retained.remove(topic);
+        self.retained_resident -= old.as_ref().map_or(0, Retained::resident_bytes);
+        if let Some(old) = old.filter(|_| counts(topic)) {
+            self.usage.retained_messages -= 1;
+            self.usage.retained_bytes -= u64::from(old.size);
         }
-        tenant.set_retained(message.topic(), retained);
+        self.recount_retained();
     }
 
-    /// The state of a mounted topic's tenant.
-    #[inline]
-    pub(crate) fn of_topic(&mut self, topic: &TenantTopic<'_>) -> Option<&mut TenantState> {
-        self.tenants.get_mut(topic.tenant().0 as usize)
-    }
-
-    #[inline]
-    pub(crate) fn tenant(&mut self, id: TenantId) -> Option<&mut TenantState> {
-        self.tenants.get_mut(id.0 as usize)
-    }
-
-    /// Whether the node serves this tenant. Clients of other tenants are refused.
-    pub(crate) fn serves(&self, id: TenantId) -> bool {
-        self.tenancy.registry.name(id).is_some()
-    }
-
-    /// The shard that holds the tenant's retained messages and publishes its `$SYS`.
-    pub(crate) fn home(&self, id: TenantId) -> ShardIx {
-        crate::conn::handshake::shard_of(id, "", self.shards, false)
-    }
-
-    /// The shard that owns a tenant's client or group with this name.
-    pub(crate) fn shard_for(&self, id: TenantId, name: &str) -> ShardIx {
-        let spread = self.tenants.get(id.0 as usize).is_none_or(|t| t.spread);
-        crate::conn::handshake::shard_of(id, name, self.shards, spread)
-    }
-
-    /// Sends interest changes to the other shards. Returns the token of their acknowledgements, or `None` if
-    /// nothing was sent.
-    pub(crate) fn announce(&mut self, tenant: TenantId, mut changes: Vec<InterestChange>) -> Option<u64> {
-        if changes.is_empty() || self.shards == 1 {
-            return None;
+    /// The number of topics and bytes that a message would add.
+    pub(crate) fn adds(&self, topic: &str, size: u64) -> (u64, u64) {
+        match self.retained.get(topic) {
+            Some(old) => (0, size.saturating_sub(u64::from(old.size))),
+            None => (1, size),
         }
-        for change in &mut changes {
-            change.tenant = tenant;
-        }
-        let token = self.new_token();
-        for peer in self.peers() {
-            self.send(peer, crate::shard::peer::PeerMsg::Interest { token, changes: changes.clone() });
-        }
-        Some(token)
     }
+}
 
-    pub(crate) fn client(&mut self, tenant: TenantId, client: &str) -> Option<SessionId> {
-        self.tenant(tenant)?.clients.get(client).copied()
-    }
+/// The entry for a full session in [`TenantState::full`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FullSession(pub SessionUid);
 
-    /// The session of a client on this shard.
-    pub(crate) fn session_of(&self, (tenant, client): &ClientKey) -> Option<SessionId> {
-        self.tenants.get(tenant.0 as usize)?.clients.get(client).copied()
-    }
+impl crate::topic::Subscriber for FullSession {
+    type Key = SessionUid;
 
-    pub(crate) fn client_of(&mut self, id: SessionId) -> Option<ClientKey> {
-        self.plane.session(id).map(|s| (s.mount.tenant(), s.client_id.clone()))
-    }
-
-    /// The shard that leads a group.
-    pub(crate) fn leader_of(&self, tenant: TenantId, group: &str, filter: &str) -> ShardIx {
-        let mut name = alloc::string::String::with_capacity(group.len() + filter.len() + 1);
-        name.push_str(group);
-        name.push('/');
-        name.push_str(filter);
-        self.shard_for(tenant, &name)
-    }
-
-    /// Whether the tenant is on several shards, so that its home shard accounts for its usage.
-    pub(crate) fn is_spread(&self, tenant: TenantId) -> bool {
-        self.shards > 1 && self.tenants.get(tenant.0 as usize).is_some_and(|t| t.spread)
-    }
-
-    /// The tenant's usage on this shard.
-    pub(crate) fn usage(&self, tenant: TenantId) -> Usage {
-        self.tenants.get(tenant.0 as usize).map_or_else(Usage::default, |t| {
-            let mut usage = t.usage.clone();
-            usage.subscriptions = t.counters.subscriptions;
-            (usage.retained_messages, usage.retained_bytes) = t.retained_usage();
-            usage
-        })
-    }
-
-    /// Builds a store key under a tenant's name.
-    pub(crate) fn key(&self, tenant: crate::ids::TenantId, space: Space, parts: &[&[u8]]) -> Key {
-        let name = self.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
-        Key::new(space, name, parts)
+    fn key(&self) -> SessionUid {
+        self.0
     }
 }

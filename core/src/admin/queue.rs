@@ -1,15 +1,15 @@
 //! Shows and purges the messages that a session is owed.
 
-use super::Answer;
-use super::inspect::Inspected;
+use crate::ask::Answer;
+use crate::ask::inspect::Inspected;
+use crate::clients::Followup;
+use crate::context::Context;
+use crate::delivery::{offline, pages, reads};
 use crate::ids::{OpId, SessionId};
+use crate::pending::ops::{Op, Then};
+use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::session::feed::Source;
-use crate::session::persistence::Persistence;
-use crate::session::plane::Followup;
-use crate::session::{offline, pages, reads};
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
 use crate::store::port::{CommitResult, LogEntry, ReadResult, Refusal};
 use crate::store::position::Position;
 use crate::sys::Drop;
@@ -19,17 +19,6 @@ use crate::sys::drops::{Lost, Role};
 const SHOWN: usize = 100;
 /// A limit that never applies. Without one, a cluster would read every message instead of counting.
 pub(super) const ALL: u64 = u32::MAX as u64;
-
-/// What a read is for.
-#[derive(Clone, Debug)]
-pub(crate) enum Then {
-    Count,
-    Peek(SessionId),
-    /// With where the purge ends, and the messages dropped so far.
-    Purge(SessionId, Position, u64),
-}
-
-crate::field::variants! { Then { 0 Count, 1 Peek(session), 2 Purge(session, end, count) } }
 
 pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
     if !cx.plane.session(id)?.feed.behind {
@@ -102,37 +91,35 @@ fn purge_log(
     Some(Answer::Inspected(Inspected::Count(count)))
 }
 
-impl Then {
-    /// `None` if another read follows.
-    pub(crate) fn finish(
-        self,
-        cx: &mut Context,
-        quotas: &Quotas,
-        persistence: &mut Persistence,
-        (op, token): (OpId, u64),
-        result: ReadResult,
-    ) -> Option<Answer> {
-        let failed = Some(Answer::Failed(CommitResult::Refused(Refusal::Unavailable)));
-        match self {
-            Then::Count => reads::measured(result)
-                .map(|found| Answer::Inspected(Inspected::Count(found.kept)))
-                .or(failed),
-            Then::Peek(id) => reads::page(result)
-                .map(|page| shown(cx, id, &page.entries).unwrap_or(Answer::Missing))
-                .or(failed),
-            Then::Purge(id, end, count) if pages::take_read(cx, op, id) => {
-                let answer = reads::page(result).map_or(failed, |page| {
-                    let mut dropped = 0;
-                    if !pages::subscribed_since(cx, id) {
-                        pages::take_page(cx, id, page, |_, _| dropped += 1);
-                    }
-                    cx.plane.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(dropped, None));
-                    purge_log(cx, persistence, token, id, end, count + dropped)
-                });
-                pages::read_next(cx, quotas, id);
-                answer
-            }
-            Then::Purge(..) => Some(Answer::Busy),
+/// Continues an admin request after its read. Returns `None` if another read follows.
+pub(crate) fn finish(
+    then: Then,
+    cx: &mut Context,
+    quotas: &Quotas,
+    persistence: &mut Persistence,
+    (op, token): (OpId, u64),
+    result: ReadResult,
+) -> Option<Answer> {
+    let failed = Some(Answer::Failed(CommitResult::Refused(Refusal::Unavailable)));
+    match then {
+        Then::Count => {
+            reads::measured(result).map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)
         }
+        Then::Peek(id) => {
+            reads::page(result).map(|page| shown(cx, id, &page.entries).unwrap_or(Answer::Missing)).or(failed)
+        }
+        Then::Purge(id, end, count) if pages::take_read(cx, op, id) => {
+            let answer = reads::page(result).map_or(failed, |page| {
+                let mut dropped = 0;
+                if !pages::subscribed_since(cx, id) {
+                    pages::take_page(cx, id, page, |_, _| dropped += 1);
+                }
+                cx.plane.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(dropped, None));
+                purge_log(cx, persistence, token, id, end, count + dropped)
+            });
+            pages::read_next(cx, quotas, id);
+            answer
+        }
+        Then::Purge(..) => Some(Answer::Busy),
     }
 }

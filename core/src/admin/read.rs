@@ -1,24 +1,21 @@
 //! Read-only admin queries.
 
-use crate::ask::{
-    Answer, ConnectionInfo, LOOKED_AT, NAMES_LOOKED_AT, SessionFilter, SessionInfo, SubscriptionInfo,
-};
+use crate::admin::{LOOKED_AT, NAMES_LOOKED_AT};
+use crate::ask::{Answer, ConnectionInfo, SessionFilter, SessionInfo, SubscriptionInfo};
+use crate::context::Context;
+use crate::delivery::{pages, reads};
+use crate::effect::Effect;
 use crate::ids::{SessionId, TenantId};
-use crate::message::Message;
+use crate::pending::ops::Op;
+use crate::pending::retained_page::{Entries, Receiver};
 use crate::quota::Quotas;
+use crate::retained::payloads;
 use crate::session::Session;
-use crate::session::pages;
-use crate::session::reads;
 use crate::settings::WhenFull;
-use crate::shard::context::Context;
-use crate::shard::input::Effect;
-use crate::shard::ops::Op;
 use crate::store::partitioned::Measured;
-use crate::store::port::{CommitResult, ReadResult, Refusal};
-use crate::subscribe::payloads::{Entries, Receiver};
+use crate::store::port::ReadResult;
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{Bound, ControlFlow};
 
@@ -33,7 +30,7 @@ impl SessionFilter {
     }
 }
 
-pub(super) fn list_sessions(
+pub(crate) fn list_sessions(
     cx: &mut Context,
     tenant: TenantId,
     from: u32,
@@ -55,13 +52,13 @@ pub(super) fn list_sessions(
     Answer::Sessions { sessions, next }
 }
 
-pub(super) fn one_session(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
+pub(crate) fn one_session(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
     let info = cx.client(tenant, client).and_then(|id| session_info(cx, id));
     info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)))
 }
 
 /// Returns `None` if the response has to wait for the store.
-pub(super) fn count_backlog(
+pub(crate) fn count_backlog(
     cx: &mut Context,
     quotas: &Quotas,
     token: u64,
@@ -126,7 +123,7 @@ fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
     Some(info)
 }
 
-pub(super) fn list_subscriptions(
+pub(crate) fn list_subscriptions(
     cx: &mut Context,
     tenant: TenantId,
     client: &str,
@@ -145,7 +142,7 @@ pub(super) fn list_subscriptions(
 }
 
 /// Returns `None` if the answer is sent separately.
-pub(super) fn list_retained(
+pub(crate) fn list_retained(
     cx: &mut Context,
     token: u64,
     tenant: TenantId,
@@ -161,20 +158,11 @@ pub(super) fn list_retained(
         }
         if entries.is_full(max, PAGE_BYTES) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    entries.send(cx, tenant, Receiver::Admin { token, next: (step == ScanStep::More).then_some(cursor) });
+    payloads::send(
+        cx,
+        tenant,
+        entries,
+        Receiver::Admin { token, next: (step == ScanStep::More).then_some(cursor) },
+    );
     None
-}
-
-impl Context {
-    /// Responds with a page of retained messages, or `None` if the store could not read it.
-    pub(crate) fn answer_retained(
-        &mut self,
-        token: u64,
-        page: Option<Vec<Arc<Message>>>,
-        next: Option<Box<RetainedCursor>>,
-    ) {
-        let failed = Answer::Failed(CommitResult::Refused(Refusal::Unavailable));
-        let answer = page.map_or(failed, |messages| Answer::Retained { messages, next });
-        self.effects.push(Effect::Answer { token, answer });
-    }
 }

@@ -1,14 +1,9 @@
 //! Queries behind the console's views. This is an interface between mast's own crates.
 #![allow(missing_docs, reason = "each type describes its fields")]
 
-use super::{Answer, LOOKED_AT, SubscriptionInfo, queue};
-use crate::group::Groups;
+use crate::ask::SubscriptionInfo;
 use crate::ids::TenantId;
 use crate::message::Message;
-use crate::session::persistence::Persistence;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
-use crate::topic;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -71,112 +66,4 @@ pub struct GroupInfo {
     pub queued: usize,
     pub inflight: usize,
     pub behind: bool,
-}
-
-fn totals(cx: &Context) -> Inspected {
-    let mut all: Vec<Totals> = cx
-        .tenants
-        .iter()
-        .map(|tenant| &tenant.counters)
-        .map(|counters| Totals {
-            connections: counters.connected,
-            sessions: counters.sessions,
-            subscriptions: counters.subscriptions,
-            retained: counters.retained,
-            published: counters.publish_in,
-            delivered: counters.publish_out,
-            ..Totals::default()
-        })
-        .collect();
-    for (tenant, dropped) in cx.plane.drops.sums() {
-        if let Some(totals) = all.get_mut(tenant.0 as usize) {
-            totals.dropped = dropped;
-        }
-    }
-    for (_, _, session) in cx.plane.sessions.iter() {
-        if let Some(totals) = all.get_mut(session.mount.tenant().0 as usize) {
-            totals.queued += (session.feed.pending.len() + session.out.inflight.len()) as u64;
-        }
-    }
-    Inspected::Totals(
-        (0..).map(TenantId).zip(all).filter(|(_, totals)| *totals != Totals::default()).collect(),
-    )
-}
-
-fn subscriptions(cx: &Context, tenant: TenantId, from: u32, name: Option<&str>) -> Inspected {
-    let (mut found, mut visited) = (Vec::new(), 0);
-    for (idx, _, session) in cx.plane.sessions.iter_from(from) {
-        if visited >= LOOKED_AT {
-            return Inspected::Subscriptions(found, Some(idx));
-        }
-        visited += 1;
-        if session.mount.tenant() != tenant {
-            continue;
-        }
-        visited += session.subscriptions.len();
-        for (filter, subscription) in &session.subscriptions {
-            let inner = topic::split_share(filter).ok().flatten().map_or(&**filter, |shared| shared.filter);
-            if name.is_none_or(|name| topic::matches(inner, name)) {
-                found.push((
-                    session.client_id.clone(),
-                    session.conn.is_some(),
-                    SubscriptionInfo {
-                        filter: filter.clone(),
-                        options: subscription.options,
-                        id: subscription.id,
-                    },
-                ));
-            }
-        }
-    }
-    Inspected::Subscriptions(found, None)
-}
-
-/// `None` if the response follows a read from the store.
-pub(super) fn run(
-    cx: &mut Context,
-    groups: &Groups,
-    persistence: &mut Persistence,
-    token: u64,
-    inspection: Inspection,
-) -> Option<Answer> {
-    Some(Answer::Inspected(match inspection {
-        Inspection::Totals => totals(cx),
-        Inspection::Subscriptions { tenant, from, topic } => {
-            subscriptions(cx, tenant, from, topic.as_deref())
-        }
-        Inspection::Groups { tenant } => Inspected::Groups(
-            groups
-                .of_tenant(tenant)
-                .map(|group| GroupInfo {
-                    name: group.name.clone(),
-                    filter: group.filter.clone(),
-                    members: group.members.len(),
-                    connected: group.members.iter().filter(|member| member.window > 0).count(),
-                    queued: group.feed.pending.len(),
-                    inflight: group.outstanding.len(),
-                    behind: group.feed.behind,
-                })
-                .collect(),
-        ),
-        Inspection::GroupLag { tenant, name, filter } => {
-            let Some(group) = groups
-                .of_tenant(tenant)
-                .find(|group| group.name == name && group.filter == filter && group.feed.behind)
-            else {
-                return Some(Answer::Inspected(Inspected::Count(0)));
-            };
-            let read = group.reader(cx).bound(queue::ALL, u64::MAX);
-            cx.read(Op::Inspect { token, then: queue::Then::Count }, read);
-            return None;
-        }
-        Inspection::Queue { tenant, client } => {
-            return cx.client(tenant, &client).map_or(Some(Answer::Missing), |id| queue::peek(cx, token, id));
-        }
-        Inspection::Purge { tenant, client } => {
-            return cx
-                .client(tenant, &client)
-                .map_or(Some(Answer::Missing), |id| queue::purge(cx, persistence, token, id));
-        }
-    }))
 }

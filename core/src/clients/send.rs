@@ -1,93 +1,25 @@
-//! The delivery plane: sessions, connections and the hot path that writes a message to a socket buffer,
-//! queues it or leaves it in the log. It never accesses an index or the store; such work is recorded as a
-//! follow-up.
+//! The hot path of delivery: writes a message to a socket buffer, queues it or leaves it in the log.
 
 use crate::authz::Request;
+use crate::clients::{Followup, Plane, rates};
 use crate::codec::{self, PublishHead, Version};
 use crate::conn::alias::AliasOut;
 use crate::conn::outbuf::SHARE_FROM;
 use crate::conn::{Conn, Phase, message_id};
-use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
+use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::planted::{Planted, is_planted};
-use crate::quota::deliver::{self, DeliveryRates};
-use crate::session::Session;
 use crate::session::feed::{Queued, Source};
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::{Grant, Outgoing};
-use crate::settings::Settings;
-use crate::shard::peer::GroupRef;
-use crate::shard::slab::Slab;
-use crate::store::position::{Partition, Position, Seq};
-use crate::sys::drops::{DropLedger, Lost, Party, Role};
-use crate::sys::{Counters, Drop};
+use crate::store::position::{Partition, Seq};
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Role};
 use crate::time::{Now, Wall};
-use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// Work that delivery defers to the shard, which has access to the indexes and the store.
-#[derive(Debug)]
-pub(crate) enum Followup {
-    /// The session is behind and its queue has room: read the next page.
-    Read(SessionId),
-    /// The session's cursor must be stored before it can send more.
-    Store(SessionId),
-    /// The session's cursor moved.
-    Moved(SessionId),
-    /// Append a message to the log only for this session, which is behind.
-    Spill { session: SessionId, message: Arc<Message> },
-    /// A group delivery ended.
-    Settled { group: GroupRef, delivery: u64, session: SessionId, done: bool },
-    /// The session's retained scans can continue.
-    Scan(SessionId),
-    /// Sessions of the tenant are waiting for delivery tokens.
-    Tokens(TenantId),
-}
-
-/// Sessions, connections and their buffers.
-#[derive(Debug)]
-pub(crate) struct Plane {
-    pub now: Now,
-    pub settings: Box<Settings>,
-    pub sessions: Slab<Session>,
-    pub conns: Vec<Option<Box<Conn>>>,
-    pub dirty: Vec<ConnId>,
-    /// The position up to which committed messages have been offered to sessions.
-    pub head: Position,
-    pub counters: Counters,
-    /// Drop statistics per tenant.
-    pub drops: DropLedger,
-    pub followups: Vec<Followup>,
-    /// PUBLISH packets sent that [`Shard::settle`](crate::shard::Shard::settle) has not counted yet.
-    pub sent: Vec<(TenantId, u64)>,
-    /// Delivery rate limiters per tenant.
-    pub rates: DeliveryRates,
-}
-
 impl Plane {
-    #[inline]
-    pub fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
-        match self.conns.get_mut(id.idx as usize) {
-            Some(Some(conn)) if conn.id == id => Some(conn),
-            Some(_) | None => None,
-        }
-    }
-
-    #[inline]
-    pub fn session(&mut self, id: SessionId) -> Option<&mut Session> {
-        self.sessions.get_mut(id.idx, id.generation)
-    }
-
-    /// Marks the connection as having output to write.
-    #[inline]
-    pub fn mark(dirty: &mut Vec<ConnId>, conn: &mut Conn) {
-        if !conn.dirty {
-            conn.dirty = true;
-            dirty.push(conn.id);
-        }
-    }
-
     /// Like `mark`, and also counts a PUBLISH for the connection's tenant.
     #[inline]
     fn mark_sent(dirty: &mut Vec<ConnId>, sent: &mut Vec<(TenantId, u64)>, conn: &mut Conn) {
@@ -97,29 +29,6 @@ impl Plane {
             Some((last, count)) if *last == tenant => *count += 1,
             _ => sent.push((tenant, 1)),
         }
-    }
-
-    /// Appends encoded bytes for a connection.
-    pub fn write(&mut self, id: ConnId, encode: impl FnOnce(&mut Conn)) {
-        let Some(conn) = self.conn(id) else { return };
-        encode(conn);
-        conn.traffic.responded();
-        let idx = id.idx as usize;
-        if let Some(Some(conn)) = self.conns.get_mut(idx) {
-            Plane::mark(&mut self.dirty, conn);
-        }
-    }
-
-    /// Counts dropped messages.
-    pub fn dropped(&mut self, reason: Drop, who: &Party<'_>, lost: &Lost<'_>) {
-        self.drops.note((&mut self.counters, self.now), reason, who, lost);
-    }
-
-    /// Counts dropped messages for a session's client. Does nothing if the session has ended.
-    pub fn dropped_of(&mut self, id: SessionId, role: Role, reason: Drop, lost: &Lost<'_>) {
-        let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
-        let who = Party { role, ..session.receiver() };
-        self.drops.note((&mut self.counters, self.now), reason, &who, lost);
     }
 
     /// Advances the stored cursor past a matching message that is not for the session. A partitioned store would queue it.
@@ -214,7 +123,7 @@ impl Plane {
                 && !session.reviving
                 && conn.out.len() < settings.out_high_water
                 && (!conn.quota.out_limited
-                    || deliver::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups))
+                    || rates::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups))
             {
                 let (packet_id, serial) = session.out.next_id();
                 let head = Head {
@@ -291,7 +200,7 @@ impl Plane {
             || item.parts.retain && session.has_unsent_retained(item.parts.topic);
         let held = conn.quota.out_limited
             && !queued
-            && !deliver::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups);
+            && !rates::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups);
         if queued || held {
             if session.feed.is_full(self.settings.queue_messages, self.settings.queue_bytes) {
                 let limited = conn.quota.out_waiting;
@@ -365,7 +274,7 @@ impl Plane {
                 return;
             }
             if conn.quota.out_limited
-                && !deliver::take(&mut self.rates, conn, &parts, self.now.mono, &mut self.followups)
+                && !rates::take(&mut self.rates, conn, &parts, self.now.mono, &mut self.followups)
             {
                 return;
             }
@@ -485,7 +394,7 @@ impl Plane {
         };
         if dup && conn.quota.out_limited {
             // Resends from an earlier connection are charged to the rate but never wait for it.
-            deliver::charge(&mut self.rates, &parts, self.now.mono);
+            rates::charge(&mut self.rates, &parts, self.now.mono);
         }
         let failed = if !dup && message.is_expired(self.now.wall) {
             // It expired while its packet ID was being stored, before delivery had started [MQTT-3.3.2-5].
@@ -511,11 +420,6 @@ impl Plane {
                 self.followups.push(Followup::Settled { group, delivery, session: id, done: true });
             }
         }
-    }
-
-    /// The session's unique ID, or 0 if it has ended.
-    pub fn uid_of(&mut self, id: SessionId) -> SessionUid {
-        self.session(id).map_or(SessionUid(0), |s| s.uid)
     }
 }
 

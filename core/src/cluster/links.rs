@@ -3,17 +3,13 @@
 //!
 //! Each link has a local shard number above this node's own, so senders need not know where a shard is.
 
-use super::mail::Letter;
-use crate::ids::NodeId;
-use crate::ids::ShardIx;
-use crate::ids::TenantId;
-use crate::shard::input::Effect;
-use crate::shard::peer::PeerMsg;
+use crate::effect::Effect;
+use crate::ids::{NodeId, ShardIx, TenantId};
+use crate::peer::PeerMsg;
+use crate::peer::sequenced::Letter;
 use crate::time::Mono;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
-use alloc::collections::BTreeSet;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 /// The lowest shard number that refers to another node.

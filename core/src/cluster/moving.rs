@@ -2,19 +2,19 @@
 //! first client is disconnected. Other nodes therefore know that such a client was redirected, and hold its
 //! will back as after a node failure.
 
+use crate::clients::Plane;
+use crate::cluster::membership::Membership;
 use crate::codec::{Property, PropsBuf};
 use crate::conn::Phase;
+use crate::effect::{Effect, LogEvent};
 use crate::ids::ConnId;
-use crate::session::Session;
-use crate::shard::context::Context;
-use crate::shard::input::LogEvent;
-use crate::time::{Mono, Now};
+use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// Interval between batches of redirected clients, in ms.
-pub(super) const MOVE_MS: u64 = 50;
+pub(crate) const MOVE_MS: u64 = 50;
 
 /// A request to redirect this node's clients to other nodes and to refuse new ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,24 +51,24 @@ impl Moving {
     }
 
     /// Starts the drain once this node's lease shows it as leaving. Returns true if it started now.
-    pub(super) fn try_start(&mut self, cx: &mut Context) -> bool {
-        let starts = cx.node().is_some_and(|me| cx.is_leaving(me)) && self.is_on() && self.begun.is_none();
+    pub(crate) fn try_start(&mut self, plane: &Plane, membership: &Membership) -> bool {
+        let starts = membership.is_leaving(membership.config().node) && self.is_on() && self.begun.is_none();
         if starts {
-            self.begun = Some((cx.plane.now.mono, cx.plane.conns.iter().flatten().count() as u64));
+            self.begun = Some((plane.now.mono, plane.conns.iter().flatten().count() as u64));
             self.moved = 0;
         }
         starts
     }
 
     /// The connections that are due to move; `None` if no drain is running.
-    pub(super) fn take_due(&mut self, cx: &mut Context) -> Option<Vec<ConnId>> {
+    pub(crate) fn take_due(&mut self, plane: &Plane) -> Option<Vec<ConnId>> {
         let (order, (since, total)) = (self.order.as_ref()?, self.begun?);
-        let passed = cx.plane.now.mono.micros_since(since) / 1000;
+        let passed = plane.now.mono.micros_since(since) / 1000;
         let due = match total.saturating_mul(passed).checked_div(order.within_ms) {
             Some(due) if passed < order.within_ms => due.saturating_sub(self.moved),
             _ => u64::MAX,
         };
-        let online = cx.plane.conns.iter().flatten().filter(|c| c.phase == Phase::Online);
+        let online = plane.conns.iter().flatten().filter(|c| c.phase == Phase::Online);
         let ids: Vec<ConnId> =
             online.map(|c| c.id).take(usize::try_from(due).unwrap_or(usize::MAX)).collect();
         self.moved += ids.len() as u64;
@@ -76,7 +76,7 @@ impl Moving {
     }
 
     /// The Server Reference for the next client, chosen round-robin.
-    pub(super) fn next_reference(&mut self, cx: &mut Context) -> PropsBuf {
+    pub(crate) fn next_reference(&mut self, effects: &mut Vec<Effect>) -> PropsBuf {
         let mut props = PropsBuf::new();
 
         let Some(order) = self.order.as_ref().filter(|order| !order.references.is_empty()) else {
@@ -85,23 +85,8 @@ impl Moving {
         let reference = &order.references[self.told % order.references.len()];
         self.told = self.told.wrapping_add(1);
         if props.push(&Property::ServerReference(reference)).is_err() {
-            cx.log(LogEvent::Invariant { what: "a Server Reference is too long" });
+            effects.push(Effect::Log(LogEvent::Invariant { what: "a Server Reference is too long" }));
         }
         props
-    }
-}
-
-impl Session {
-    /// See [`Shard::awaits_moved`].
-    pub fn awaits_moved(&self, hold_secs: u32, now: Now) -> bool {
-        let away = self.away.filter(|_| self.moved && self.will.is_some() && self.conn.is_none());
-        away.is_some_and(|away| away.left_of(hold_secs, now) > 0)
-    }
-
-    /// Milliseconds until the session has been offline for `secs` seconds. A redirected client with a will
-    /// gets at least `hold_secs`.
-    pub fn absence_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
-        let secs = if self.moved && self.will.is_some() { secs.max(hold_secs) } else { secs };
-        self.away.map_or(0, |away| away.left_of(secs, now))
     }
 }

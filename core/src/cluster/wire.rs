@@ -1,13 +1,13 @@
 //! The wire format of inter-node messages. The first byte is the format version. Tenants are sent by name,
 //! because their IDs are local to a node.
 
-use crate::cluster::cast::Cast;
-use crate::cluster::mail::Letter;
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::{Message, MessageParts, QoS};
-use crate::quota::nodes::Used;
+use crate::peer::cast::Cast;
+use crate::peer::quota::Used;
+use crate::peer::sequenced::Letter;
+use crate::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
 use crate::raw::{In, Out};
-use crate::shard::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
 use crate::store::position::{Partition, Seq};
 use crate::tenant::registry::Registry;
 use crate::time::Wall;

@@ -1,29 +1,25 @@
 //! The shard's state for one client connection, which lives as long as the socket.
 
-pub(crate) mod events;
 pub mod handshake;
-pub(crate) mod message_id;
 pub mod outbuf;
 
 pub(crate) mod acks;
-pub(crate) mod admit;
 pub(crate) mod alias;
-pub(crate) mod close;
+pub(crate) mod disconnected;
+pub(crate) mod message_id;
 pub(crate) mod pipeline;
-pub(crate) mod receive;
-pub(crate) mod timing;
+pub(crate) mod quota;
 
 pub use crate::identity;
 
-use crate::codec::Version;
+use crate::codec::{Reason, Version, Violation};
 use crate::conn::acks::AckQueue;
 use crate::conn::alias::{AliasesIn, AliasesOut};
 use crate::conn::outbuf::OutBuf;
-use crate::conn::pipeline::Pipeline;
+use crate::conn::pipeline::{Fence, Pipeline};
+use crate::conn::quota::ConnQuota;
 use crate::ids::{ConnId, SessionId};
-use crate::publish::cache::RouteCache;
-use crate::quota::ConnQuota;
-use crate::subscribe::fence::Fence;
+use crate::route_cache::RouteCache;
 use crate::sys::traffic::Traffic;
 use crate::tenant::mount::Mount;
 use crate::time::{Mono, Now, Wall};
@@ -179,4 +175,8 @@ impl Conn {
             traffic: Traffic::default(),
         }
     }
+}
+
+pub(crate) const fn protocol_error(why: &'static str, statement: &'static str) -> Violation {
+    Violation { reason: Reason::PROTOCOL_ERROR, why, statement }
 }

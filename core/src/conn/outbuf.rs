@@ -144,7 +144,7 @@ impl OutBuf {
 }
 
 /// A recording holds only the length, because the first packet may be partly sent and the start of the next
-/// is unknown. See [`crate::recording::stream::Stream::behind`].
+/// is unknown. See [`crate::redaction::parser::Stream::behind`].
 impl Field for OutBuf {
     fn put(&self, out: &mut Sink) {
         let OutBuf { small, head, shared, shared_len: _ } = self;

@@ -84,3 +84,25 @@ impl Conn {
         self.pipeline.blocked
     }
 }
+
+/// How far a connection's SUBSCRIBE has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fence {
+    /// There is none, or it was handled.
+    #[default]
+    Open,
+    /// It waits; nothing behind it is handled meanwhile.
+    Waiting,
+    /// It is next.
+    Passed,
+    /// It waits for the mail of this node alone, which seems to be cut off.
+    Alone,
+    /// The fan-outs that were queued before it are complete.
+    FannedOut,
+}
+
+impl Fence {
+    pub fn is_waiting(self) -> bool {
+        matches!(self, Fence::Waiting | Fence::Alone)
+    }
+}

@@ -12,8 +12,8 @@ pub use bridge::{Bridge, BridgeError, BridgeOptions};
 pub use route::{Direction, Route, RouteError, Routes};
 pub use session::{Counts, Delivery, Inbound, Session, SessionError, SessionOptions};
 
-pub use crate::conn::events::{ClientEvent, EVENT_TOPIC};
 pub use crate::identity::CONNECTOR_PREFIX;
+pub use crate::report::client_events::{ClientEvent, EVENT_TOPIC};
 
 /// The packet ID that follows `id`.
 const fn next_id(id: u16) -> u16 {

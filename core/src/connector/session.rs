@@ -1,14 +1,14 @@
 //! A connector's MQTT session with its own broker.
 
-use super::next_id;
 use crate::codec::{
     self, AckKind, Connect, FiltersBuf, NamesBuf, Packet, Property, Props, PropsBuf, Publish, Reason,
     SubOptions, Subscribe, Unsubscribe, Version,
 };
 use crate::conn::message_id;
+use crate::connector::next_id;
 use crate::message::QoS;
-use crate::publish::ingress::check_publish;
 use crate::settings::Settings;
+use crate::shard::publish::check_publish;
 use crate::time::Mono;
 use crate::topic;
 use alloc::collections::VecDeque;

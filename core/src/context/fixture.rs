@@ -1,26 +1,18 @@
 //! A context for the unit tests of components.
 
-use super::ShardConfig;
-use super::context::Context;
 use crate::codec::Version;
 use crate::conn::{Conn, Phase};
-use crate::ids::SessionId;
-use crate::ids::SessionUid;
-use crate::ids::TenantId;
-use crate::message::Message;
-use crate::message::MessageParts;
-use crate::message::QoS;
+use crate::context::{Context, ShardConfig};
+use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
+use crate::message::{Message, MessageParts, QoS};
+use crate::peer::PeerMsg;
 use crate::session::Session;
-use crate::shard::ConnId;
-use crate::shard::PeerMsg;
-use crate::shard::Settings;
+use crate::settings::Settings;
 use crate::store::position::Seq;
 use crate::tenant::Tenancy;
 use crate::tenant::mount::Mount;
 use crate::tenant::registry::Registry;
-use crate::time::Mono;
-use crate::time::Now;
-use crate::time::Wall;
+use crate::time::{Mono, Now, Wall};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;

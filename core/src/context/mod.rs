@@ -1,55 +1,66 @@
 //! The context that a shard lends to its components: sessions, connections and tenants, and the means to send messages,
 //! use the store and set timers. It calls no component.
 
-use super::ShardConfig;
-use super::input::Effect;
+#[cfg(test)]
+pub(crate) mod fixture;
+mod tenants;
+
+use crate::clients::Plane;
+use crate::cluster::ClusterConfig;
 use crate::cluster::demand::Demand;
-use crate::cluster::links;
-use crate::cluster::links::Links;
+use crate::cluster::links::{self, Links};
 use crate::cluster::membership::Membership;
-use crate::codec;
-use crate::codec::AckKind;
-use crate::codec::Reason;
+use crate::codec::{self, AckKind, Reason};
 use crate::conn::handshake::Admission;
-use crate::field::put_none;
-use crate::field::take_new;
-use crate::ids::NodeId;
-use crate::ids::TenantId;
-use crate::publish::batch::BATCHED_MAX;
-use crate::publish::batch::RouteBatch;
+use crate::effect::{Effect, LogEvent};
+use crate::field::{put_none, take_new};
+use crate::ids::{ConnId, NodeId, ShardIx, TenantId};
+use crate::peer::PeerMsg;
+use crate::peer::batch::{BATCHED_MAX, RouteBatch};
+use crate::pending::ops::{Op, Ops};
+use crate::pending::timer::Timer;
+use crate::rng::Rng;
 use crate::session::ClientKey;
 use crate::session::outgoing::Outgoing;
-use crate::session::plane::Plane;
-use crate::shard::ConnId;
-use crate::shard::LogEvent;
-use crate::shard::Op;
-use crate::shard::Ops;
-use crate::shard::PeerMsg;
-use crate::shard::Rng;
-use crate::shard::ShardIx;
-use crate::shard::Slab;
-use crate::shard::TenantState;
-use crate::shard::Timer;
-use crate::store::port::Durability;
-use crate::store::port::Read;
-use crate::store::port::Write;
+use crate::settings::Settings;
+use crate::slab::Slab;
+use crate::store::port::{Durability, Read, Write};
 use crate::store::position::Position;
 use crate::sys::Counters;
 use crate::sys::drops::DropLedger;
 use crate::tenant::Tenancy;
-use crate::time::Mono;
-use crate::time::Now;
+use crate::tenant_state::TenantState;
+use crate::time::{Mono, Now};
 use crate::timer::Wheel;
 use crate::topic::ListId;
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 /// The interval at which operations are checked for timeouts.
 const SWEEP_MS: u64 = 500;
 const RETRY_MS: u64 = 200;
 
+/// The parameters of a new shard.
+#[derive(Clone, Debug)]
+pub struct ShardConfig {
+    /// This shard's index.
+    pub shard: ShardIx,
+    /// Number of shards on the node.
+    pub shards: u16,
+    /// Seeds hashes and random choices, and identifies this run of the node.
+    pub seed: u64,
+    /// Seed of the coarse interest keys. It must be the same for all shards of a node.
+    pub interest_seed: u64,
+    /// The node's settings.
+    pub settings: Settings,
+    /// The node's tenants, with their rules and limits.
+    pub tenancy: Tenancy,
+    /// Set if the node is part of a cluster.
+    pub cluster: Option<ClusterConfig>,
+}
+
+/// The state that all components of a shard share.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub me: ShardIx,
@@ -65,7 +76,7 @@ pub(crate) struct Context {
     /// `None` on a single node.
     pub membership: Option<Membership>,
     pub links: Links,
-    pub(super) demand: Demand,
+    pub demand: Demand,
     pub restoring: bool,
     /// Shards that have not reported their restored interest yet. Until they have, every message counts as wanted.
     pub unheard: BTreeSet<ShardIx>,
@@ -77,10 +88,10 @@ pub(crate) struct Context {
     pub effects: Vec<Effect>,
     /// Scratch space for topic matching.
     pub lists: Vec<ListId>,
-    pub(super) ops: Ops,
-    pub(super) wheel: Wheel<Timer>,
+    pub ops: Ops,
+    pub wheel: Wheel<Timer>,
     /// Messages from this shard to itself.
-    pub(super) own_mail: VecDeque<PeerMsg>,
+    pub own_mail: VecDeque<PeerMsg>,
     /// Small unlogged messages for each other shard, collected until the next poll.
     batches: Vec<RouteBatch>,
     /// The pending timers that were set by [`Context::arm_once`].
@@ -302,7 +313,7 @@ impl Context {
     }
 
     /// Sends a shard's batch, which must precede any other message to it.
-    pub(super) fn send_batch(&mut self, to: ShardIx) {
+    pub(crate) fn send_batch(&mut self, to: ShardIx) {
         let Some(batch) = self.batches.get_mut(to.0 as usize).filter(|b| !b.is_empty()) else { return };
         let batch = alloc::boxed::Box::new(batch.take_all());
         self.effects.push(Effect::Peer { to, msg: PeerMsg::Routes(batch) });
@@ -313,7 +324,7 @@ impl Context {
         self.next_token
     }
 
-    pub(super) fn arm_sweep(&mut self) {
+    pub(crate) fn arm_sweep(&mut self) {
         self.arm_once(Timer::Sweep, SWEEP_MS);
     }
 
@@ -330,7 +341,7 @@ impl Context {
     }
 
     /// Allows a timer that has fired to be set again.
-    pub(super) fn disarm(&mut self, timer: Timer) {
+    pub(crate) fn disarm(&mut self, timer: Timer) {
         self.armed.retain(|armed| *armed != timer);
     }
 

@@ -1,19 +1,17 @@
 //! Removes expired messages from the front of offline sessions' backlogs, so that they are counted as dropped and
 //! the log can be trimmed while the clients stay offline.
 
-use super::reads::{self, Page};
+use crate::context::Context;
+use crate::delivery::pages;
+use crate::delivery::reads::{self, Page};
 use crate::ids::{SessionId, TenantId};
 use crate::message::Message;
+use crate::pending::ops::Op;
+use crate::persistence::Persistence;
 use crate::session::Session;
-use crate::session::pages;
-use crate::session::persistence::Persistence;
-use crate::shard::EMBEDDED;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
-use crate::shard::slab::Slab;
+use crate::slab::Slab;
 use crate::store::port::ReadResult;
-use crate::store::position::Position;
-use crate::store::position::Seq;
+use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::time::Wall;

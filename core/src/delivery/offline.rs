@@ -6,23 +6,21 @@
 //! the log, immediately and then every few seconds. Messages that were being committed when it became full
 //! are kept, so no acknowledged message is dropped.
 
-use super::reads;
 use crate::codec::SubOptions;
+use crate::context::Context;
+use crate::delivery::{pages, reads};
 use crate::ids::{OpId, SessionId, SessionUid, TenantId};
 use crate::message::Message;
+use crate::peer::PeerMsg;
+use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
 use crate::quota::Quotas;
-use crate::session::pages;
 use crate::session::{Session, Sub, SubKey, Target};
-use crate::settings::{OfflineLimits, WhenFull};
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
-use crate::shard::peer::PeerMsg;
-use crate::shard::timers::Timer;
+use crate::settings::WhenFull;
 use crate::store::partitioned::Measured;
 use crate::store::port::ReadResult;
-use crate::store::position::Position;
 use crate::store::position::Seq;
-use crate::time::Mono;
+use crate::tenant_state::FullSession;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -30,41 +28,6 @@ use alloc::vec::Vec;
 
 /// Interval between measurements of a full session's backlog, in ms.
 const LOOK_MS: u64 = 5_000;
-
-/// The size of an offline session's backlog in the log.
-#[derive(Debug, Default)]
-pub(crate) struct Backlog {
-    messages: u64,
-    bytes: u64,
-    /// The last measurement covered the log up to here.
-    upto: Position,
-    /// The session was announced as full to all shards.
-    full: bool,
-    /// When to measure again. A timer that fires earlier belongs to a previous offline period.
-    again: Option<Mono>,
-    /// The measurement in flight, with the values of `messages` and `bytes` when it began.
-    look: Option<(OpId, u64, u64)>,
-}
-
-crate::field::fields! { Backlog { messages, bytes, upto, full, again, look } }
-
-impl Backlog {
-    fn is_over(&self, limits: &OfflineLimits) -> bool {
-        self.messages >= limits.max_messages || self.bytes >= limits.max_bytes
-    }
-}
-
-/// The entry for a full session in [`crate::shard::tenants::TenantState::full`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FullSession(pub SessionUid);
-
-impl crate::topic::Subscriber for FullSession {
-    type Key = SessionUid;
-
-    fn key(&self) -> SessionUid {
-        self.0
-    }
-}
 
 /// The session's durable filters, excluding shared subscriptions.
 fn kept_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {

@@ -1,26 +1,24 @@
 //! Reads the log page by page for a session that has reconnected or fallen behind, until it is live again.
 
-use super::reads::{self, Page, Reader};
+use crate::clients::Followup;
+use crate::context::Context;
+use crate::delivery::reads::{self, Page, Reader};
+use crate::delivery::{permissions, qos};
 use crate::ids::{OpId, SessionId};
 use crate::message::{Message, QoS};
+use crate::peer::PeerMsg;
+use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
 use crate::planted::{Planted, is_planted};
 use crate::quota::Quotas;
 use crate::session::feed::{Queued, Source};
-use crate::session::flow;
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::Grant;
-use crate::session::plane::Followup;
-use crate::session::rights;
 use crate::session::{Session, SubKey};
 use crate::settings::WhenFull;
-use crate::shard::EMBEDDED;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
-use crate::shard::peer::PeerMsg;
-use crate::shard::timers::Timer;
 use crate::store::partitioned::Measured;
 use crate::store::port::{Append, CommitResult, Durability, LogFilter, LogRead, ReadResult, Write};
-use crate::store::position::{Partition, Seq};
+use crate::store::position::{EMBEDDED, Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::topic;
@@ -39,7 +37,7 @@ const MATCH_ONE_BY_ONE: usize = 32;
 
 /// Resumes delivery to a session that came online: reloads missing bodies, resends in-flight messages, then
 /// reads the log.
-pub(super) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
+pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
     session.out.left_over = session.out.inflight.len();
     if session.replays.as_ref().is_some_and(|r| !r.names.is_empty()) {
@@ -67,7 +65,7 @@ pub(super) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         }
         return;
     }
-    flow::resend(cx, id);
+    qos::resend(cx, id);
     check_bound(cx, quotas, id);
     cx.plane.pump(id);
 }
@@ -99,7 +97,7 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
         }
     }
     cx.plane.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(damaged, None));
-    flow::resend(cx, id);
+    qos::resend(cx, id);
     check_bound(cx, quotas, id);
     cx.plane.pump(id);
 }
@@ -273,7 +271,7 @@ pub(crate) fn take_page(
             continue;
         }
         // The store only matches filters, so permissions are checked here.
-        if !rights::may_receive(cx, id, &entry.message, qos) {
+        if !permissions::may_receive(cx, id, &entry.message, qos) {
             continue;
         }
         take(

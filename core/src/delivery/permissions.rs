@@ -1,16 +1,16 @@
 //! Session permissions, resolved on connect and whenever the rules change. Messages that are no longer
 //! permitted are removed from the queue, and denials are recorded.
 
-use crate::authz::{Access, Denials, Policy, Principal, Request, Verdict, Who, denied::Attempt};
+use crate::authz::denied::Attempt;
+use crate::authz::{Access, Denials, Policy, Principal, Request, Verdict, Who};
+use crate::clients::Followup;
 use crate::codec::{Property, PropsBuf};
+use crate::context::Context;
+use crate::delivery::sharing;
 use crate::identity::Claims;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{Message, QoS};
-use crate::session::Session;
 use crate::session::feed::Source;
-use crate::session::plane::Followup;
-use crate::session::sharing;
-use crate::shard::context::Context;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 use crate::tenant::rules::Rules;
@@ -161,12 +161,4 @@ pub(crate) fn explanation(cx: &mut Context, id: ConnId, why: &str) -> PropsBuf {
         return PropsBuf::new();
     }
     props
-}
-
-impl Session {
-    /// Whether the session may receive through a shared subscription. `filter` excludes the `$share/…`
-    /// prefix.
-    pub(crate) fn may_share(&self, filter: &str, qos: QoS) -> bool {
-        self.rights.as_deref().is_none_or(|r| r.check(&Request::subscribe(filter, qos)).allowed)
-    }
 }

@@ -1,18 +1,18 @@
 //! QoS 1 and 2 flows: a client's acknowledgements of outbound messages, and its PUBREL for inbound ones.
 
 use crate::authz::Request;
+use crate::clients::Followup;
 use crate::codec::{AckKind, Reason, Violation};
-use crate::conn::receive::protocol_error;
+use crate::conn::protocol_error;
+use crate::context::Context;
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
+use crate::pending::ops::Op;
+use crate::persistence;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
 use crate::session::outflow::{Inflight, Stage};
-use crate::session::persistence;
-use crate::session::plane::Followup;
 use crate::session::record::inbound_tail;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
 use crate::sys::Drop;

@@ -1,14 +1,13 @@
 //! The member side of shared subscriptions: accepts a leader's deliveries into a session and returns them.
 
-use crate::ids::SessionId;
+use crate::context::Context;
+use crate::delivery::permissions;
+use crate::ids::{SessionId, SessionUid};
 use crate::message::{Message, QoS};
-use crate::session::SessionUid;
+use crate::peer::{GroupRef, MemberRef, PeerMsg, Settled};
 use crate::session::feed::{Queued, Source};
 use crate::session::outflow::{Inflight, Stage};
-use crate::session::rights;
 use crate::settings::Settings;
-use crate::shard::context::Context;
-use crate::shard::peer::{GroupRef, MemberRef, PeerMsg, Settled};
 use crate::store::position::{Partition, Seq};
 use crate::topic;
 use alloc::sync::Arc;
@@ -32,7 +31,7 @@ pub(crate) fn deliver(
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
         return;
     }
-    if !rights::may_receive(cx, id, &message, qos) {
+    if !permissions::may_receive(cx, id, &message, qos) {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
         return;
     }
@@ -51,7 +50,7 @@ pub(crate) fn deliver(
 
 /// Returns a session's queued deliveries to their leaders. When it ends, [`return_inflight`] also returns its unacknowledged
 /// QoS 1 messages.
-pub(super) fn return_queued(cx: &mut Context, id: SessionId) {
+pub(crate) fn return_queued(cx: &mut Context, id: SessionId) {
     return_queued_of(cx, id, None);
 }
 
@@ -76,7 +75,7 @@ pub(crate) fn return_queued_of(cx: &mut Context, id: SessionId, only: Option<Gro
 }
 
 /// Returns in-flight QoS 1 messages to their leaders when the session ends or has been offline too long.
-pub(super) fn return_inflight(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
+pub(crate) fn return_inflight(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
     hand_back(cx, id, Settled::Returned, |entry, group| {
         entry.qos == QoS::AtLeastOnce && only.is_none_or(|o| o == group)
     });

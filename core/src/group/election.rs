@@ -2,21 +2,18 @@
 //! leader works as on a single node ([`crate::group`]); members stay on their sessions' nodes. If the leader's node dies or
 //! another node overwrites the record, the members rejoin and the new leader resumes from the record's cursor.
 
-use crate::group::GroupName;
-use crate::group::Groups;
-use crate::group::leader;
+use crate::context::Context;
+use crate::effect::LogEvent;
+use crate::group::{Groups, leader};
 use crate::ids::{NodeId, SessionUid, ShardIx, TenantId};
+use crate::peer::{GroupJoin, GroupName, MemberRef, PeerMsg};
+use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::session::record::{CursorRecord, GroupRecord};
-use crate::shard::context::Context;
-use crate::shard::input::LogEvent;
-use crate::shard::ops::Op;
-use crate::shard::peer::{GroupJoin, MemberRef, PeerMsg};
-use crate::shard::timers::Timer;
 use crate::store::key::Space;
 use crate::store::port::{CommitResult, Expect, Refusal, Write};
-use crate::store::position::Position;
-use crate::store::position::Seq;
+use crate::store::position::{Position, Seq};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::vec::Vec;

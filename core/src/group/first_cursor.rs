@@ -1,9 +1,9 @@
 //! The SUBACK of a member that can outlive its leader waits until the group has a stored cursor. Without one, the next leader
 //! would not know where the group started, and would skip messages that were acknowledged in the meantime.
 
+use crate::context::Context;
 use crate::group::Groups;
-use crate::shard::context::Context;
-use crate::shard::peer::MemberRef;
+use crate::peer::MemberRef;
 use alloc::vec::Vec;
 
 /// Whether a group's cursor has reached the store, and the joins that wait for it.

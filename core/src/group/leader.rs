@@ -1,21 +1,18 @@
 //! The leader's side: membership, and who gets what.
 
 use crate::codec::SubOptions;
-use crate::group::Groups;
+use crate::context::Context;
 use crate::group::deliveries::Deliveries;
-use crate::group::election;
-use crate::group::rejoin;
-use crate::group::start::{HeldJoin, Start};
-use crate::group::{Finished, Group, Member, Outstanding, Waiting};
+use crate::group::first_cursor::{HeldJoin, Start};
+use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, rejoin};
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
+use crate::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
+use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::outgoing::Outgoing;
 use crate::session::{Sub, SubKey};
-use crate::shard::context::Context;
-use crate::shard::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
-use crate::shard::timers::Timer;
 use crate::store::key::Space;
 use crate::store::port::{Durability, Expect, Write};
 use crate::sys::Drop;
@@ -240,11 +237,7 @@ impl Groups {
     }
 
     /// A group is durable while a persistent member wants QoS 1 or 2.
-    fn refresh_durable(
-        &mut self,
-        cx: &mut Context,
-        id: (u32, u32),
-    ) -> Option<crate::shard::peer::InterestChange> {
+    fn refresh_durable(&mut self, cx: &mut Context, id: (u32, u32)) -> Option<crate::peer::InterestChange> {
         let group = self.get(id)?;
         let stores_cursor = group.members.iter().any(|m| needs_cursor(cx, m.persistent, m.qos));
         if stores_cursor != group.stores_cursor {
@@ -343,7 +336,7 @@ impl Groups {
         }
         let key = cx.key(tenant, Space::Group, &[full_name.1.as_bytes(), full_name.2.as_bytes()]);
         let delete = Write::Delete { key, expect: Expect::Any };
-        let op = crate::shard::ops::Op::GroupCursor { idx: id.0, generation: id.1 };
+        let op = crate::pending::ops::Op::GroupCursor { idx: id.0, generation: id.1 };
         cx.commit(op, alloc::vec![delete], Durability::Stored);
     }
 

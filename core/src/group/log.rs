@@ -1,19 +1,16 @@
 //! A group and the log: reading on when it is behind, spilling what no member takes, its cursor.
 
-use crate::group::Group;
-use crate::group::Groups;
-use crate::ids::TenantId;
-use crate::ids::{OpId, SessionUid};
+use crate::context::Context;
+use crate::delivery::reads::{self, Reader};
+use crate::group::{Group, Groups};
+use crate::ids::{OpId, SessionUid, TenantId};
 use crate::message::Message;
+use crate::pending::ops::Op;
 use crate::session::feed::{Queued, Source};
-use crate::session::reads::{self, Reader};
 use crate::session::record::{CursorRecord, StoredInflight};
-use crate::shard::EMBEDDED;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
 use crate::store::key::Space;
 use crate::store::port::{Append, CommitResult, Durability, Expect, LogFilter, LogRead, ReadResult, Write};
-use crate::store::position::{Position, Seq};
+use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use alloc::sync::Arc;

@@ -4,24 +4,21 @@
 
 mod deliveries;
 pub(crate) mod election;
-pub(crate) mod leader;
-pub(crate) mod log;
+mod first_cursor;
+mod leader;
+mod log;
+pub(crate) mod memberships;
 mod orphans;
-pub(crate) mod places;
 mod rejoin;
-mod start;
 
-use crate::ids::NodeId;
-use crate::ids::SessionId;
-use crate::ids::{SessionUid, ShardIx, TenantId};
+use crate::context::Context;
+use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
+use crate::peer::{GroupJoin, GroupName, MemberRef, PeerMsg};
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::record::CursorRecord;
 use crate::settings::ShareStrategy;
-use crate::shard::context::Context;
-use crate::shard::peer::GroupJoin;
-use crate::shard::peer::{MemberRef, PeerMsg};
-use crate::shard::slab::Slab;
+use crate::slab::Slab;
 use crate::store::position::{Partition, Position, Seq};
 use crate::sys::drops::{Party, Role};
 use crate::time::Mono;
@@ -97,7 +94,7 @@ pub(crate) struct Group {
     pub moved: bool,
     /// When this shard went on with it from another leader's record.
     pub inherited: Option<Mono>,
-    pub start: start::Start,
+    pub start: first_cursor::Start,
 }
 
 impl Group {
@@ -216,9 +213,6 @@ pub(crate) struct Waiting {
     pub reply: PeerMsg,
 }
 
-/// Tenant, group and filter.
-pub(crate) type GroupName = (TenantId, Box<str>, Box<str>);
-
 /// The groups that a shard leads, and the joins of its own sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
@@ -335,12 +329,12 @@ impl Groups {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::context::fixture::*;
     use crate::message::Message;
+    use crate::peer::GroupRef;
+    use crate::peer::Settled;
     use crate::quota::Quotas;
     use crate::session::outgoing::Outgoing;
-    use crate::shard::fixture::*;
-    use crate::shard::peer::GroupRef;
-    use crate::shard::peer::Settled;
     use alloc::sync::Arc;
 
     fn member(n: u32) -> MemberRef {

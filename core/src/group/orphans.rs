@@ -2,11 +2,11 @@
 //! session ended there before this node's join reached the leader, that node does not know of the membership, which would
 //! otherwise remain forever.
 
+use crate::context::Context;
 use crate::group::Groups;
 use crate::ids::{SessionId, SessionUid, TenantId};
+use crate::peer::{GroupRef, MemberRef, PeerMsg};
 use crate::session::ClientKey;
-use crate::shard::context::Context;
-use crate::shard::peer::{GroupRef, MemberRef, PeerMsg};
 use crate::time::Mono;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;

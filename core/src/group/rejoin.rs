@@ -2,18 +2,16 @@
 //! ([`crate::cluster::links`]) and loses the messages in flight. Only one side may notice, so sessions rejoin on their own
 //! and a leader probes the members it can no longer reach.
 
-use crate::group::Groups;
-use crate::group::{Group, GroupName};
+use crate::context::Context;
+use crate::delivery::sharing;
+use crate::group::{Group, Groups};
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx};
 use crate::message::QoS;
+use crate::peer::{GroupJoin, GroupName, GroupRef, MemberRef, PeerMsg};
+use crate::pending::timer::Timer;
 use crate::quota::Quotas;
-use crate::session::sharing;
-use crate::shard::context::Context;
-use crate::shard::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg};
-use crate::shard::timers::Timer;
 use crate::store::position::Position;
-use crate::topic;
-use crate::topic::Shared;
+use crate::topic::{self, Shared};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 

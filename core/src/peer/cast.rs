@@ -3,7 +3,7 @@
 
 use crate::ids::TenantId;
 use crate::message::Message;
-use crate::quota::nodes::Used;
+use crate::peer::quota::Used;
 use crate::store::position::Seq;
 use alloc::boxed::Box;
 use alloc::sync::Arc;

@@ -1,10 +1,15 @@
 //! Messages between shards. They are small, ordered per pair of shards, and carry MQTT messages as shared
 //! pointers. Those for shared subscriptions are also sent between nodes.
 
+pub(crate) mod batch;
+pub(crate) mod cast;
+pub(crate) mod quota;
+pub(crate) mod sequenced;
+
 use crate::ids::{ConnId, NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::{Message, QoS};
-use crate::publish::batch::RouteBatch;
-use crate::quota::ledger::QuotaMsg;
+use crate::peer::batch::RouteBatch;
+use crate::peer::quota::QuotaMsg;
 use crate::store::position::{Partition, Position, Seq};
 use crate::topic::{CoarseKey, RetainedCursor};
 use alloc::boxed::Box;
@@ -273,3 +278,6 @@ pub enum PeerMsg {
         counters: Box<crate::sys::TenantCounters>,
     },
 }
+
+/// Tenant, group and filter.
+pub(crate) type GroupName = (TenantId, Box<str>, Box<str>);

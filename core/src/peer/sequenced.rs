@@ -1,7 +1,7 @@
 //! Sequenced messages between shards of different nodes, used by shared subscriptions.
 
 use crate::ids::{NodeId, ShardIx};
-use crate::shard::peer::PeerMsg;
+use crate::peer::PeerMsg;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 

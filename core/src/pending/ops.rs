@@ -1,15 +1,14 @@
 //! Pending operations and the state needed to complete them. Each has a deadline, so it completes even
 //! without a response.
 
-use crate::ask::Asked;
 use crate::conn::handshake::Admission;
-use crate::group::GroupName;
-use crate::ids::NodeId;
-use crate::ids::{ConnId, OpId, SessionId, TenantId};
+use crate::ids::{ConnId, NodeId, OpId, SessionId, TenantId};
 use crate::message::Message;
+use crate::peer::GroupName;
 use crate::session::ClientKey;
 use crate::session::will::Will;
-use crate::shard::slab::Slab;
+use crate::slab::Slab;
+use crate::store::position::Position;
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -122,11 +121,11 @@ pub(crate) enum Op {
     /// Waits for this shard's earlier commits, and then reports its low-water marks.
     LowWater { request: u64 },
     /// A read for an admin request.
-    Inspect { token: u64, then: crate::ask::queue::Then },
+    Inspect { token: u64, then: Then },
     /// The append of a client event.
     Event { message: Arc<Message> },
     /// Reads the retained messages of a page that are not in memory.
-    Payloads(Box<crate::subscribe::payloads::Page>),
+    Payloads(Box<crate::pending::retained_page::Page>),
 }
 
 /// The pending operations, each with its deadline.
@@ -174,11 +173,22 @@ impl Ops {
     }
 }
 
-/// A request that is repeated once the retained messages that it needs have been loaded.
-#[derive(Debug)]
-pub(crate) enum Waiter {
-    Peer(crate::ids::ShardIx, super::peer::PeerMsg),
-    Admin(u64, crate::ask::Ask),
+/// Selects the response to an admin request once its commit succeeds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Asked {
+    /// The request is complete.
+    Once,
+    /// One step of this tenant's deletion is complete.
+    Tenant(TenantId),
 }
 
-crate::field::variants! { Waiter { 0 Peer(from, msg), 1 Admin(token, ask) } }
+/// What a read is for.
+#[derive(Clone, Debug)]
+pub(crate) enum Then {
+    Count,
+    Peek(SessionId),
+    /// With where the purge ends, and the messages dropped so far.
+    Purge(SessionId, Position, u64),
+}
+
+crate::field::variants! { Then { 0 Count, 1 Peek(session), 2 Purge(session, end, count) } }

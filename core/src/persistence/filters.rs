@@ -1,35 +1,22 @@
 //! Filters whose records may not be as the session has them, since a SUBSCRIBE or UNSUBSCRIBE failed in the store after it
 //! may have been applied. They are written behind it as they are now, until the store has them.
 
+use crate::context::Context;
 use crate::ids::SessionId;
-use crate::session::persistence;
+use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
+use crate::persistence;
 use crate::session::record::FilterRecord;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
-use crate::shard::timers::Timer;
 use crate::store::key::Space;
-use crate::store::port::CommitResult;
-use crate::store::port::Expect;
-use crate::store::port::Write;
+use crate::store::port::{CommitResult, Expect, Write};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// Pause before it is tried again, ms.
 const RETRY_MS: u64 = 1000;
 
-/// Such filters of a session.
-#[derive(Debug, Default)]
-pub(crate) struct Owed {
-    /// With whether one came into doubt again while it was being written.
-    pub filters: BTreeMap<Box<str>, bool>,
-    writing: bool,
-}
-
-crate::field::fields! { Owed { filters, writing } }
-
 /// The records of some filters are in doubt.
-pub(super) fn mark_uncertain(cx: &mut Context, id: SessionId, filters: Vec<Box<str>>) {
+pub(crate) fn mark_uncertain(cx: &mut Context, id: SessionId, filters: Vec<Box<str>>) {
     let Some(session) = cx.plane.session(id).filter(|_| !filters.is_empty()) else { return };
     let owed = session.stored.owed.get_or_insert_default();
     let writing = owed.writing;
@@ -98,7 +85,7 @@ fn amend_later(cx: &mut Context, id: SessionId) {
 }
 
 /// The write of a filter as it is now; `replay` = what its retained messages are sent as.
-pub(super) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: u64) -> Option<Write> {
+pub(crate) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: u64) -> Option<Write> {
     let written = cx.is_partitioned().then(|| cx.plane.head.clone());
     let session = cx.plane.session(id)?;
     session.stored.revision?;
@@ -118,7 +105,7 @@ pub(super) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: 
 }
 
 /// The delete of a stored filter.
-pub(super) fn filter_delete(cx: &mut Context, id: SessionId, filter: &str) -> Option<Write> {
+pub(crate) fn filter_delete(cx: &mut Context, id: SessionId, filter: &str) -> Option<Write> {
     let session = cx.plane.session(id)?;
     session.stored.revision?;
     let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());

@@ -1,23 +1,22 @@
 //! Stores session cursors and in-flight windows: immediately if a packet depends on the write, otherwise in batches. Also
 //! writes the watermark, below which idle sessions no longer need the log.
 
+pub(crate) mod filters;
+
+use crate::clients::Followup;
 use crate::codec::{AckKind, Reason};
+use crate::context::Context;
 use crate::ids::SessionId;
 use crate::message::QoS;
+use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
 use crate::session::outflow::{Inflight, Stage};
-use crate::session::plane::Followup;
-use crate::session::record::SessionRecord;
-use crate::session::record::{CursorRecord, StoredInflight, encode_watermark};
-use crate::shard::EMBEDDED;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
-use crate::shard::timers::Timer;
-use crate::store::key::Key;
-use crate::store::key::Space;
+use crate::session::record::{CursorRecord, SessionRecord, StoredInflight, encode_watermark};
+use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
-use crate::store::position::{Position, Seq};
+use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::tenant::registry::OWN;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -244,7 +243,7 @@ impl Persistence {
 
     /// Writes the cursor and record of a session that went offline. Until they are stored, a restart would treat the session
     /// as caught up, so `leaving` keeps the watermark from passing it.
-    pub(super) fn store_offline(&mut self, cx: &mut Context, id: SessionId) {
+    pub(crate) fn store_offline(&mut self, cx: &mut Context, id: SessionId) {
         let listed = cx.plane.session(id).is_some_and(|s| s.stored.moved);
         let mut writes = cursor_writes(cx, id);
         // Last, so that the commit's sequence is the record's revision.
@@ -371,7 +370,7 @@ pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
 }
 
 /// After a reconnect, stores the cursor if packets are waiting for a write that was never issued or never completed.
-pub(super) fn store_pending(cx: &mut Context, id: SessionId) {
+pub(crate) fn store_pending(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
     let waits = |e: &Inflight| matches!(e.stage, Stage::Reserving | Stage::Releasing);
     if session.stored.wanted || session.out.inflight.iter().any(waits) {
@@ -424,7 +423,7 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
 }
 
 /// Makes a session's writes conditional on its record, so that a former owner's writes fail.
-pub(super) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
+pub(crate) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
     if !cx.is_clustered() || is_planted(Planted::EpochUnchecked) {
         return;
     }
@@ -485,8 +484,8 @@ fn key_of(write: &Write) -> Option<&Key> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::fixture::*;
-    use crate::shard::input::Effect;
+    use crate::context::fixture::*;
+    use crate::effect::Effect;
 
     /// The key spaces written since the last call.
     fn written(cx: &mut Context) -> Vec<Space> {

@@ -4,14 +4,13 @@
 //! Each shard reports its full usage whenever the tenant rules change (`era`). A response from an earlier era is therefore
 //! discarded, and its request repeated.
 
+use crate::conn::quota::Answered;
+use crate::context::Context;
 use crate::ids::{ShardIx, TenantId};
-use crate::quota::Quotas;
-use crate::quota::Unblocked;
-use crate::quota::connect;
-use crate::quota::rate::Rate;
-use crate::quota::{Asking, retained::Answered};
-use crate::shard::context::Context;
-use crate::shard::peer::PeerMsg;
+use crate::peer::PeerMsg;
+use crate::peer::quota::{Answer, Ask, QuotaMsg, Wants};
+use crate::quota::{Asking, Quotas, Unblocked, connect};
+use crate::rate::Rate;
 use crate::tenant::limits::Row;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -31,145 +30,6 @@ pub(crate) const LEASED: [Row; 4] = [
 
 fn counted(row: Row) -> Option<usize> {
     COUNTED.iter().position(|r| *r == row)
-}
-
-/// The requested rows, one unit of each.
-#[derive(Clone, Debug, Default)]
-pub struct Wants(SmallVec<[Row; 3]>);
-
-impl Wants {
-    pub(crate) fn push(&mut self, row: Row, wanted: bool) {
-        if wanted {
-            self.0.push(row);
-        }
-    }
-
-    pub(crate) fn has(&self, row: Row) -> bool {
-        self.0.contains(&row)
-    }
-
-    pub(crate) fn retain(&mut self, keep: impl Fn(Row) -> bool) {
-        self.0.retain(|row| keep(*row));
-    }
-
-    pub(crate) fn rows(&self) -> impl Iterator<Item = Row> + use<> {
-        self.0.clone().into_iter()
-    }
-}
-
-/// A quota request to a home shard.
-#[derive(Clone, Debug)]
-pub struct Ask {
-    /// The tenant that owns the quota.
-    pub tenant: TenantId,
-    /// Matches the response to this request.
-    pub token: u64,
-    /// The requester's rules version.
-    pub era: u64,
-    /// Rows that are granted together or not at all.
-    pub wants: Wants,
-    /// Alternative to `wants`: requests as many subscriptions as are available, up to this number.
-    pub partial: u32,
-    /// The client is moving from another node and reuses the slot it holds there.
-    pub moved: bool,
-}
-
-/// The response to an [`Ask`].
-#[derive(Clone, Debug)]
-pub struct Answer {
-    /// The tenant that owns the quota.
-    pub tenant: TenantId,
-    /// The request's token.
-    pub token: u64,
-    /// The request's rules version.
-    pub era: u64,
-    /// The requested rows.
-    pub wants: Wants,
-    /// The number of subscriptions granted, out of [`Ask::partial`].
-    pub granted: u32,
-    /// The limit that refused the request, if any.
-    pub refused: Option<Row>,
-}
-
-/// A message between a shard and a tenant's home shard.
-#[derive(Clone, Debug)]
-pub enum QuotaMsg {
-    /// Requests quota for a client.
-    Ask(Ask),
-    /// Grants or refuses a request.
-    Answer(Answer),
-    /// Releases quota that a client held.
-    Give {
-        /// The tenant that owns the quota.
-        tenant: TenantId,
-        /// The limit to credit.
-        row: Row,
-        /// The number of units released.
-        n: u64,
-    },
-    /// Charges quota without a request: the client already held it in another form, on another node or before a restart.
-    Took {
-        /// The tenant that owns the quota.
-        tenant: TenantId,
-        /// The limit to charge.
-        row: Row,
-        /// The number of units charged.
-        n: u64,
-    },
-    /// Reports the sender's full usage of the counted rows.
-    Use {
-        /// The tenant that owns the quota.
-        tenant: TenantId,
-        /// Usage per row, in the order of `COUNTED`.
-        used: [u64; 4],
-    },
-    /// Requests rate tokens.
-    LeaseAsk {
-        /// The tenant that owns the quota.
-        tenant: TenantId,
-        /// The rate's index in `LEASED`.
-        rate: u8,
-        /// The number of tokens requested.
-        want: u64,
-    },
-    /// Grants rate tokens.
-    Lease {
-        /// The tenant that owns the quota.
-        tenant: TenantId,
-        /// The rate's index in `LEASED`.
-        rate: u8,
-        /// The number of tokens granted.
-        tokens: u64,
-        /// How many of the tokens exceed a rate that is observed but not enforced.
-        over: u64,
-    },
-    /// Requests quota for a retained message.
-    RetainAsk {
-        /// The tenant that owns the quota.
-        tenant: TenantId,
-        /// Matches the response to this request.
-        token: u64,
-        /// The message's topic.
-        topic: Box<str>,
-        /// The message's size in bytes.
-        size: u64,
-    },
-    /// Grants or refuses quota for a retained message.
-    RetainAnswer {
-        /// The request's token.
-        token: u64,
-        /// Quota was reserved and must be released.
-        held: bool,
-        /// The message must not be retained.
-        refused: bool,
-    },
-    /// Releases the reservation of a retained message that was not stored.
-    RetainGive {
-        /// The tenant that owns the quota.
-        tenant: TenantId,
-        /// The message's topic.
-        topic: Box<str>,
-    },
 }
 
 /// The home shard's accounting for one spread tenant.
@@ -390,12 +250,7 @@ impl Quotas {
     }
 
     /// Requests quota for one shared group before it is created.
-    pub(crate) fn request_group(
-        &mut self,
-        cx: &mut Context,
-        from: ShardIx,
-        join: crate::shard::peer::GroupJoin,
-    ) {
+    pub(crate) fn request_group(&mut self, cx: &mut Context, from: ShardIx, join: crate::peer::GroupJoin) {
         let tenant = join.tenant;
         let token = cx.new_token();
         let mut wants = Wants::default();

@@ -1,11 +1,10 @@
 //! The limits on an offline session's backlog, which depend on its tenant and client type.
 
-use super::Quotas;
+use crate::context::Context;
 use crate::identity::ClientType;
-use crate::ids::SessionId;
-use crate::ids::TenantId;
+use crate::ids::{SessionId, TenantId};
+use crate::quota::Quotas;
 use crate::settings::OfflineLimits;
-use crate::shard::context::Context;
 use crate::tenant::limits::Row;
 
 /// The tenant of a session, and the rows that limit its message count and its bytes.

@@ -3,13 +3,13 @@
 
 use crate::codec::{Connect, Version};
 use crate::conn::handshake::Admission;
+use crate::context::Context;
 use crate::identity::ClientType;
 use crate::ids::TenantId;
 use crate::message::QoS;
 use crate::quota::Quotas;
 use crate::session::client_type;
 use crate::settings::Settings;
-use crate::shard::context::Context;
 use crate::tenant::limits::{Limit, Row};
 
 /// The effective protocol limits and features for one tenant's connections.

@@ -2,12 +2,12 @@
 
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
+use crate::conn::quota::Wait;
+use crate::context::Context;
 use crate::ids::{ConnId, TenantId};
-use crate::quota::Quotas;
+use crate::peer::quota::{Ask, QuotaMsg, Wants};
 use crate::quota::caps::{asked_expiry, keep_alive_over};
-use crate::quota::ledger::{Ask, QuotaMsg, Wants};
-use crate::quota::{Asking, Wait};
-use crate::shard::context::Context;
+use crate::quota::{Asking, Quotas};
 use crate::tenant::limits::Row;
 use crate::topic;
 use alloc::boxed::Box;

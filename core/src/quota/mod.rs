@@ -1,24 +1,25 @@
 //! Tracks tenant usage and enforces the active limits. A tenant on one shard is counted locally. For a tenant spread over
 //! several shards, its home shard does the accounting.
 
+pub mod nodes;
+
+pub(crate) mod accounting;
 mod backlog;
 pub(crate) mod caps;
 pub(crate) mod connect;
-pub(crate) mod deliver;
-pub(crate) mod ledger;
-pub mod nodes;
-pub(crate) mod packet;
-pub(crate) mod rate;
+mod deliver;
+mod packet;
 pub(crate) mod retained;
 
 use crate::codec::Reason;
 use crate::conn::handshake::Admission;
+use crate::context::Context;
 use crate::ids::{ConnId, ShardIx, TenantId};
-use crate::quota::ledger::{Ledger, QuotaMsg};
-use crate::quota::rate::Rate;
-use crate::shard::context::Context;
-use crate::shard::peer::{GroupJoin, PeerMsg};
-use crate::shard::timers::Timer;
+use crate::peer::quota::QuotaMsg;
+use crate::peer::{GroupJoin, PeerMsg};
+use crate::pending::timer::Timer;
+use crate::quota::accounting::Ledger;
+use crate::rate::Rate;
 use crate::sys::Hits;
 use crate::tenant::limits::{Limit, Row, TenantLimits};
 use crate::time::Mono;
@@ -80,7 +81,7 @@ impl Quota {
     /// The totals over all shards of the counted rows that have a limit.
     pub fn held(&self) -> [Option<u64>; 4] {
         let mut held = self.ledger.totals().map(Some);
-        for (held, row) in held.iter_mut().zip(ledger::COUNTED) {
+        for (held, row) in held.iter_mut().zip(accounting::COUNTED) {
             *held = held.filter(|_| self.limits.get(row).is_some());
         }
         held
@@ -109,7 +110,7 @@ impl Quota {
         renew(&mut self.connects, Row::ConnectsPerSecond, false);
         renew(&mut self.publishes, Row::PublishesPerSecond, leased);
         renew(&mut self.publish_bytes, Row::PublishBytesPerSecond, leased);
-        for (index, row) in ledger::LEASED.into_iter().enumerate() {
+        for (index, row) in accounting::LEASED.into_iter().enumerate() {
             if leased {
                 renew(&mut self.ledger.masters[index], row, false);
             }
@@ -133,43 +134,6 @@ impl Quota {
         ];
         self.packets = concerns.into_iter().any(|row| limits.get(row).is_some());
     }
-}
-
-/// Why reading from a connection is paused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
-    /// The tenant's publish rate is exhausted.
-    Rate,
-    /// A quota request to the home shard is pending.
-    Home,
-}
-
-/// The quota state of one connection.
-#[derive(Debug, Default)]
-pub(crate) struct ConnQuota {
-    /// The tenant has packet limits.
-    pub limited: bool,
-    /// The tenant has delivery limits.
-    pub out_limited: bool,
-    /// The connection counts towards the connection limit.
-    pub slot: bool,
-    /// Quota is reserved for a persistent session that has not been created yet.
-    pub session_slot: bool,
-    /// The session came from another node, which is about to release its slot.
-    pub moved: bool,
-    /// The CONNECT has been checked and counted towards the rate.
-    pub checked: bool,
-    pub wait: Option<Wait>,
-    /// Publishes left in this connection's turn while others wait.
-    pub turn: u32,
-    /// The session is waiting for delivery tokens.
-    pub out_waiting: bool,
-    /// Deliveries left in the session's turn while others wait.
-    pub out_turn: u32,
-    /// The number of new filters granted by the home shard.
-    pub filters: Option<u32>,
-    /// The home shard's response for the next retained publish.
-    pub retain: Option<Box<retained::Answered>>,
 }
 
 /// An operation that is waiting for a home shard's response.
@@ -320,7 +284,7 @@ fn send_home(cx: &mut Context, tenant: TenantId, msg: QuotaMsg) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::fixture::*;
+    use crate::context::fixture::*;
 
     fn limited(shards: u16, name: &str, limit: Limit) -> (Quotas, Context) {
         let (mut quotas, mut cx, mut limits) = (Quotas::default(), context(shards), TenantLimits::default());

@@ -6,15 +6,17 @@
 //! by what several nodes admit within that time, and a rate only until the nodes have received each other's
 //! reports.
 
-use crate::cluster::cast::Cast;
+// Released path.
+pub use crate::peer::quota::Used;
+
+use crate::context::Context;
+use crate::effect::Effect;
 use crate::ids::{NodeId, TenantId};
-use crate::quota::Quota;
-use crate::quota::Quotas;
-use crate::quota::ledger::{COUNTED, LEASED};
-use crate::quota::rate::Rate;
-use crate::shard::context::Context;
-use crate::shard::input::Effect;
-use crate::shard::timers::Timer;
+use crate::peer::cast::Cast;
+use crate::pending::timer::Timer;
+use crate::quota::accounting::{COUNTED, LEASED};
+use crate::quota::{Quota, Quotas};
+use crate::rate::Rate;
 use crate::tenant::limits::Row;
 use crate::time::Mono;
 use alloc::collections::BTreeMap;
@@ -28,17 +30,6 @@ const AGAIN: u64 = 2_000_000;
 const FORGET: u64 = 5_000_000;
 /// Maximum number of tenants in one broadcast.
 const AT_ONCE: usize = 512;
-/// Number of rates shared between nodes: the CONNECT rate and the leased rates.
-const RATES: usize = 5;
-
-/// One tenant's usage on one node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Used {
-    /// Connections, persistent sessions, subscriptions and shared groups.
-    pub counted: [u64; 4],
-    /// Per second: CONNECTs, publishes, publish bytes, deliveries and delivery bytes.
-    pub rates: [u64; RATES],
-}
 
 /// A tenant's usage as reported by the other nodes, and this node's last report.
 #[derive(Debug, Default)]

@@ -2,13 +2,13 @@
 //! Anything that a limit forbids is refused with the reason code from the specification.
 
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
+use crate::conn::quota::Wait;
+use crate::context::Context;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::QoS;
-use crate::quota::Quotas;
-use crate::quota::ledger::{Ask, QuotaMsg, Wants};
-use crate::quota::rate::Rate;
-use crate::quota::{Asking, Quota, Wait};
-use crate::shard::context::Context;
+use crate::peer::quota::{Ask, QuotaMsg, Wants};
+use crate::quota::{Asking, Quota, Quotas};
+use crate::rate::Rate;
 use crate::tenant::limits::Row;
 use crate::time::Mono;
 use crate::topic;

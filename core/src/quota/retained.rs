@@ -2,13 +2,12 @@
 //! committed reserve their quota there, so that concurrent publishes cannot exceed the limit together.
 
 use crate::conn::Phase;
+use crate::conn::quota::{Answered, Wait};
+use crate::context::Context;
 use crate::ids::{ConnId, TenantId};
 use crate::message::Message;
-use crate::quota::Quotas;
-use crate::quota::ledger::QuotaMsg;
-use crate::quota::{Asking, Wait};
-use crate::shard::context::Context;
-use crate::shard::tenants::{Retained, TenantState};
+use crate::peer::quota::QuotaMsg;
+use crate::quota::{Asking, Quotas};
 use crate::tenant::limits::Row;
 use alloc::boxed::Box;
 
@@ -23,67 +22,6 @@ pub(crate) struct Retaining {
     pub new: u64,
     /// Number of bytes that they add to the tenant's usage.
     pub more: u64,
-}
-
-/// The home shard's response for a retained publish.
-#[derive(Clone, Debug)]
-pub(crate) struct Answered {
-    pub topic: Box<str>,
-    pub size: u64,
-    /// Quota was reserved.
-    pub held: bool,
-    pub refused: bool,
-}
-
-/// Whether a topic counts towards the limits. The broker's own `$SYS` topics do not.
-fn counts(topic: &str) -> bool {
-    !topic.starts_with("$SYS")
-}
-
-impl TenantState {
-    /// The number and size of the tenant's retained messages.
-    pub(crate) fn retained_usage(&self) -> (u64, u64) {
-        self.retained_totals
-            .filter(|_| !self.has_all_retained)
-            .unwrap_or((self.usage.retained_messages, self.usage.retained_bytes))
-    }
-
-    pub(crate) fn recount_retained(&mut self) {
-        self.counters.retained = self.retained_usage().0;
-    }
-
-    /// Sets a retained message and updates the usage.
-    pub(crate) fn set_retained(&mut self, topic: &str, retained: Retained) {
-        let size = u64::from(retained.size);
-        self.retained_resident += retained.resident_bytes();
-        let old = self.retained.set(topic, retained);
-        self.retained_resident -= old.as_ref().map_or(0, Retained::resident_bytes);
-        if counts(topic) {
-            self.usage.retained_messages += u64::from(old.is_none());
-            self.usage.retained_bytes += size;
-            self.usage.retained_bytes -= old.map_or(0, |o| u64::from(o.size));
-        }
-        self.recount_retained();
-    }
-
-    /// Removes a retained message and updates the usage.
-    pub(crate) fn remove_retained(&mut self, topic: &str) {
-        let old = self.retained.remove(topic);
-        self.retained_resident -= old.as_ref().map_or(0, Retained::resident_bytes);
-        if let Some(old) = old.filter(|_| counts(topic)) {
-            self.usage.retained_messages -= 1;
-            self.usage.retained_bytes -= u64::from(old.size);
-        }
-        self.recount_retained();
-    }
-
-    /// The number of topics and bytes that a message would add.
-    fn adds(&self, topic: &str, size: u64) -> (u64, u64) {
-        match self.retained.get(topic) {
-            Some(old) => (0, size.saturating_sub(u64::from(old.size))),
-            None => (1, size),
-        }
-    }
 }
 
 impl Quotas {

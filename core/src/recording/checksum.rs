@@ -1,15 +1,16 @@
 //! A checksum of a shard's output. A replay must have the same checksum as the recorded run after each step.
 //! It covers the lengths of payloads but not their content, which a recording may omit.
 
-use super::stream::{Part, Stream, Streams};
-use super::types::put_value;
 use crate::ask::Answer;
 use crate::conn::handshake::AuthQuestion;
 use crate::conn::outbuf::OutBuf;
+use crate::effect::Effect;
 use crate::field::{Field, Sink};
 use crate::ids::ConnId;
+use crate::recording::types::put_value;
+use crate::redaction::parser::{Part, Stream, Streams};
 use crate::shard::Shard;
-use crate::shard::input::{Effect, Input, Outbox, Step};
+use crate::shard::input::{Input, Outbox, Step};
 use crate::store::port::Write;
 use alloc::format;
 

@@ -6,25 +6,25 @@
 //! stored admin records. Message payloads are included only on request; otherwise each is replaced by filler
 //! of the same length.
 
+mod checksum;
 mod player;
 mod state;
 mod steps;
-pub(crate) mod stream;
 mod types;
-mod witness;
 
 pub use crate::field::Payloads;
 pub use player::{Difference, Played, Player, Present, Seen};
 
 use crate::conn::Phase;
 use crate::conn::outbuf::OutBuf;
+use crate::context::ShardConfig;
 use crate::field::{Field, Sink, Source, variants};
 use crate::ids::ConnId;
+use crate::recording::checksum::Witness;
 use crate::recording::steps::{kind, kind_of, put_input, put_kind};
-use crate::recording::stream::{Stream, Streams};
-use crate::recording::witness::Witness;
+use crate::redaction::parser::{Stream, Streams};
+use crate::shard::Shard;
 use crate::shard::input::{Input, Outbox, Step};
-use crate::shard::{Shard, ShardConfig};
 use crate::time::Now;
 use alloc::boxed::Box;
 use alloc::vec::Vec;

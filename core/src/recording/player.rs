@@ -1,14 +1,16 @@
 //! Replays a recording.
 
-use super::End;
-use super::steps::{kind, take_conn, take_input, take_kind};
-use super::witness::Witness;
 use crate::codec::Version;
 use crate::conn::outbuf::OutBuf;
+use crate::context::ShardConfig;
+use crate::effect::Effect;
 use crate::field::{Field, Source};
 use crate::ids::ConnId;
-use crate::shard::input::{Effect, Input, Outbox};
-use crate::shard::{Shard, ShardConfig};
+use crate::recording::End;
+use crate::recording::checksum::Witness;
+use crate::recording::steps::{kind, take_conn, take_input, take_kind};
+use crate::shard::Shard;
+use crate::shard::input::{Input, Outbox};
 use crate::time::{Mono, Now};
 use alloc::vec::Vec;
 

@@ -2,39 +2,39 @@
 //! with private fields define their encoding next to their definition. Only the build that wrote a snapshot
 //! reads it, so changes here need no new format.
 
-use super::steps::{put_admission, put_stream, take_admission, take_stream};
-use super::stream::Stream;
-use crate::ask::Asked;
 use crate::authz::{Access, Denied, Layer, Verdict};
-use crate::cluster::Elsewhere;
+use crate::clients::{Followup, Plane};
 use crate::codec::{AckKind, SubOptions};
 use crate::conn::acks::{AckState, PendingAck};
 use crate::conn::handshake::Admission;
+use crate::conn::pipeline::Fence;
+use crate::conn::quota::{Answered, ConnQuota, Wait};
 use crate::conn::{Conn, Phase, Reauth};
 use crate::field::{Field, Sink, Source, fields, newtypes, put_none, take_new, variants};
 use crate::group::election::Led;
 use crate::group::{Finished, Group, Member, Outstanding, Waiting};
-use crate::publish::fanout::Work;
-use crate::quota::retained::{Answered, Retaining};
-use crate::quota::{Asking, ConnQuota, Quota, Wait};
-use crate::session::absences::Due;
+use crate::pending::ops::{Asked, Connecting, InboundId, Op};
+use crate::pending::timer::Timer;
+use crate::quota::retained::Retaining;
+use crate::quota::{Asking, Quota};
+use crate::recording::steps::{put_admission, take_admission};
+use crate::redaction::parser::Stream;
+use crate::redaction::{put_stream, take_stream};
+use crate::retained::scan::ScanRequest;
+use crate::session::deadlines::Due;
 use crate::session::feed::{Feed, Queued, Source as Origin};
-use crate::session::offline::FullSession;
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::Grant;
-use crate::session::plane::{Followup, Plane};
 use crate::session::record::{CursorRecord, FilterRecord, SessionRecord, StoredInflight, StoredReplay};
 use crate::session::replays::Replay;
 use crate::session::will::Will;
 use crate::session::{Session, Stored, SubKey, Subscription, Target};
-use crate::shard::ops::{Connecting, InboundId, Op};
-use crate::shard::tenants::{Refs, RemoteInterest, Retained, TenantState};
-use crate::shard::timers::Timer;
-use crate::subscribe::fence::Fence;
-use crate::subscribe::gate::{self, Gate, GateKind};
-use crate::subscribe::scan::ScanRequest;
+use crate::shard::cluster::Elsewhere;
+use crate::shard::fanout::Work;
+use crate::shard::suback::{self, Gate, GateKind};
 use crate::sys::drops::Role;
 use crate::sys::{Counters, Drop, Hits, Refused, Usage};
+use crate::tenant_state::{FullSession, Refs, RemoteInterest, Retained, TenantState};
 use crate::time::Now;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -97,7 +97,7 @@ fields! {
     Connecting { conn, session, present, admission, previous }
     InboundId { session, packet_id, again }
     Gate { kind, conn, session, packet_id, codes, why, pending, scans, stored, joins }
-    gate::Stored { filter, index, serial, new }
+    suback::Stored { filter, index, serial, new }
     ScanRequest { filter, qos, sub_id, replay, resumed }
     Retained { partition, seq, message, size, expires }
     RemoteInterest { live, durable }

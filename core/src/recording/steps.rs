@@ -1,10 +1,11 @@
 //! The encoding of a shard's steps: one byte for the kind, with its top bit set if the clocks changed; then
 //! the clock deltas, if so; then the fields of that kind.
 
-use super::stream::{Part, Stream};
 use crate::conn::handshake::{Admission, AuthAnswer};
 use crate::field::{BLANK, Field, Sink, Source};
 use crate::ids::ConnId;
+use crate::redaction::parser::Stream;
+use crate::redaction::{put_stream, take_stream};
 use crate::shard::input::Input;
 use crate::time::{Mono, Now, Wall};
 use alloc::boxed::Box;
@@ -177,42 +178,6 @@ pub(super) fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec
 /// Reads a connection ID. An implausibly high slot indicates corruption.
 pub(super) fn take_conn(from: &mut Source<'_>) -> Option<ConnId> {
     ConnId::take(from).filter(|conn| conn.idx < 1 << 24)
-}
-
-/// Encodes received bytes in parts: each part's length and class, followed by its bytes if they may be
-/// recorded.
-pub(super) fn put_stream(bytes: &[u8], stream: Option<&mut Stream>, out: &mut Sink) {
-    let whole = out.whole;
-    let mut put = |part, bytes: &[u8]| {
-        out.number((bytes.len() as u64) << 2 | part as u64);
-        if part == Part::Plain {
-            out.bytes.extend_from_slice(bytes);
-        }
-    };
-    match stream {
-        _ if whole => put(Part::Plain, bytes),
-        Some(stream) => stream.walk(bytes, &mut put),
-        // The shard ignores these bytes.
-        None => put(Part::Blank, bytes),
-    }
-    out.number(END_OF_PARTS);
-}
-
-const END_OF_PARTS: u64 = 3;
-
-pub(super) fn take_stream(from: &mut Source<'_>, block: &mut Vec<u8>) -> Option<()> {
-    block.clear();
-    loop {
-        let head = from.number()?;
-        let n = usize::try_from(head >> 2).ok().filter(|n| *n <= crate::codec::MAX_REMAINING)?;
-        match head & 3 {
-            0 => block.extend_from_slice(from.take(n)?),
-            1 => block.resize(block.len() + n, BLANK),
-            // 0xFF never occurs in UTF-8, so the payload stays invalid.
-            2 => block.resize(block.len() + n, 0xFF),
-            _ => return Some(()),
-        }
-    }
 }
 
 pub(super) fn put_admission(admission: &Admission, stream: Option<&mut Stream>, out: &mut Sink) {

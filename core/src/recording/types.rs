@@ -8,20 +8,19 @@ use crate::authz::{
     Subject, Template,
 };
 use crate::cluster::ClusterConfig;
-use crate::cluster::cast::Cast;
-use crate::cluster::mail::Letter;
 use crate::cluster::moving::MoveOrder;
 use crate::codec::{Reason, Version};
+use crate::context::ShardConfig;
 use crate::field::{Field, Sink, Source, fields, named_fields, newtypes, variants};
 use crate::identity::{Claims, Identity};
 use crate::ids::{ConnId, NodeId, OpId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
-use crate::quota::ledger::{Answer as QuotaAnswer, Ask as QuotaAsk, QuotaMsg, Wants};
-use crate::quota::nodes::Used;
+use crate::peer::cast::Cast;
+use crate::peer::quota::{Answer as QuotaAnswer, Ask as QuotaAsk, QuotaMsg, Used, Wants};
+use crate::peer::sequenced::Letter;
+use crate::peer::{GroupJoin, GroupRef, InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
 use crate::session::record::SessionRecord;
 use crate::settings::{OfflineLimits, Settings, ShareStrategy, WhenFull};
-use crate::shard::ShardConfig;
-use crate::shard::peer::{GroupJoin, GroupRef, InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
 use crate::store::key::{Key, Space};
 use crate::store::port::{
     Append, CommitResult, Committed, CommittedEntry, CommittedRecord, Durability, Expect, LogEntry,

@@ -2,13 +2,13 @@
 //! guarantees, and no client waits for them.
 
 use crate::codec::{Property, PropsBuf};
+use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::SessionId;
 use crate::message::{Message, MessageParts, QoS};
-use crate::shard::EMBEDDED;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
+use crate::pending::ops::Op;
 use crate::store::port::{Append, Write};
+use crate::store::position::EMBEDDED;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 

@@ -2,14 +2,13 @@
 //! the tenant's home shard, which publishes the sums as retained messages. These are not stored, so a restart
 //! does not bring back stale values.
 
+use crate::context::Context;
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::message::{Message, MessageParts, QoS};
-use crate::shard::EMBEDDED;
-use crate::shard::context::Context;
-use crate::shard::peer::PeerMsg;
-use crate::shard::tenants::Retained;
-use crate::store::position::Seq;
+use crate::peer::PeerMsg;
+use crate::store::position::{EMBEDDED, Seq};
 use crate::sys::TenantCounters;
+use crate::tenant_state::Retained;
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::string::String;

@@ -1,20 +1,17 @@
 //! With a partitioned store, a home shard's retained index is a cache. It holds the filters that were requested recently, and
 //! the log keeps them current. A tenant with a retained limit is cached whole, so that its usage is exact.
 
-use crate::ids::ConnId;
-use crate::ids::ShardIx;
-use crate::ids::TenantId;
+use crate::context::Context;
+use crate::ids::{ConnId, ShardIx, TenantId};
 use crate::message::Message;
+use crate::peer::PeerMsg;
+use crate::pending::ops::Op;
 use crate::quota::Quotas;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
-use crate::shard::ops::Waiter;
-use crate::shard::peer::PeerMsg;
-use crate::shard::tenants::{Refs, Retained};
 use crate::store::partitioned::{ALL_TOPICS, Query, Response};
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
 use crate::sys::is_local;
+use crate::tenant_state::{Refs, Retained};
 use crate::time::Mono;
 use crate::topic::{RetainedCursor, TopicIndex};
 use alloc::boxed::Box;
@@ -26,6 +23,16 @@ use core::ops::ControlFlow;
 /// How long an unused filter stays cached.
 const IDLE_MS: u64 = 30_000;
 
+/// A request that is repeated once the retained messages that it needs have been loaded.
+#[derive(Debug)]
+pub(crate) enum Waiter {
+    Peer(ShardIx, PeerMsg),
+    Admin(u64, crate::ask::Ask),
+}
+
+crate::field::variants! { Waiter { 0 Peer(from, msg), 1 Admin(token, ask) } }
+
+/// A filter whose retained messages are being read from the store.
 #[derive(Debug)]
 struct Load {
     token: u64,

@@ -1,20 +1,19 @@
 //! Retained messages for new subscriptions: page by page from the tenant's home shard, as fast as the
 //! receiver takes them, in bounded steps; cancelled by UNSUBSCRIBE and by the session's leaving.
 
-use super::cache::RetainedCache;
-use super::payloads::{Entries, Page, Receiver};
+use crate::clients::Followup;
+use crate::context::Context;
+use crate::delivery::permissions;
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::message::{Message, QoS};
+use crate::peer::PeerMsg;
+use crate::pending::retained_page::{Entries, Page, Receiver};
+use crate::retained::cache::{RetainedCache, Waiter};
+use crate::retained::payloads;
+use crate::retained::updates::RacingUpdates;
 use crate::session::feed::{Queued, Source};
-use crate::session::plane::Followup;
-use crate::session::rights;
-use crate::shard::EMBEDDED;
-use crate::shard::context::Context;
-use crate::shard::ops::Waiter;
-use crate::shard::peer::PeerMsg;
 use crate::store::port::{Committed, ReadResult};
-use crate::store::position::{Partition, Position, Seq};
-use crate::subscribe::updates::RacingUpdates;
+use crate::store::position::{EMBEDDED, Partition, Position, Seq};
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -116,14 +115,14 @@ impl Scans {
         &mut self.cache
     }
 
-    pub fn payloads_read(&mut self, cx: &mut Context, page: Box<Page>, result: ReadResult) {
-        self.unread.extend(page.completed(cx, result).map(|page| *page));
+    pub fn payloads_read(&mut self, cx: &mut Context, page: Page, result: ReadResult) {
+        self.unread.extend(payloads::read_done(cx, page, result));
     }
 
     /// Repeats the reads that failed.
     pub fn retry(&mut self, cx: &mut Context) {
         self.cache.retry(cx);
-        self.unread.drain(..).for_each(|page| Box::new(page).retry(cx));
+        self.unread.drain(..).for_each(|page| payloads::retry(cx, page));
     }
 
     /// What asked too early may ask again.
@@ -204,7 +203,7 @@ impl Scans {
     }
 
     /// Begins to send retained messages of a subscription that is in effect.
-    pub(super) fn begin(&mut self, cx: &mut Context, session: SessionId, request: ScanRequest) {
+    pub(crate) fn begin(&mut self, cx: &mut Context, session: SessionId, request: ScanRequest) {
         // An UNSUBSCRIBE may have overtaken a SUBSCRIBE that the store still had [MQTT-3.10.4-2].
         let fence = cx.plane.head.clone();
         let attached = cx.plane.is_attached(session);
@@ -338,7 +337,7 @@ impl Scans {
             state.remove_retained(&name);
         }
         let done = step == ScanStep::Done;
-        entries.send(cx, tenant, Receiver::Replay { shard: from, token, start, cursor, done });
+        payloads::send(cx, tenant, entries, Receiver::Replay { shard: from, token, start, cursor, done });
     }
 
     /// A page arrived for one of our sessions.
@@ -401,7 +400,7 @@ impl Scans {
         for name in &names {
             state.retained.get(name).into_iter().for_each(|retained| entries.push(name, retained));
         }
-        entries.send(cx, tenant, Receiver::Session { shard: from, session });
+        payloads::send(cx, tenant, entries, Receiver::Session { shard: from, session });
     }
 
     /// Forgets retained messages that have expired, of all tenants in turn and some at a time: a subscriber that finds them may
@@ -454,7 +453,7 @@ fn queue_retained(
     message: Arc<Message>,
 ) {
     let qos = message.qos.min(request.qos);
-    if !rights::may_receive(cx, session, &message, qos) {
+    if !permissions::may_receive(cx, session, &message, qos) {
         return;
     }
     if request.resumed && qos == QoS::AtMostOnce {
@@ -490,8 +489,8 @@ fn queue_retained(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::fixture::*;
-    use crate::shard::tenants::Retained;
+    use crate::context::fixture::*;
+    use crate::tenant_state::Retained;
 
     #[test]
     fn a_page_waits_until_the_index_has_reached_its_fence() {

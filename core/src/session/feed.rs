@@ -4,10 +4,9 @@
 
 use crate::ids::OpId;
 use crate::message::{Message, QoS};
-use crate::shard::EMBEDDED;
-use crate::shard::peer::GroupRef;
+use crate::peer::GroupRef;
 use crate::store::port::CommitResult;
-use crate::store::position::{Partition, Position, Seq};
+use crate::store::position::{EMBEDDED, Partition, Position, Seq};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use core::hash::BuildHasher;

@@ -1,45 +1,34 @@
 //! Session state: everything that belongs to a client ID, whether the client is online or offline.
 
-use crate::settings::Settings;
-pub(crate) mod absences;
-pub(crate) mod disconnected;
-pub(crate) mod end;
-pub(crate) mod expiry;
-pub(crate) mod feed;
-pub(crate) mod flow;
 pub mod import;
-pub(crate) mod offline;
+pub mod retained_summary;
+pub mod transfer;
+
+pub(crate) mod backlog;
+pub(crate) mod deadlines;
+pub(crate) mod feed;
 pub(crate) mod outflow;
 pub(crate) mod outgoing;
-pub(crate) mod pages;
-pub(crate) mod persistence;
-pub(crate) mod plane;
-pub(crate) mod reads;
 pub(crate) mod record;
 pub(crate) mod replays;
-pub(crate) mod restore;
-pub mod retained_summary;
-pub(crate) mod rights;
-pub(crate) mod sharing;
-pub mod transfer;
 pub(crate) mod will;
 
-use crate::authz::Principal;
+use crate::authz::{Principal, Request};
 use crate::codec::SubOptions;
+use crate::conn::disconnected::Disconnected;
 use crate::conn::handshake::{Admission, Claims};
 use crate::identity::ClientType;
-use crate::ids::TenantId;
-use crate::ids::{ConnId, SessionId, SessionUid};
+use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
 use crate::message::QoS;
+use crate::peer::GroupRef;
+use crate::session::backlog::Backlog;
 use crate::session::feed::Feed;
-use crate::session::offline::Backlog;
 use crate::session::outflow::Outflow;
 use crate::session::replays::Replays;
 use crate::session::will::Will;
-use crate::shard::peer::GroupRef;
+use crate::settings::Settings;
 use crate::store::port::LogFilter;
 use crate::store::position::{Position, Seq};
-use crate::subscribe::amend::Owed;
 use crate::sys::drops::{Party, Role};
 use crate::tenant::mount::Mount;
 use crate::time::{Mono, Now, Wall};
@@ -160,7 +149,7 @@ pub(crate) struct Session {
     /// Logged messages up to this position may predate one of the subscriptions.
     pub newest_start: Position,
     /// How the last connection ended. Not persisted.
-    pub last_disconnect: Option<disconnected::Disconnected>,
+    pub last_disconnect: Option<Disconnected>,
 }
 
 /// How long a session has been offline. While the process runs, this uses the monotonic clock, so that a wall
@@ -371,6 +360,39 @@ impl crate::topic::Subscriber for Sub {
 
     fn key(&self) -> SubKey {
         self.key
+    }
+}
+
+/// Such filters of a session.
+#[derive(Debug, Default)]
+pub(crate) struct Owed {
+    /// With whether one came into doubt again while it was being written.
+    pub filters: BTreeMap<Box<str>, bool>,
+    pub writing: bool,
+}
+
+crate::field::fields! { Owed { filters, writing } }
+
+impl Session {
+    /// See [`Shard::awaits_moved`].
+    pub fn awaits_moved(&self, hold_secs: u32, now: Now) -> bool {
+        let away = self.away.filter(|_| self.moved && self.will.is_some() && self.conn.is_none());
+        away.is_some_and(|away| away.left_of(hold_secs, now) > 0)
+    }
+
+    /// Milliseconds until the session has been offline for `secs` seconds. A redirected client with a will
+    /// gets at least `hold_secs`.
+    pub fn absence_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
+        let secs = if self.moved && self.will.is_some() { secs.max(hold_secs) } else { secs };
+        self.away.map_or(0, |away| away.left_of(secs, now))
+    }
+}
+
+impl Session {
+    /// Whether the session may receive through a shared subscription. `filter` excludes the `$share/…`
+    /// prefix.
+    pub(crate) fn may_share(&self, filter: &str, qos: QoS) -> bool {
+        self.rights.as_deref().is_none_or(|r| r.check(&Request::subscribe(filter, qos)).allowed)
     }
 }
 

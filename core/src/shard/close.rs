@@ -5,14 +5,14 @@ use crate::codec::{
 };
 use crate::conn::Phase;
 use crate::conn::acks::AckState;
-use crate::conn::events::{self, ClientEvent};
+use crate::conn::disconnected::Disconnected;
+use crate::delivery::permissions;
+use crate::effect::{Effect, LogEvent};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
+use crate::report::client_events::{self, ClientEvent};
 use crate::session::Subscription;
-use crate::session::disconnected::Disconnected;
-use crate::session::rights;
 use crate::shard::Shard;
-use crate::shard::input::{Effect, LogEvent};
 use crate::sys::drops::{Lost, Role};
 use crate::sys::{Cut, Drop};
 use alloc::vec::Vec;
@@ -109,7 +109,7 @@ impl Shard {
                 Disconnected::ByClient(reason) => [("by", "client"), ("reason", reason.name())],
                 Disconnected::ByBroker(reason) => [("by", "broker"), ("reason", reason.name())],
             };
-            events::emit(&mut self.cx, session, ClientEvent::Disconnect, &details);
+            client_events::emit(&mut self.cx, session, ClientEvent::Disconnect, &details);
         }
         self.detach(id, session, will, was_online);
     }
@@ -275,8 +275,8 @@ impl Shard {
                 let explains = self.cx.plane.settings.explain_denials;
                 let props = match tenant.filter(|_| explains) {
                     Some(tenant) => {
-                        let why = rights::reason_of_denial(&self.cx, tenant, verdict);
-                        rights::explanation(&mut self.cx, id, &why)
+                        let why = permissions::reason_of_denial(&self.cx, tenant, verdict);
+                        permissions::explanation(&mut self.cx, id, &why)
                     }
                     None => PropsBuf::new(),
                 };

@@ -1,34 +1,26 @@
 //! Dispatches completions and shard messages to the components that wait for them. A response that arrives
 //! after its operation timed out is ignored.
 
-use crate::ask::read;
+use crate::admin::{queue, read};
+use crate::clients::Followup;
 use crate::codec::Reason;
 use crate::conn::handshake::AuthAnswer;
-use crate::ids::SessionId;
-use crate::ids::{OpId, ShardIx};
+use crate::delivery::{offline, pages, sharing};
+use crate::effect::{Effect, LogEvent};
+use crate::ids::{OpId, SessionId, ShardIx};
+use crate::peer::{InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
+use crate::pending::ops::Op;
+use crate::persistence::{self, Fenced, filters};
 use crate::quota::Unblocked;
-use crate::session::offline;
+use crate::report::sys_topics;
+use crate::retained::cache::Waiter;
+use crate::retained::scan::PageRequest;
 use crate::session::outgoing::Outgoing;
-use crate::session::pages;
-use crate::session::persistence;
-use crate::session::persistence::Fenced;
-use crate::session::plane::Followup;
-use crate::session::sharing;
 use crate::shard::Shard;
-use crate::shard::input::Effect;
-use crate::shard::input::LogEvent;
-use crate::shard::ops::Op;
-use crate::shard::ops::Waiter;
-use crate::shard::peer::InterestChange;
-use crate::shard::peer::InterestKind;
-use crate::shard::peer::{MemberRef, PeerMsg, Settled};
 use crate::store::partitioned::Response;
 use crate::store::port::{CommitResult, ReadResult, Refusal};
-use crate::subscribe::amend;
-use crate::subscribe::scan::PageRequest;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
-use crate::sys::topics;
 use alloc::vec::Vec;
 
 /// The MQTT 5 reason code for a commit result.
@@ -88,7 +80,7 @@ impl Shard {
                     self.session_fenced(session);
                 }
             }
-            Op::Amend { session, filters } => amend::amended(&mut self.cx, session, &filters, &result),
+            Op::Amend { session, filters } => filters::amended(&mut self.cx, session, &filters, &result),
             Op::Spill { session } => pages::spill_stored(&mut self.cx, &self.quotas, session, &result),
             Op::GroupSpill { idx, generation } => {
                 self.groups.spill_stored(&mut self.cx, (idx, generation), &result)
@@ -128,7 +120,11 @@ impl Shard {
             Op::Asked { token, then } => self.asked_stored(token, then, &result),
             Op::LowWater { request } => {
                 if matches!(result, CommitResult::Done { .. }) {
-                    crate::cluster::trimming::report_low_water(&mut self.cx, &mut self.groups, request);
+                    crate::shard::cluster::trimming::report_low_water(
+                        &mut self.cx,
+                        &mut self.groups,
+                        request,
+                    );
                 }
             }
             // Not commits.
@@ -176,8 +172,14 @@ impl Shard {
                 self.expiry.backlog_front_read(&mut self.cx, &mut self.persistence, session, epoch, result)
             }
             Op::Inspect { token, then } => {
-                let answer =
-                    then.finish(&mut self.cx, &self.quotas, &mut self.persistence, (id, token), result);
+                let answer = queue::finish(
+                    then,
+                    &mut self.cx,
+                    &self.quotas,
+                    &mut self.persistence,
+                    (id, token),
+                    result,
+                );
                 self.cx.effects.extend(answer.map(|answer| Effect::Answer { token, answer }));
             }
             Op::Count { session, token } => read::backlog_counted(&mut self.cx, token, session, result),
@@ -203,7 +205,7 @@ impl Shard {
                 self.scans.cache().page_read(&mut self.cx, (tenant, filter), token, result);
                 self.serve_retained();
             }
-            Op::Payloads(page) => self.scans.payloads_read(&mut self.cx, page, result),
+            Op::Payloads(page) => self.scans.payloads_read(&mut self.cx, *page, result),
             Op::LowWater { .. } => {}
             // Not reads.
             Op::Connect(_)
@@ -348,7 +350,7 @@ impl Shard {
             },
             PeerMsg::SysReport { tenant, counters } => {
                 // Each node publishes its own figures to its own clients.
-                for message in topics::sys_report(&mut self.cx, from, tenant, *counters, self.started) {
+                for message in sys_topics::sys_report(&mut self.cx, from, tenant, *counters, self.started) {
                     self.route_on_node(&mut Outgoing::shared(&message, None));
                 }
             }
@@ -375,7 +377,7 @@ impl Shard {
                 counters.remove(change.key);
             }
         }
-        self.cx.send(from, crate::shard::peer::PeerMsg::InterestSeen { token });
+        self.cx.send(from, crate::peer::PeerMsg::InterestSeen { token });
     }
 }
 

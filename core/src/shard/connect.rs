@@ -4,21 +4,20 @@
 use crate::authz::{Access, Request};
 use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version};
 use crate::conn::alias::{AliasesIn, AliasesOut};
-use crate::conn::close::each_qos_0;
-use crate::conn::events::{self, ClientEvent};
 use crate::conn::handshake::{Admission, put_refusal};
-use crate::conn::timing;
 use crate::conn::{Conn, Phase};
+use crate::delivery::permissions;
+use crate::effect::{Effect, LogEvent};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, SessionUid};
+use crate::pending::ops::{Connecting, Op};
+use crate::persistence;
 use crate::quota::connect::Room;
+use crate::report::client_events::{self, ClientEvent};
 use crate::session::Session;
-use crate::session::persistence;
-use crate::session::rights;
 use crate::session::will::Will;
-use crate::shard::Shard;
-use crate::shard::input::{Effect, LogEvent};
-use crate::shard::ops::{Connecting, Op};
+use crate::shard::close::each_qos_0;
+use crate::shard::{Shard, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
@@ -104,7 +103,7 @@ impl Shard {
         let client_id = &admission.client_id;
         let identity = &admission.identity;
         let user = identity.principal.as_deref();
-        let rights = rights::rights_of(&self.cx, mount.tenant(), user, client_id, &identity.claims);
+        let rights = permissions::rights_of(&self.cx, mount.tenant(), user, client_id, &identity.claims);
         if let (Some(rights), Some(will)) = (&rights, &connect.will) {
             let verdict = rights.check(&Request::publish(will.topic, will.qos, will.retain));
             if !verdict.allowed {
@@ -112,7 +111,7 @@ impl Shard {
                 let who = Party { tenant: mount.tenant(), role: Role::Publisher, name: client_id };
                 let lost = Lost::packet(will.topic, will.qos, will.payload);
                 self.cx.plane.dropped(Drop::NotAuthorized, &who, &lost);
-                rights::note_denial(
+                permissions::note_denial(
                     &mut self.cx,
                     mount.tenant(),
                     client_id,
@@ -398,12 +397,12 @@ impl Shard {
             conn.phase = Phase::Online;
             conn.applicant = None;
         }
-        timing::arm_idle(&mut self.cx, id);
+        timeouts::arm_idle(&mut self.cx, id);
         let details = [
             ("protocol", connect.version.name()),
             ("session_present", if present { "true" } else { "false" }),
         ];
-        events::emit(&mut self.cx, session, ClientEvent::Connect, &details);
+        client_events::emit(&mut self.cx, session, ClientEvent::Connect, &details);
         self.claim_client(session);
         self.attach(id, session);
         self.cx.unhold(id);

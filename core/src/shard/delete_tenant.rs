@@ -3,14 +3,15 @@
 //! the deletion. It removes everything under the tenant's name at once, including the records of departed
 //! nodes.
 
-use crate::ask::Asked;
 use crate::codec::Reason;
 use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::message::{Message, MessageParts, QoS};
-use crate::shard::tenants::TenantState;
-use crate::shard::{EMBEDDED, Shard};
+use crate::pending::ops::Asked;
+use crate::shard::Shard;
 use crate::store::key::{Key, Space};
 use crate::store::port::{Append, Expect, Write};
+use crate::store::position::EMBEDDED;
+use crate::tenant_state::TenantState;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 

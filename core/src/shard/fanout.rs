@@ -1,18 +1,18 @@
 //! Delivers a message to its subscribers. A small fan-out runs immediately. A large one becomes a job that
 //! `poll` runs in steps, and later messages queue behind it to preserve the order for every subscriber.
 
-use crate::cluster::cast::Cast;
+use crate::delivery::offline;
+use crate::effect::Effect;
 use crate::ids::{ConnId, SessionUid, ShardIx};
 use crate::message::Message;
+use crate::peer::batch::RouteBatch;
+use crate::peer::cast::Cast;
 use crate::planted::{Planted, is_planted};
-use crate::publish::batch::RouteBatch;
-use crate::publish::cache::Peers;
-use crate::session::offline;
+use crate::route_cache::Peers;
 use crate::session::outgoing::{Grant, Outgoing};
 use crate::session::{Session, Sub, Target};
 use crate::shard::Shard;
-use crate::shard::input::Effect;
-use crate::shard::slab::Slab;
+use crate::slab::Slab;
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Seq};
 use alloc::sync::Arc;

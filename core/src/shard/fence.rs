@@ -7,40 +7,20 @@
 //! waits in the same way for the records of sessions.
 
 use crate::authz::Request;
+use crate::codec;
 use crate::conn::handshake::Admission;
+use crate::conn::pipeline::Fence;
+use crate::effect::Effect;
 use crate::ids::{ConnId, TenantId};
-use crate::publish::fanout::Work;
+use crate::peer::PeerMsg;
+use crate::pending::ops::Op;
 use crate::shard::Shard;
-use crate::shard::input::Effect;
-use crate::shard::ops::Op;
-use crate::shard::peer::PeerMsg;
+use crate::shard::fanout::Work;
 use crate::store::port::Read;
 use crate::store::position::Seq;
-use crate::{codec, topic};
+use crate::topic;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-
-/// How far a connection's SUBSCRIBE has come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Fence {
-    /// There is none, or it was handled.
-    #[default]
-    Open,
-    /// It waits; nothing behind it is handled meanwhile.
-    Waiting,
-    /// It is next.
-    Passed,
-    /// It waits for the mail of this node alone, which seems to be cut off.
-    Alone,
-    /// The fan-outs that were queued before it are complete.
-    FannedOut,
-}
-
-impl Fence {
-    pub fn is_waiting(self) -> bool {
-        matches!(self, Fence::Waiting | Fence::Alone)
-    }
-}
 
 /// The commits that this shard was told of.
 #[derive(Debug, Default)]

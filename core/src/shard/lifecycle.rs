@@ -3,19 +3,17 @@
 
 use crate::codec::SubOptions;
 use crate::conn::Phase;
+use crate::delivery::{offline, pages, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
-use crate::session::absences::Due;
-use crate::session::offline;
-use crate::session::pages;
-use crate::session::persistence;
+use crate::peer::{InterestChange, MemberRef, PeerMsg, Settled};
+use crate::pending::ops::Op;
+use crate::persistence;
+use crate::session::deadlines::Due;
 use crate::session::record::inbound_tail;
-use crate::session::sharing;
 use crate::session::will::Will;
 use crate::session::{Away, Session, Sub, SubKey};
 use crate::shard::Shard;
-use crate::shard::ops::Op;
-use crate::shard::peer::{InterestChange, MemberRef, PeerMsg, Settled};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Expect, Refusal, Write};
 use crate::store::position::Seq;

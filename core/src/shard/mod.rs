@@ -4,54 +4,63 @@
 //! effects and writing the dirty sockets in between; then wait for the wake-up time or an input.
 
 pub mod input;
-pub mod peer;
 
-pub(crate) mod complete;
-pub(crate) mod context;
-#[cfg(test)]
-pub(crate) mod fixture;
-pub(crate) mod ops;
-pub(crate) mod slab;
+mod admin;
+mod close;
+pub(crate) mod cluster;
+mod complete;
+mod connect;
+mod delete_tenant;
+pub(crate) mod fanout;
+pub(crate) mod fence;
+mod lifecycle;
+pub(crate) mod publish;
+mod receive;
+mod restore;
 mod stats;
-pub(crate) mod tenants;
-pub(crate) mod timers;
+pub(crate) mod suback;
+mod subscribe;
+mod timeouts;
+mod timers;
+mod will;
 
-use crate::cluster::moving::Moving;
-use crate::field::put_none;
-use crate::field::take_new;
-use crate::quota::Quotas;
-use crate::session::persistence::Persistence;
+// Released path.
+pub use crate::context::ShardConfig;
+
 pub use stats::Census;
 
-use crate::cluster::{Cluster, ClusterConfig};
+use crate::cluster::moving::Moving;
 use crate::conn::outbuf::OutBuf;
+use crate::context::Context;
+use crate::delivery::expiry::ExpirySweep;
+use crate::delivery::{offline, permissions};
+use crate::field::{put_none, take_new};
 use crate::group::Groups;
-use crate::ids::{ConnId, ShardIx};
-use crate::publish::cache::{RouteCache, RouteTable};
-use crate::publish::fanout::Work;
-use crate::rng::Rng;
-use crate::session::absences::Absences;
-use crate::session::expiry::ExpirySweep;
-use crate::session::offline;
-use crate::session::restore::Restoring;
-use crate::session::rights;
+use crate::ids::ConnId;
+use crate::pending::timer::Timer;
+use crate::persistence::Persistence;
+use crate::quota::Quotas;
+use crate::retained::scan::Scans;
+use crate::route_cache::{RouteCache, RouteTable};
+use crate::session::deadlines::Absences;
 use crate::settings::Settings;
-use crate::shard::context::Context;
-use crate::shard::input::{Input, LogEvent, Outbox, Step};
-use crate::shard::ops::{Op, Ops};
-use crate::shard::peer::PeerMsg;
-use crate::shard::slab::Slab;
-use crate::shard::tenants::TenantState;
-use crate::shard::timers::Timer;
-use crate::store::position::Partition;
-use crate::subscribe::fence::Commits;
-use crate::subscribe::gate::Gate;
-use crate::subscribe::scan::Scans;
-use crate::tenant::Tenancy;
+use crate::shard::cluster::Cluster;
+use crate::shard::fanout::Work;
+use crate::shard::fence::Commits;
+use crate::shard::input::{Input, Outbox, Step};
+use crate::shard::restore::Restoring;
+use crate::shard::suback::Gate;
+use crate::slab::Slab;
 use crate::time::{Mono, Now};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+
+/// Messages between shards.
+pub mod peer {
+    // Released path.
+    pub use crate::peer::{GroupJoin, GroupRef, InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
+}
 
 /// A gap of this many ms between calls means that the process stalled, because a timer fires every
 /// [`timers::FLOOR_MS`].
@@ -60,27 +69,6 @@ const STILL_MS: u64 = 2 * timers::FLOOR_MS;
 const WORK_MAX: usize = 4096;
 /// The follow-up buffer is reused up to this capacity.
 const KEPT_FOLLOWUPS: usize = 1024;
-/// The only partition of the embedded store.
-pub(crate) const EMBEDDED: Partition = Partition(0);
-
-/// The parameters of a new shard.
-#[derive(Clone, Debug)]
-pub struct ShardConfig {
-    /// This shard's index.
-    pub shard: ShardIx,
-    /// Number of shards on the node.
-    pub shards: u16,
-    /// Seeds hashes and random choices, and identifies this run of the node.
-    pub seed: u64,
-    /// Seed of the coarse interest keys. It must be the same for all shards of a node.
-    pub interest_seed: u64,
-    /// The node's settings.
-    pub settings: Settings,
-    /// The node's tenants, with their rules and limits.
-    pub tenancy: Tenancy,
-    /// Set if the node is part of a cluster.
-    pub cluster: Option<ClusterConfig>,
-}
 
 /// Coordinates the components of one shard: it dispatches inputs to them and runs the flows that span several.
 #[derive(Debug)]
@@ -190,7 +178,7 @@ impl Shard {
                 self.cx.set_tenancy(tenancy);
                 self.quotas.apply_limits(&mut self.cx);
                 self.scans.cache().load_limited(&mut self.cx, &self.quotas);
-                rights::refresh_rights(&mut self.cx, &rules);
+                permissions::refresh_rights(&mut self.cx, &rules);
                 if changed || limited || self.quotas.has_offline_limits() {
                     offline::offline_limits_changed(&mut self.cx);
                 }

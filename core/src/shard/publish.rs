@@ -2,26 +2,25 @@
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{AckKind, Publish, Reason, Version, Violation};
-use crate::conn::Conn;
-use crate::conn::Phase;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
+use crate::conn::{Conn, Phase};
+use crate::delivery::{offline, permissions};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{Message, MessageParts, QoS};
+use crate::pending::ops::{HeldRoom, InboundId, Op};
+use crate::persistence;
 use crate::planted::{Planted, is_planted};
-use crate::session::offline;
 use crate::session::outgoing::Outgoing;
-use crate::session::persistence;
 use crate::session::record::inbound_tail;
-use crate::session::rights;
 use crate::session::will::cap_expiry;
 use crate::settings::Settings;
+use crate::shard::Shard;
 use crate::shard::complete::reason_of;
-use crate::shard::ops::{HeldRoom, InboundId, Op};
-use crate::shard::{EMBEDDED, Shard};
 use crate::store::key::Space;
 use crate::store::port::{Append, CommitResult, Expect, Refusal, Write};
+use crate::store::position::EMBEDDED;
 use crate::sys::drops::{Lost, Role};
 use crate::sys::{Drop, Refused};
 use crate::tenant::limits::Row;
@@ -221,7 +220,7 @@ impl Shard {
             tenant.counters.publish_bytes_in += publish.payload.len() as u64;
         }
         if let Some(verdict) = denied {
-            rights::note_denied(&mut self.cx, session_id, Access::Publish, topic, verdict);
+            permissions::note_denied(&mut self.cx, session_id, Access::Publish, topic, verdict);
             let lost = Lost::packet(topic, publish.qos, publish.payload);
             self.cx.plane.dropped_of(session_id, Role::Publisher, Drop::NotAuthorized, &lost);
             self.deny(id, version, publish, verdict);

@@ -2,16 +2,13 @@
 
 use crate::codec::{self, Packet, PacketType, Property, PropsBuf, Reason, Version, Violation};
 use crate::conn::handshake::AuthQuestion;
-use crate::conn::{Conn, Phase, Reauth};
+use crate::conn::{Conn, Phase, Reauth, protocol_error};
+use crate::delivery::{permissions, qos};
+use crate::effect::Effect;
 use crate::identity::Claims;
-use crate::ids::TenantId;
-use crate::ids::{ConnId, SessionId};
-use crate::session::flow;
-use crate::session::plane::Plane;
-use crate::session::rights;
+use crate::ids::{ConnId, SessionId, TenantId};
+use crate::pending::ops::Op;
 use crate::shard::Shard;
-use crate::shard::input::Effect;
-use crate::shard::ops::Op;
 use crate::tenant::limits::Row;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -191,13 +188,13 @@ impl Shard {
     ) -> Result<(), Violation> {
         match packet {
             Packet::Publish(publish) => self.publish_in(id, session, publish),
-            Packet::PubAck(ack) => flow::puback(&mut self.cx, session, ack.packet_id),
-            Packet::PubRec(ack) => flow::pubrec(&mut self.cx, id, session, ack.packet_id, ack.reason),
+            Packet::PubAck(ack) => qos::puback(&mut self.cx, session, ack.packet_id),
+            Packet::PubRec(ack) => qos::pubrec(&mut self.cx, id, session, ack.packet_id, ack.reason),
             Packet::PubRel(ack) => {
-                flow::pubrel(&mut self.cx, id, session, ack.packet_id);
+                qos::pubrel(&mut self.cx, id, session, ack.packet_id);
                 Ok(())
             }
-            Packet::PubComp(ack) => flow::pubcomp(&mut self.cx, session, ack.packet_id),
+            Packet::PubComp(ack) => qos::pubcomp(&mut self.cx, session, ack.packet_id),
             Packet::Subscribe(subscribe) => self.subscribe(id, session, subscribe),
             Packet::Unsubscribe(unsubscribe) => self.unsubscribe(id, session, unsubscribe),
             Packet::PingReq => {
@@ -310,8 +307,8 @@ impl Shard {
         session.claims = claims;
         let (tenant, user) = (session.mount.tenant(), session.principal.clone());
         let (client_id, claims) = (session.client_id.clone(), session.claims.clone());
-        let rights = rights::rights_of(&self.cx, tenant, user.as_deref(), &client_id, &claims);
-        rights::give_rights(&mut self.cx, session_id, rights);
+        let rights = permissions::rights_of(&self.cx, tenant, user.as_deref(), &client_id, &claims);
+        permissions::give_rights(&mut self.cx, session_id, rights);
     }
 
     /// Resumes throttled publishers in order, each with an equal share of the tokens.
@@ -360,23 +357,7 @@ fn acks_block(conn: &Conn) -> bool {
     conn.version != Version::V5 && conn.acks.len() >= conn.acks_max as usize
 }
 
-pub(crate) const fn protocol_error(why: &'static str, statement: &'static str) -> Violation {
-    Violation { reason: Reason::PROTOCOL_ERROR, why, statement }
-}
-
 /// [MQTT-3.1.0-2]
 const fn second_connect() -> Violation {
     protocol_error("second CONNECT on a connection", "MQTT-3.1.0-2")
-}
-
-impl Plane {
-    /// Whether a session's connection is online.
-    pub(crate) fn is_attached(&mut self, id: SessionId) -> bool {
-        self.session(id).and_then(|s| s.conn).is_some_and(|conn| self.is_online(conn))
-    }
-
-    /// Whether the connection exists and is online.
-    pub(crate) fn is_online(&mut self, id: ConnId) -> bool {
-        self.conn(id).is_some_and(|c| c.phase == Phase::Online)
-    }
 }

@@ -2,29 +2,26 @@
 //! retained messages. A session's records can arrive in any order, so they are assembled at the end.
 
 use crate::codec::SubOptions;
+use crate::delivery::{offline, permissions, sharing};
+use crate::effect::LogEvent;
 use crate::ids::{SessionId, SessionUid, TenantId};
+use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
+use crate::pending::ops::Op;
 use crate::planted::{Planted, is_planted};
-use crate::session::ClientKey;
 use crate::session::feed::Source;
-use crate::session::offline;
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::record::{
     CursorRecord, FilterRecord, SessionRecord, decode_watermark, inbound_tail, parse_inbound_tail,
 };
 use crate::session::retained_summary::{Summary, summaries};
-use crate::session::rights;
-use crate::session::sharing;
-use crate::session::{Away, Session, Subscription};
-use crate::shard::input::LogEvent;
-use crate::shard::ops::Op;
-use crate::shard::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
-use crate::shard::tenants::Retained;
-use crate::shard::{EMBEDDED, Shard};
+use crate::session::{Away, ClientKey, Session, Subscription};
+use crate::shard::Shard;
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommittedRecord, Durability, Expect, Restored, Write};
-use crate::store::position::{Position, Seq};
+use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::tenant::limits::Row;
 use crate::tenant::mount::Mount;
+use crate::tenant_state::Retained;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -289,7 +286,7 @@ impl Shard {
     ) -> SessionId {
         let now = self.cx.plane.now;
         let rights =
-            rights::rights_of(&self.cx, tenant, record.principal.as_deref(), &client_id, &record.claims);
+            permissions::rights_of(&self.cx, tenant, record.principal.as_deref(), &client_id, &record.claims);
         let mut session = Session::new(Mount::new(tenant), record.uid, client_id, record.principal);
         session.rights = rights;
         session.claims = record.claims;

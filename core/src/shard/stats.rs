@@ -1,9 +1,9 @@
 //! Read-only views of a shard, for metrics and for the simulator's checks.
 
-use super::Shard;
 use crate::authz::Denials;
 use crate::conn::Phase;
-use crate::group::places::Place;
+use crate::group::memberships::Place;
+use crate::shard::Shard;
 use crate::sys::Counters;
 use crate::sys::drops::TenantDrops;
 use crate::topic;

@@ -3,15 +3,14 @@
 
 use crate::codec::{Packet, PropsBuf, Reason, SubAck, Version};
 use crate::conn::Phase;
+use crate::delivery::{permissions, sharing};
 use crate::ids::{ConnId, SessionId};
-use crate::session::rights;
-use crate::session::sharing;
+use crate::peer::{GroupRef, PeerMsg};
+use crate::persistence::filters;
+use crate::retained::scan::ScanRequest;
 use crate::shard::Shard;
 use crate::shard::complete::reason_of;
-use crate::shard::peer::{GroupRef, PeerMsg};
 use crate::store::port::CommitResult;
-use crate::subscribe::amend;
-use crate::subscribe::scan::ScanRequest;
 use crate::sys::FilterRefused;
 use crate::topic;
 use alloc::boxed::Box;
@@ -144,7 +143,7 @@ impl Shard {
         }
         self.drop_unmatched(session);
         // It may have been applied: then it is taken back behind it.
-        amend::mark_uncertain(&mut self.cx, session, owed);
+        filters::mark_uncertain(&mut self.cx, session, owed);
     }
 
     /// An UNSUBSCRIBE could not be stored: its filters stay. Those that may be deleted all the same are
@@ -160,7 +159,7 @@ impl Shard {
                 }
             }
         }
-        amend::mark_uncertain(&mut self.cx, session, owed);
+        filters::mark_uncertain(&mut self.cx, session, owed);
     }
 
     /// 3.x has no way to say that an UNSUBSCRIBE failed, so its client gets no answer and is disconnected.
@@ -213,7 +212,7 @@ impl Shard {
         }
         if let Some(filter) = filter {
             let uid = self.cx.plane.uid_of(member);
-            let member_ref = crate::shard::peer::MemberRef { shard: self.cx.me, session: member, uid };
+            let member_ref = crate::peer::MemberRef { shard: self.cx.me, session: member, uid };
             match self.cx.plane.session(member).and_then(|s| s.subscriptions.get_mut(&filter)) {
                 Some(subscription) if ok => {
                     subscription.group = Some(group);
@@ -223,7 +222,7 @@ impl Shard {
                 Some(_) => {
                     // It was stored before its group could refuse it.
                     self.drop_subscription(member, &filter);
-                    amend::mark_uncertain(&mut self.cx, member, [filter].into());
+                    filters::mark_uncertain(&mut self.cx, member, [filter].into());
                 }
                 // Unsubscribed or gone meanwhile.
                 None if ok => self.cx.send(group.leader, PeerMsg::GroupLeave { group, member: member_ref }),
@@ -269,7 +268,7 @@ impl Shard {
         let mut props = if gate.why.is_empty() {
             PropsBuf::new()
         } else {
-            rights::explanation(&mut self.cx, gate.conn, &gate.why)
+            permissions::explanation(&mut self.cx, gate.conn, &gate.why)
         };
         let Some(conn) = self.cx.plane.conn(gate.conn) else { return };
         let long = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };

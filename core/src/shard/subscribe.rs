@@ -2,26 +2,23 @@
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
-use crate::conn::events::{self, ClientEvent};
-use crate::conn::receive::protocol_error;
+use crate::conn::protocol_error;
+use crate::delivery::{offline, permissions, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
+use crate::peer::{InterestChange, MemberRef, PeerMsg};
+use crate::pending::ops::Op;
+use crate::persistence::{self, filters};
+use crate::report::client_events::{self, ClientEvent};
+use crate::retained::scan::ScanRequest;
 use crate::session::feed::Source;
-use crate::session::offline;
-use crate::session::persistence;
-use crate::session::rights;
-use crate::session::sharing;
 use crate::session::{Sub, SubKey, Subscription};
 use crate::shard::Shard;
-use crate::shard::ops::Op;
-use crate::shard::peer::{InterestChange, MemberRef, PeerMsg};
+use crate::shard::suback::{Gate, GateKind, Stored};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
-use crate::subscribe::amend;
-use crate::subscribe::gate::{Gate, GateKind, Stored};
-use crate::subscribe::scan::ScanRequest;
 use crate::tenant::limits::Row;
-use crate::topic::{self};
+use crate::topic;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -84,7 +81,7 @@ impl Shard {
                 self.subscribe_one(id, session, filter, options, sub_id, &mut pass)
             };
             if let Some(qos) = ["0", "1", "2"].get(usize::from(code.0)) {
-                events::emit(
+                client_events::emit(
                     &mut self.cx,
                     session,
                     ClientEvent::Subscribe,
@@ -226,7 +223,7 @@ impl Shard {
                     expect: Expect::Revision(revision),
                 });
             }
-            pass.writes.extend(amend::filter_put(&mut self.cx, id, raw, named));
+            pass.writes.extend(filters::filter_put(&mut self.cx, id, raw, named));
             let new = !confirmed;
             pass.gate.stored.push(Stored { filter: Box::from(raw), index, serial, new });
         }
@@ -256,10 +253,10 @@ impl Shard {
 
     /// A rule forbids a filter.
     fn deny_filter(&mut self, id: SessionId, raw: &str, verdict: Verdict, pass: &mut Pass) {
-        rights::note_denied(&mut self.cx, id, Access::Subscribe, raw, verdict);
+        permissions::note_denied(&mut self.cx, id, Access::Subscribe, raw, verdict);
         let Some(tenant) = self.cx.plane.session(id).map(|s| s.mount.tenant()) else { return };
         if self.cx.plane.settings.explain_denials {
-            let why = rights::reason_of_denial(&self.cx, tenant, verdict);
+            let why = permissions::reason_of_denial(&self.cx, tenant, verdict);
             let why_all = &mut pass.gate.why;
             if !why_all.is_empty() {
                 why_all.push_str("; ");
@@ -331,7 +328,7 @@ impl Shard {
                 continue;
             }
             let serial = self.mark_leaving(session, filter);
-            match amend::filter_delete(&mut self.cx, session, filter) {
+            match filters::filter_delete(&mut self.cx, session, filter) {
                 Some(write) => {
                     writes.push(write);
                     stored.push(Stored { filter: Box::from(filter), index: codes.len(), serial, new: false });

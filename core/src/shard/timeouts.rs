@@ -3,9 +3,9 @@
 
 use crate::codec::Reason;
 use crate::conn::Phase;
+use crate::context::Context;
 use crate::ids::ConnId;
-use crate::shard::context::Context;
-use crate::shard::timers::Timer;
+use crate::pending::timer::Timer;
 use crate::sys::Cut;
 use crate::time::Now;
 

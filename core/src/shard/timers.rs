@@ -1,65 +1,18 @@
 //! The shard's timers, all on one wheel. They are never cancelled, so each handler checks whether its work is
-//! still due. Deadlines that can be weeks away are in [`Absences`](crate::session::absences::Absences).
+//! still due. Deadlines that can be weeks away are in [`Absences`](crate::session::deadlines::Absences).
 
 use crate::cluster::links::RESEND_MS;
-use crate::conn::timing;
-use crate::ids::{ConnId, SessionId, TenantId};
-use crate::session::absences::Due;
-use crate::session::offline;
-use crate::session::pages;
-use crate::session::persistence;
-use crate::shard::Shard;
-use crate::shard::input::Effect;
+use crate::delivery::{offline, pages};
+use crate::effect::Effect;
+use crate::ids::TenantId;
+use crate::pending::timer::Timer;
+use crate::persistence::{self, filters};
+use crate::report::sys_topics;
+use crate::session::deadlines::Due;
+use crate::shard::{Shard, timeouts};
 use crate::store::position::Position;
-use crate::subscribe::amend;
-use crate::sys::topics;
 use crate::time::Mono;
 use alloc::vec::Vec;
-
-/// The action to run when a timer fires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Timer {
-    /// Checks a connection's timeouts.
-    Idle(ConnId),
-    /// Fails the operations that have timed out.
-    Sweep,
-    /// Writes the cursors that have moved.
-    Flush,
-    /// Reports the log's low-water marks and runs periodic maintenance.
-    Floor,
-    /// Publishes the `$SYS` topics.
-    Sys,
-    /// Retries a session's failed cursor write or log read.
-    Retry(SessionId),
-    /// Ends an empty group's wait for the members that it had under another leader.
-    EmptyGroup((u32, u32)),
-    /// Reports tenant usage to the other nodes.
-    Sharing,
-    /// Checks a session that was loaded for a connection, which may since have been refused.
-    Brought(SessionId),
-    /// Checks for group joins that got no response.
-    Joins,
-    /// Rewrites a session's filters whose stored state is unknown.
-    Amend(SessionId),
-    /// Measures an offline session's backlog again.
-    Backlog(SessionId),
-    /// Reassigns the messages of a group member that has been offline for too long.
-    Absence { group: (u32, u32), member: u64 },
-    /// Resumes work that is waiting for a tenant's rate tokens.
-    Rates(TenantId),
-    /// Retries failed session loads, group elections and retained scans.
-    Bring,
-    /// Renews this node's lease.
-    Lease,
-    /// Takes over the sessions of departed nodes.
-    Inherit,
-    /// Retries deleting the records of groups that ended on this shard.
-    Unlead,
-    /// Retransmits unacknowledged messages to other nodes.
-    Letters,
-    /// Redirects the next batch of clients to other nodes.
-    Move,
-}
 
 /// Interval at which the log's low-water marks are reported to the store, in ms.
 pub(crate) const FLOOR_MS: u64 = 5_000;
@@ -117,7 +70,7 @@ impl Shard {
         let now = self.cx.plane.now.mono;
         match timer {
             Timer::Idle(conn) => {
-                if let Some(reason) = timing::idle_due(&mut self.cx, conn) {
+                if let Some(reason) = timeouts::idle_due(&mut self.cx, conn) {
                     self.disconnect(conn, reason);
                 }
             }
@@ -144,7 +97,7 @@ impl Shard {
                 self.cx.at(now.after_millis(FLOOR_MS), Timer::Floor);
             }
             Timer::Sys => {
-                topics::publish_sys(&mut self.cx);
+                sys_topics::publish_sys(&mut self.cx);
                 let every = self.cx.plane.settings.sys_interval_ms;
                 if every > 0 {
                     self.cx.at(now.after_millis(every), Timer::Sys);
@@ -158,7 +111,7 @@ impl Shard {
             Timer::Sharing => self.quotas.report_due(&mut self.cx),
             Timer::Brought(session) => self.brought_for(session),
             Timer::Joins => self.groups.joins_due(&mut self.cx, &self.quotas),
-            Timer::Amend(session) => amend::amend(&mut self.cx, session),
+            Timer::Amend(session) => filters::amend(&mut self.cx, session),
             Timer::Backlog(session) => offline::backlog_due(&mut self.cx, session),
             Timer::Absence { group, member } => self.groups.absence_due(&mut self.cx, group, member),
             Timer::Rates(tenant) => {

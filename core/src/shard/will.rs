@@ -1,80 +1,24 @@
-//! Will messages and when they are published.
+//! Publishes wills when they are due, at most once each.
 
 use crate::authz::{Access, Request, Verdict};
-use crate::codec::Will as WillPacket;
-use crate::ids::{SessionId, SessionUid, TenantId};
-use crate::message::{Message, MessageParts, QoS};
+use crate::delivery::permissions;
+use crate::ids::{SessionId, TenantId};
+use crate::message::QoS;
+use crate::pending::ops::Op;
+use crate::persistence;
 use crate::planted::{Planted, is_planted};
-use crate::session::absences::Due;
+use crate::session::deadlines::Due;
 use crate::session::outgoing::Outgoing;
-use crate::session::persistence;
-use crate::session::rights;
-use crate::settings::Settings;
+use crate::session::will::Will;
 use crate::shard::Shard;
-use crate::shard::ops::Op;
 use crate::store::port::{CommitResult, Refusal, Write};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
-use crate::time::Wall;
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// Delay before retrying a will that the store refused, in ms.
 const RETRY_MS: u64 = 1000;
-
-/// A will message, stored with the session [MQTT-3.1.2-7].
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Will {
-    pub qos: QoS,
-    pub retain: bool,
-    pub delay_secs: u32,
-    pub expiry_secs: Option<u32>,
-    pub topic: Box<str>,
-    /// The encoded properties to forward, in their original order [MQTT-3.1.3-10].
-    pub props: Box<[u8]>,
-    pub payload: Box<[u8]>,
-}
-
-impl Will {
-    /// Copies the will from a CONNECT, capping its delay and expiry.
-    pub fn from_packet(will: &WillPacket<'_>, settings: &Settings) -> Will {
-        let mut props = Vec::new();
-        will.props.forwardable(&mut props);
-        Will {
-            qos: will.qos,
-            retain: will.retain,
-            delay_secs: will.props.will_delay().unwrap_or(0).min(settings.will_delay_max),
-            expiry_secs: cap_expiry(will.props.message_expiry(), settings),
-            topic: Box::from(will.topic),
-            props: props.into_boxed_slice(),
-            payload: Box::from(will.payload),
-        }
-    }
-
-    /// Builds the message to publish. Its expiry interval starts at `now` (MQTT 5, 3.1.3.2.4).
-    pub fn message(&self, tenant: TenantId, publisher: SessionUid, now: Wall) -> Arc<Message> {
-        Message::new(&MessageParts {
-            tenant,
-            qos: self.qos,
-            retain: self.retain,
-            expires: self.expiry_secs.map(|s| now.after_secs(u64::from(s))),
-            publisher,
-            topic: &self.topic,
-            props: &self.props,
-            payload: &self.payload,
-        })
-    }
-}
-
-/// Caps a Message Expiry Interval at the configured maximum.
-pub(crate) fn cap_expiry(asked: Option<u32>, settings: &Settings) -> Option<u32> {
-    match (asked, settings.message_expiry_max) {
-        (asked, 0) => asked,
-        (Some(secs), max) => Some(secs.min(max)),
-        (None, max) => Some(max),
-    }
-}
 
 impl Shard {
     /// Publishes a session's will, at most once. Returns the append, which must be in the same commit as the
@@ -97,7 +41,7 @@ impl Shard {
         if !verdict.allowed {
             let lost = Lost::message(&message, message.qos);
             self.cx.plane.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
-            rights::note_denied(&mut self.cx, id, Access::Publish, message.topic(), verdict);
+            permissions::note_denied(&mut self.cx, id, Access::Publish, message.topic(), verdict);
             return Vec::new();
         }
         if self.is_over_match_budget(message.tenant, message.topic(), message.qos) {

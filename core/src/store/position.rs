@@ -11,6 +11,9 @@ pub struct Partition(pub u16);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seq(pub u64);
 
+/// The only partition of the embedded store.
+pub(crate) const EMBEDDED: Partition = Partition(0);
+
 const INDEX_BITS: u32 = 9;
 const PARTITION_SHIFT: u32 = 55;
 

@@ -1,7 +1,6 @@
 //! Counters of a shard and its tenants, from which `$SYS` and the metrics are derived.
 
 pub mod drops;
-pub(crate) mod topics;
 pub(crate) mod traffic;
 pub(crate) mod tree;
 

@@ -5,12 +5,6 @@ use std::path::{Path, PathBuf};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// Upward imports that predate this check, as `importer>imported`. Remove entries; never add any.
-const CORE_EXCEPTIONS: &str = "
-    ask>shard cluster>shard group>shard publish>shard subscribe>shard quota>shard session>shard conn>shard sys>shard
-    publish>cluster quota>cluster session>quota session>subscribe
-    conn>publish conn>quota conn>session conn>subscribe";
-
 /// The modules in the first column of the table under `heading`, highest first.
 fn documented_order(heading: &str) -> Vec<String> {
     let page = std::fs::read_to_string(format!("{ROOT}/docs/architecture.md")).expect("the page");
@@ -90,7 +84,7 @@ fn check(directory: &str, heading: &str, exceptions: &str) {
 
 #[test]
 fn core_modules_import_only_lower_layers() {
-    check("core/src", "### Core layers", CORE_EXCEPTIONS);
+    check("core/src", "### Core layers", "");
 }
 
 #[test]
@@ -106,25 +100,11 @@ fn grouped_inline_and_relative_imports_are_found() {
 }
 
 #[test]
-fn components_do_not_name_the_shard_and_few_files_extend_it() {
-    const COMPONENTS: [&str; 7] = [
-        "cluster/links.rs",
-        "cluster/membership.rs",
-        "quota",
-        "group",
-        "subscribe/scan.rs",
-        "session/persistence.rs",
-        "shard/context.rs",
-    ];
-    let files = |path: &str| sources(Path::new(ROOT).join("core/src").join(path));
-    let text = |file: &PathBuf| std::fs::read_to_string(file).expect("a source file");
-    for file in COMPONENTS.into_iter().flat_map(files) {
-        assert!(
-            !text(&file).split(|c: char| !c.is_alphanumeric()).any(|word| word == "Shard"),
-            "{file:?} names Shard"
-        );
-    }
-    let extending: Vec<_> =
-        files("").into_iter().filter(|file| text(file).contains("impl Shard {")).collect();
+fn only_the_shard_module_extends_the_shard() {
+    let root = Path::new(ROOT).join("core/src");
+    let extends =
+        |file: &PathBuf| std::fs::read_to_string(file).expect("a source file").contains("impl Shard {");
+    let extending: Vec<_> = sources(root.clone()).into_iter().filter(extends).collect();
+    assert!(extending.iter().all(|file| file.starts_with(root.join("shard"))), "{extending:?}");
     assert!(extending.len() <= 20, "put new state in a component: {extending:?}");
 }

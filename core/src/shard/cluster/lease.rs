@@ -2,26 +2,22 @@
 //! sessions by hash: offline ones at once, the rest after a grace period.
 
 use crate::cluster::links::Epoch;
-use crate::cluster::mail::Letter;
-use crate::cluster::moving::MOVE_MS;
-use crate::cluster::moving::MoveOrder;
-use crate::cluster::{ClientKey, Elsewhere};
+use crate::cluster::moving::{MOVE_MS, MoveOrder};
+use crate::cluster::node_key;
 use crate::codec::Reason;
 use crate::conn::Phase;
-use crate::ids::ConnId;
-use crate::ids::{NodeId, ShardIx};
+use crate::ids::{ConnId, NodeId, ShardIx};
+use crate::peer::PeerMsg;
+use crate::peer::sequenced::Letter;
+use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
 use crate::quota::nodes;
 use crate::raw::{In, Out};
+use crate::session::ClientKey;
 use crate::shard::Shard;
-use crate::shard::ops::Op;
-use crate::shard::peer::PeerMsg;
-use crate::shard::timers::Timer;
-use crate::store::key::{Key, Space};
-use crate::store::port::ReadResult;
-use crate::store::port::{Expect, Write};
-use crate::store::position::Position;
-use crate::store::position::Seq;
-use crate::tenant::registry::OWN;
+use crate::shard::cluster::Elsewhere;
+use crate::store::port::{Expect, ReadResult, Write};
+use crate::store::position::{Position, Seq};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -261,13 +257,18 @@ impl Shard {
     }
 
     fn begin_moving(&mut self) {
-        if self.moving.try_start(&mut self.cx) {
+        if self
+            .cx
+            .membership
+            .as_ref()
+            .is_some_and(|membership| self.moving.try_start(&self.cx.plane, membership))
+        {
             self.move_some();
         }
     }
 
     pub(crate) fn move_some(&mut self) {
-        let Some(due) = self.moving.take_due(&mut self.cx) else { return };
+        let Some(due) = self.moving.take_due(&self.cx.plane) else { return };
         for id in due {
             self.move_away(id);
         }
@@ -283,7 +284,7 @@ impl Shard {
             session.moved = true;
         }
         self.cx.plane.counters.moved += 1;
-        let reference = self.moving.next_reference(&mut self.cx);
+        let reference = self.moving.next_reference(&mut self.cx.effects);
         self.disconnect_saying(id, Reason::USE_ANOTHER_SERVER, reference.as_props());
     }
 
@@ -292,14 +293,8 @@ impl Shard {
         if !self.moving.is_on() {
             return false;
         }
-        let reference = self.moving.next_reference(&mut self.cx);
+        let reference = self.moving.next_reference(&mut self.cx.effects);
         self.refuse_saying(id, Reason::USE_ANOTHER_SERVER, reference.as_props());
         true
     }
-}
-
-/// The key of a node's lease. Deleting it makes the other nodes take over that node's groups and sessions.
-#[must_use]
-pub fn node_key(node: NodeId) -> Key {
-    Key::new(Space::Node, OWN, &[&node.0.to_be_bytes()])
 }

@@ -7,60 +7,31 @@
 //! new record and drops the session. Its writes in flight are refused, because they are conditional on the
 //! old record.
 
-use crate::cluster::membership::Membership;
-use crate::shard::ops::Op;
-use crate::store::port::Expect;
-use crate::store::port::ReadResult;
-use crate::store::port::Write;
-use crate::time::Mono;
-use alloc::collections::BTreeSet;
-pub mod cast;
-pub mod mail;
-pub mod moving;
-#[doc(hidden)]
-pub mod records;
-pub mod wire;
-
-pub(crate) mod bring;
-pub(crate) mod demand;
-pub(crate) mod lease;
-pub(crate) mod links;
-pub(crate) mod membership;
+mod lease;
 mod sweeps;
-pub(crate) mod trimming;
+mod takeover;
+pub(super) mod trimming;
 
-use crate::cluster::cast::Cast;
-use crate::shard::input::Effect;
-use crate::store::partitioned::{Notice, Query, Response, parse_owner_key};
-pub use lease::node_key;
-
-use crate::cluster::bring::Bringing;
+use crate::cluster::membership::Membership;
 use crate::codec::Reason;
+use crate::delivery::sharing;
+use crate::effect::{Effect, LogEvent};
 use crate::ids::{ConnId, NodeId, SessionId, SessionUid, TenantId};
+use crate::peer::cast::Cast;
+use crate::peer::{GroupRef, Settled};
+use crate::pending::ops::Op;
 use crate::session::ClientKey;
 use crate::session::record::{SessionRecord, decode_watermark};
-use crate::session::sharing;
 use crate::shard::Shard;
-use crate::shard::input::LogEvent;
-use crate::shard::peer::{GroupRef, Settled};
+use crate::shard::cluster::takeover::Bringing;
 use crate::store::key::Space;
-use crate::store::port::CommittedRecord;
+use crate::store::partitioned::{Notice, Query, Response, parse_owner_key};
+use crate::store::port::{CommittedRecord, Expect, ReadResult, Write};
 use crate::store::position::{Position, Seq};
+use crate::time::Mono;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-
-/// A node's cluster settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClusterConfig {
-    /// This node's ID.
-    pub node: NodeId,
-    /// A node that has not renewed its lease for this many ms is considered dead.
-    pub lease_ms: u64,
-    /// How long a dead node's sessions wait for it or their clients to return, in ms. Another node then takes
-    /// them over and publishes their wills.
-    pub grace_ms: u64,
-}
 
 /// Number of watermarks kept per shard run. About one is written per second.
 const MARKS_KEPT: usize = 64;

@@ -1,11 +1,11 @@
 //! Finds the sessions of departed nodes in a partitioned store's owner index. A node's index is read again until none of this
 //! shard's clients is left in it.
 
-use crate::cluster::ClientKey;
 use crate::cluster::membership::Membership;
+use crate::context::Context;
 use crate::ids::NodeId;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
+use crate::pending::ops::Op;
+use crate::session::ClientKey;
 use crate::store::partitioned::{Query, Response};
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;

@@ -3,15 +3,15 @@
 //! The record is read and then rewritten with this node as the owner, conditional on the revision that was
 //! read. The previous owner can then no longer write, so a second read returns the session's final state.
 
-use crate::cluster::ClientKey;
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
+use crate::effect::LogEvent;
 use crate::ids::{ConnId, SessionId, TenantId};
+use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
+use crate::session::ClientKey;
 use crate::session::record::SessionRecord;
 use crate::shard::Shard;
-use crate::shard::input::LogEvent;
-use crate::shard::ops::Op;
-use crate::shard::timers::Timer;
 use crate::store::key::{Key, Space};
 use crate::store::partitioned::{Query, owner_key};
 use crate::store::port::{CommitResult, Expect, Read, ReadResult, Refusal, Write};
@@ -43,7 +43,7 @@ impl Shard {
     /// has seen all earlier writes.
     pub(crate) fn arrive(&mut self, id: ConnId, admission: Box<Admission>) {
         // If the barrier fails, the CONNECT is still newer than everything this shard has seen.
-        let seen = self.cx.plane.head.get(crate::shard::EMBEDDED);
+        let seen = self.cx.plane.head.get(crate::store::position::EMBEDDED);
         if self.cx.is_clustered()
             && let Some(conn) = self.cx.plane.conn(id)
         {

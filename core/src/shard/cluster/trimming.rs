@@ -1,13 +1,12 @@
 //! A shard's part in trimming a partitioned log. The store finds stored cursors by itself.
 
+use crate::context::Context;
+use crate::delivery::pages;
 use crate::group::Groups;
-use crate::ids::SessionId;
-use crate::ids::TenantId;
+use crate::ids::{SessionId, TenantId};
+use crate::pending::ops::Op;
 use crate::quota::Quotas;
 use crate::session::Subscription;
-use crate::session::pages;
-use crate::shard::context::Context;
-use crate::shard::ops::Op;
 use crate::store::partitioned::{ALL_TOPICS, Query};
 use crate::store::position::Position;
 use crate::sys::Drop;

@@ -1,0 +1,12 @@
+//! Admin queries that read a shard's state, and the purge of a session's queue. The requests and responses are in
+//! [`crate::ask`].
+
+pub(crate) mod inspect;
+pub(crate) mod queue;
+pub(crate) mod read;
+
+/// Maximum number of sessions that one request examines.
+const LOOKED_AT: usize = 4096;
+
+/// Maximum number of retained topics that one request examines.
+const NAMES_LOOKED_AT: u32 = 4096;

@@ -1,0 +1,122 @@
+//! The sessions and connections of a shard, with the time, settings and counters that serving them needs. Nothing here
+//! accesses a topic index or the store; such work is recorded as a [`Followup`].
+
+pub(crate) mod rates;
+mod send;
+
+use crate::clients::rates::DeliveryRates;
+use crate::conn::{Conn, Phase};
+use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
+use crate::message::Message;
+use crate::peer::GroupRef;
+use crate::session::Session;
+use crate::settings::Settings;
+use crate::slab::Slab;
+use crate::store::position::Position;
+use crate::sys::drops::{DropLedger, Lost, Party, Role};
+use crate::sys::{Counters, Drop};
+use crate::time::Now;
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// Work that delivery defers to the shard, which has access to the indexes and the store.
+#[derive(Debug)]
+pub(crate) enum Followup {
+    /// The session is behind and its queue has room: read the next page.
+    Read(SessionId),
+    /// The session's cursor must be stored before it can send more.
+    Store(SessionId),
+    /// The session's cursor moved.
+    Moved(SessionId),
+    /// Append a message to the log only for this session, which is behind.
+    Spill { session: SessionId, message: Arc<Message> },
+    /// A group delivery ended.
+    Settled { group: GroupRef, delivery: u64, session: SessionId, done: bool },
+    /// The session's retained scans can continue.
+    Scan(SessionId),
+    /// Sessions of the tenant are waiting for delivery tokens.
+    Tokens(TenantId),
+}
+
+/// Sessions, connections and their buffers.
+#[derive(Debug)]
+pub(crate) struct Plane {
+    pub now: Now,
+    pub settings: Box<Settings>,
+    pub sessions: Slab<Session>,
+    pub conns: Vec<Option<Box<Conn>>>,
+    pub dirty: Vec<ConnId>,
+    /// The position up to which committed messages have been offered to sessions.
+    pub head: Position,
+    pub counters: Counters,
+    /// Drop statistics per tenant.
+    pub drops: DropLedger,
+    pub followups: Vec<Followup>,
+    /// PUBLISH packets sent that [`Shard::settle`](crate::shard::Shard::settle) has not counted yet.
+    pub sent: Vec<(TenantId, u64)>,
+    /// Delivery rate limiters per tenant.
+    pub rates: DeliveryRates,
+}
+
+impl Plane {
+    #[inline]
+    pub fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
+        match self.conns.get_mut(id.idx as usize) {
+            Some(Some(conn)) if conn.id == id => Some(conn),
+            Some(_) | None => None,
+        }
+    }
+
+    #[inline]
+    pub fn session(&mut self, id: SessionId) -> Option<&mut Session> {
+        self.sessions.get_mut(id.idx, id.generation)
+    }
+
+    /// Marks the connection as having output to write.
+    #[inline]
+    pub fn mark(dirty: &mut Vec<ConnId>, conn: &mut Conn) {
+        if !conn.dirty {
+            conn.dirty = true;
+            dirty.push(conn.id);
+        }
+    }
+
+    /// Appends encoded bytes for a connection.
+    pub fn write(&mut self, id: ConnId, encode: impl FnOnce(&mut Conn)) {
+        let Some(conn) = self.conn(id) else { return };
+        encode(conn);
+        conn.traffic.responded();
+        let idx = id.idx as usize;
+        if let Some(Some(conn)) = self.conns.get_mut(idx) {
+            Plane::mark(&mut self.dirty, conn);
+        }
+    }
+
+    /// Counts dropped messages.
+    pub fn dropped(&mut self, reason: Drop, who: &Party<'_>, lost: &Lost<'_>) {
+        self.drops.note((&mut self.counters, self.now), reason, who, lost);
+    }
+
+    /// Counts dropped messages for a session's client. Does nothing if the session has ended.
+    pub fn dropped_of(&mut self, id: SessionId, role: Role, reason: Drop, lost: &Lost<'_>) {
+        let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
+        let who = Party { role, ..session.receiver() };
+        self.drops.note((&mut self.counters, self.now), reason, &who, lost);
+    }
+
+    /// The session's unique ID, or 0 if it has ended.
+    pub fn uid_of(&mut self, id: SessionId) -> SessionUid {
+        self.session(id).map_or(SessionUid(0), |s| s.uid)
+    }
+
+    /// Whether a session's connection is online.
+    pub(crate) fn is_attached(&mut self, id: SessionId) -> bool {
+        self.session(id).and_then(|s| s.conn).is_some_and(|conn| self.is_online(conn))
+    }
+
+    /// Whether the connection exists and is online.
+    pub(crate) fn is_online(&mut self, id: ConnId) -> bool {
+        self.conn(id).is_some_and(|c| c.phase == Phase::Online)
+    }
+}

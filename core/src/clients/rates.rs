@@ -1,0 +1,200 @@
+//! Tenant delivery rate limits. A session without tokens keeps its messages queued and takes turns with the
+//! tenant's other sessions. If its queue fills, it is treated like any slow consumer: messages are left in
+//! the log, or dropped if they are QoS 0.
+
+use crate::clients::{Followup, Plane};
+use crate::conn::Conn;
+use crate::ids::{ConnId, TenantId};
+use crate::message::MessageParts;
+use crate::rate::Rate;
+use crate::tenant::limits::{Row, TenantLimits};
+use crate::time::Mono;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// Delivery rates of one tenant.
+#[derive(Debug)]
+pub(crate) struct Deliveries {
+    tenant: TenantId,
+    messages: Option<Rate>,
+    bytes: Option<Rate>,
+    /// Connections waiting for tokens, with the size of their next message in bytes, in arrival order.
+    waiting: VecDeque<(ConnId, u64)>,
+    /// Limit hits not yet added to the tenant's counters: for each rate, enforced and observed.
+    hits: [[u64; 2]; 2],
+}
+
+crate::field::fields! { Deliveries { tenant, messages, bytes, waiting, hits } }
+
+/// Indexed by tenant ID; `None` if the tenant has no delivery limit.
+pub(crate) type DeliveryRates = Vec<Option<Box<Deliveries>>>;
+
+const ROWS: [Row; 2] = [Row::DeliveriesPerSecond, Row::DeliveryBytesPerSecond];
+
+impl Deliveries {
+    /// The enforced and the observed limit hits of each rate that the tenant's counters do not include yet.
+    pub fn hits(&self) -> [(Row, [u64; 2]); 2] {
+        [(ROWS[0], self.hits[0]), (ROWS[1], self.hits[1])]
+    }
+
+    /// Like `hits`, and resets them.
+    pub fn take_hits(&mut self) -> [(Row, [u64; 2]); 2] {
+        let hits = self.hits();
+        self.hits = [[0; 2]; 2];
+        hits
+    }
+
+    /// Microseconds until the first waiting connection has its tokens; `None` if none is waiting.
+    pub fn next_wait(&mut self, now: Mono) -> Option<u64> {
+        let (_, bytes) = *self.waiting.front()?;
+        Some(self.wait(bytes, now).unwrap_or(1))
+    }
+
+    fn rates(&mut self) -> [Option<&mut Rate>; 2] {
+        [self.messages.as_mut(), self.bytes.as_mut()]
+    }
+
+    /// Microseconds until there are tokens for a message of this size; `None` if there are now. Records any
+    /// shortfall in the rates.
+    fn wait(&mut self, bytes: u64, now: Mono) -> Option<u64> {
+        let rates = self.rates().into_iter().zip([1, bytes]);
+        let enforced = rates.filter_map(|(rate, n)| Some((rate.filter(|r| !r.observe)?, n)));
+        enforced.filter_map(|(rate, n)| (!rate.is_ready(n, now)).then(|| rate.wait(n))).max()
+    }
+}
+
+/// Takes the tokens for a delivery and returns true, or queues the connection for tokens and returns false.
+pub(crate) fn take(
+    rates: &mut DeliveryRates,
+    conn: &mut Conn,
+    parts: &MessageParts<'_>,
+    now: Mono,
+    followups: &mut Vec<Followup>,
+) -> bool {
+    let Some(Some(own)) = rates.get_mut(parts.tenant.0 as usize) else { return true };
+    let amounts = [1, (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64];
+    let behind = conn.quota.out_waiting || !own.waiting.is_empty() && conn.quota.out_turn == 0;
+    let mut ready = true;
+    let mut hits = own.hits;
+    for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
+        let Some(rate) = rate.filter(|r| !r.observe) else { continue };
+        if behind || !rate.is_ready(n, now) {
+            ready = false;
+            hit[0] += u64::from(!conn.quota.out_waiting && conn.quota.out_turn == 0);
+        }
+    }
+    if ready {
+        for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
+            match rate {
+                // A waiting message is checked repeatedly, so an observed rate counts it only when it passes.
+                Some(rate) if rate.observe => hit[1] += u64::from(!rate.watch(n, now)),
+                Some(rate) => rate.take(n),
+                None => {}
+            }
+        }
+        conn.quota.out_turn = conn.quota.out_turn.saturating_sub(1);
+    }
+    own.hits = hits;
+    let joins = !ready && !conn.quota.out_waiting;
+    if joins {
+        conn.quota.out_waiting = true;
+        conn.quota.out_turn = 0;
+        own.waiting.push_back((conn.id, amounts[1]));
+    }
+    let asks = own.rates().into_iter().flatten().any(|r| r.leased && !r.asked && r.want > 0);
+    if joins || asks {
+        followups.push(Followup::Tokens(own.tenant));
+    }
+    ready
+}
+
+/// Takes the tokens for a message that is sent even if none are available.
+pub(crate) fn charge(rates: &mut DeliveryRates, parts: &MessageParts<'_>, now: Mono) {
+    let Some(Some(own)) = rates.get_mut(parts.tenant.0 as usize) else { return };
+    let amounts = [1, (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64];
+    let mut hits = own.hits;
+    for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
+        match rate {
+            Some(rate) if rate.observe => hit[1] += u64::from(!rate.watch(n, now)),
+            Some(rate) => rate.take(n),
+            None => {}
+        }
+    }
+    own.hits = hits;
+}
+
+impl Plane {
+    pub(crate) fn take_delivery_limits(&mut self, tenant: TenantId, limits: &TenantLimits, leased: bool) {
+        let at = tenant.0 as usize;
+        let now = self.now.mono;
+        if ROWS.into_iter().all(|row| limits.get(row).is_none()) {
+            if let Some(slot) = self.rates.get_mut(at)
+                && let Some(own) = slot
+            {
+                (own.messages, own.bytes) = (None, None);
+                if own.waiting.is_empty() {
+                    *slot = None;
+                }
+            }
+            return;
+        }
+        if self.rates.len() <= at {
+            self.rates.resize_with(at + 1, || None);
+        }
+        let own = self.rates[at].get_or_insert_with(|| {
+            let (messages, bytes, waiting) = (None, None, VecDeque::new());
+            Box::new(Deliveries { tenant, messages, bytes, waiting, hits: [[0; 2]; 2] })
+        });
+        for (slot, row) in [&mut own.messages, &mut own.bytes].into_iter().zip(ROWS) {
+            match (limits.get(row), &mut *slot) {
+                (None, _) => *slot = None,
+                (Some(limit), Some(rate)) => rate.change(limit.value, limit.observe, now),
+                (Some(limit), None) if leased => *slot = Some(Rate::leased(limit.value, limit.observe, now)),
+                (Some(limit), None) => *slot = Some(Rate::new(limit.value, limit.observe, now)),
+            }
+        }
+    }
+
+    /// Resumes the sessions that wait for tokens, each with an equal share of those available. Returns true if any were
+    /// waiting and the tenant still needs its limiter.
+    pub(crate) fn wake_deliveries(&mut self, tenant: TenantId) -> bool {
+        let now = self.now.mono;
+        let at = tenant.0 as usize;
+        let Some(Some(own)) = self.rates.get_mut(at) else { return false };
+        let many = own.waiting.len();
+        let tokens = own.messages.as_mut().filter(|r| !r.observe).map_or(u64::MAX, |r| r.tokens(now));
+        let share = u32::try_from(tokens / (many.max(1) as u64)).unwrap_or(u32::MAX).max(1);
+        for _ in 0..many {
+            let Some(Some(own)) = self.rates.get_mut(at) else { return false };
+            let Some((id, bytes)) = own.waiting.pop_front() else { break };
+            if self.conn(id).is_none_or(|c| !c.quota.out_waiting) {
+                continue;
+            }
+            let Some(Some(own)) = self.rates.get_mut(at) else { return false };
+            if own.wait(bytes, now).is_some() {
+                // Tokens accumulate for it because later sessions cannot take any.
+                own.waiting.push_front((id, bytes));
+                break;
+            }
+            let Some(conn) = self.conn(id) else { continue };
+            conn.quota.out_waiting = false;
+            conn.quota.out_turn = share;
+            let session = conn.session;
+            self.pump(session);
+        }
+        let Some(slot) = self.rates.get_mut(at) else { return false };
+        let Some(own) = slot else { return false };
+        if own.waiting.is_empty() && own.messages.is_none() && own.bytes.is_none() {
+            // The limits were removed.
+            *slot = None;
+            return false;
+        }
+        many > 0
+    }
+
+    pub(crate) fn delivery_rate(&mut self, tenant: TenantId, row: Row) -> Option<&mut Rate> {
+        let own = self.rates.get_mut(tenant.0 as usize)?.as_mut()?;
+        if row == Row::DeliveriesPerSecond { own.messages.as_mut() } else { own.bytes.as_mut() }
+    }
+}

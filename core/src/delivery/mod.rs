@@ -1,0 +1,10 @@
+//! Delivery work that needs the store, the topic indexes or other shards: QoS flows, log reads, offline backlogs,
+//! permissions and the member side of shared subscriptions.
+
+pub(crate) mod expiry;
+pub(crate) mod offline;
+pub(crate) mod pages;
+pub(crate) mod permissions;
+pub(crate) mod qos;
+pub(crate) mod reads;
+pub(crate) mod sharing;

@@ -1,0 +1,157 @@
+//! Quota messages between a shard and a tenant's home shard, and the usage that nodes report to each other.
+
+use crate::ids::TenantId;
+use crate::tenant::limits::Row;
+use alloc::boxed::Box;
+use smallvec::SmallVec;
+
+/// The requested rows, one unit of each.
+#[derive(Clone, Debug, Default)]
+pub struct Wants(SmallVec<[Row; 3]>);
+
+impl Wants {
+    pub(crate) fn push(&mut self, row: Row, wanted: bool) {
+        if wanted {
+            self.0.push(row);
+        }
+    }
+
+    pub(crate) fn has(&self, row: Row) -> bool {
+        self.0.contains(&row)
+    }
+
+    pub(crate) fn retain(&mut self, keep: impl Fn(Row) -> bool) {
+        self.0.retain(|row| keep(*row));
+    }
+
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Row> + use<> {
+        self.0.clone().into_iter()
+    }
+}
+
+/// A quota request to a home shard.
+#[derive(Clone, Debug)]
+pub struct Ask {
+    /// The tenant that owns the quota.
+    pub tenant: TenantId,
+    /// Matches the response to this request.
+    pub token: u64,
+    /// The requester's rules version.
+    pub era: u64,
+    /// Rows that are granted together or not at all.
+    pub wants: Wants,
+    /// Alternative to `wants`: requests as many subscriptions as are available, up to this number.
+    pub partial: u32,
+    /// The client is moving from another node and reuses the slot it holds there.
+    pub moved: bool,
+}
+
+/// The response to an [`Ask`].
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// The tenant that owns the quota.
+    pub tenant: TenantId,
+    /// The request's token.
+    pub token: u64,
+    /// The request's rules version.
+    pub era: u64,
+    /// The requested rows.
+    pub wants: Wants,
+    /// The number of subscriptions granted, out of [`Ask::partial`].
+    pub granted: u32,
+    /// The limit that refused the request, if any.
+    pub refused: Option<Row>,
+}
+
+/// A message between a shard and a tenant's home shard.
+#[derive(Clone, Debug)]
+pub enum QuotaMsg {
+    /// Requests quota for a client.
+    Ask(Ask),
+    /// Grants or refuses a request.
+    Answer(Answer),
+    /// Releases quota that a client held.
+    Give {
+        /// The tenant that owns the quota.
+        tenant: TenantId,
+        /// The limit to credit.
+        row: Row,
+        /// The number of units released.
+        n: u64,
+    },
+    /// Charges quota without a request: the client already held it in another form, on another node or before a restart.
+    Took {
+        /// The tenant that owns the quota.
+        tenant: TenantId,
+        /// The limit to charge.
+        row: Row,
+        /// The number of units charged.
+        n: u64,
+    },
+    /// Reports the sender's full usage of the counted rows.
+    Use {
+        /// The tenant that owns the quota.
+        tenant: TenantId,
+        /// Usage per row, in the order of `COUNTED`.
+        used: [u64; 4],
+    },
+    /// Requests rate tokens.
+    LeaseAsk {
+        /// The tenant that owns the quota.
+        tenant: TenantId,
+        /// The rate's index in `LEASED`.
+        rate: u8,
+        /// The number of tokens requested.
+        want: u64,
+    },
+    /// Grants rate tokens.
+    Lease {
+        /// The tenant that owns the quota.
+        tenant: TenantId,
+        /// The rate's index in `LEASED`.
+        rate: u8,
+        /// The number of tokens granted.
+        tokens: u64,
+        /// How many of the tokens exceed a rate that is observed but not enforced.
+        over: u64,
+    },
+    /// Requests quota for a retained message.
+    RetainAsk {
+        /// The tenant that owns the quota.
+        tenant: TenantId,
+        /// Matches the response to this request.
+        token: u64,
+        /// The message's topic.
+        topic: Box<str>,
+        /// The message's size in bytes.
+        size: u64,
+    },
+    /// Grants or refuses quota for a retained message.
+    RetainAnswer {
+        /// The request's token.
+        token: u64,
+        /// Quota was reserved and must be released.
+        held: bool,
+        /// The message must not be retained.
+        refused: bool,
+    },
+    /// Releases the reservation of a retained message that was not stored.
+    RetainGive {
+        /// The tenant that owns the quota.
+        tenant: TenantId,
+        /// The message's topic.
+        topic: Box<str>,
+    },
+}
+
+/// Number of rates shared between nodes: the CONNECT rate and the leased rates.
+const RATES: usize = 5;
+
+/// One tenant's usage on one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Used {
+    /// Connections, persistent sessions, subscriptions and shared groups.
+    pub counted: [u64; 4],
+    /// Per second: CONNECTs, publishes, publish bytes, deliveries and delivery bytes.
+    pub rates: [u64; RATES],
+}

@@ -1,0 +1,5 @@
+//! What a shard is waiting for: store operations and timers.
+
+pub(crate) mod ops;
+pub(crate) mod retained_page;
+pub(crate) mod timer;

@@ -1,0 +1,48 @@
+//! The kinds of timer. Timers are never cancelled, so each handler checks whether its work is still due.
+
+use crate::ids::{ConnId, SessionId, TenantId};
+
+/// The action to run when a timer fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Timer {
+    /// Checks a connection's timeouts.
+    Idle(ConnId),
+    /// Fails the operations that have timed out.
+    Sweep,
+    /// Writes the cursors that have moved.
+    Flush,
+    /// Reports the log's low-water marks and runs periodic maintenance.
+    Floor,
+    /// Publishes the `$SYS` topics.
+    Sys,
+    /// Retries a session's failed cursor write or log read.
+    Retry(SessionId),
+    /// Ends an empty group's wait for the members that it had under another leader.
+    EmptyGroup((u32, u32)),
+    /// Reports tenant usage to the other nodes.
+    Sharing,
+    /// Checks a session that was loaded for a connection, which may since have been refused.
+    Brought(SessionId),
+    /// Checks for group joins that got no response.
+    Joins,
+    /// Rewrites a session's filters whose stored state is unknown.
+    Amend(SessionId),
+    /// Measures an offline session's backlog again.
+    Backlog(SessionId),
+    /// Reassigns the messages of a group member that has been offline for too long.
+    Absence { group: (u32, u32), member: u64 },
+    /// Resumes work that is waiting for a tenant's rate tokens.
+    Rates(TenantId),
+    /// Retries failed session loads, group elections and retained scans.
+    Bring,
+    /// Renews this node's lease.
+    Lease,
+    /// Takes over the sessions of departed nodes.
+    Inherit,
+    /// Retries deleting the records of groups that ended on this shard.
+    Unlead,
+    /// Retransmits unacknowledged messages to other nodes.
+    Letters,
+    /// Redirects the next batch of clients to other nodes.
+    Move,
+}

@@ -1,0 +1,6 @@
+//! Sends retained messages to new subscriptions, from the index on the tenant's home shard.
+
+pub(crate) mod cache;
+pub(crate) mod payloads;
+pub(crate) mod scan;
+mod updates;

@@ -1,0 +1,152 @@
+//! Executes admin requests: dispatches the queries, and runs the commands that change sessions or retained messages.
+
+use crate::admin::{inspect, read};
+use crate::ask::{Answer, Ask};
+use crate::codec::Reason;
+use crate::conn::Phase;
+use crate::effect::Effect;
+use crate::ids::TenantId;
+use crate::pending::ops::{Asked, Op};
+use crate::retained::cache::Waiter;
+use crate::shard::{Shard, delete_tenant};
+use crate::store::partitioned::ALL_TOPICS;
+use crate::store::port::{CommitResult, Durability, Write};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+impl Shard {
+    pub(crate) fn ask(&mut self, token: u64, ask: Ask) {
+        let loading = match &ask {
+            // A wide filter in the shard's interest would also attract all its other traffic.
+            Ask::Retained { tenant, cursor, .. } if cursor.filter() == "#" => {
+                self.scans.cache().waiters(&mut self.cx, *tenant, ALL_TOPICS)
+            }
+            Ask::Retained { tenant, cursor, .. } => {
+                self.scans.cache().waiters(&mut self.cx, *tenant, cursor.filter())
+            }
+            Ask::RemoveRetained { tenant, topic } => self.scans.cache().waiters(&mut self.cx, *tenant, topic),
+            _ => None,
+        };
+        if let Some(waiters) = loading {
+            return waiters.push(Waiter::Admin(token, ask));
+        }
+
+        let answer = match ask {
+            Ask::Fence => Some(Answer::Done),
+            Ask::Inspect(inspection) => {
+                inspect::run(&mut self.cx, &self.groups, &mut self.persistence, token, inspection)
+            }
+            Ask::Connections => {
+                let open = self.cx.plane.conns.iter().flatten().filter(|c| c.phase != Phase::Closing);
+                Some(Answer::Connections(open.count() as u64))
+            }
+            Ask::Nodes => Some(self.cx.membership.as_ref().map_or(Answer::Missing, |membership| {
+                Answer::Nodes { own: membership.config().node, there: membership.nodes().collect() }
+            })),
+            Ask::Sessions { tenant, from, max, filter } => {
+                Some(read::list_sessions(&mut self.cx, tenant, from, max, &filter))
+            }
+            Ask::SessionWithBacklog { tenant, client } => {
+                read::count_backlog(&mut self.cx, &self.quotas, token, tenant, &client)
+            }
+            Ask::Orphans => {
+                Some(Answer::Left { count: (self.orphans() + self.scans.cache().loading_tenants()) as u64 })
+            }
+            Ask::Session { tenant, client } => Some(read::one_session(&mut self.cx, tenant, &client)),
+            Ask::Subscriptions { tenant, client, after, max } => {
+                Some(read::list_subscriptions(&mut self.cx, tenant, &client, after.as_deref(), max))
+            }
+            Ask::Disconnect { tenant, client, reason } => {
+                Some(self.disconnect_client(tenant, &client, reason))
+            }
+            Ask::EndSession { tenant, client } => self.end_absent(token, tenant, &client),
+            Ask::Retained { tenant, cursor, max } => {
+                read::list_retained(&mut self.cx, token, tenant, cursor, max)
+            }
+            Ask::RemoveRetained { tenant, topic } => self.remove_retained(token, tenant, &topic),
+            Ask::Limits { tenant } => Some(
+                self.quotas
+                    .usage_of(&self.cx, tenant)
+                    .map_or(Answer::Missing, |usage| Answer::Limits(Box::new(usage))),
+            ),
+            Ask::Usage { tenant } => Some(match self.cx.tenant(tenant) {
+                Some(tenant) => Answer::Usage(Box::new(tenant.counters.clone())),
+                None => Answer::Missing,
+            }),
+            Ask::Denials { tenant } => Some(match self.cx.tenant(tenant) {
+                Some(tenant) => {
+                    let denials = tenant.denials.iter().flat_map(|denials| denials.iter());
+                    Answer::Denials(denials.cloned().collect())
+                }
+                None => Answer::Missing,
+            }),
+            Ask::Drops { tenant } => {
+                Some(Answer::Drops(self.cx.plane.drops.of(tenant).cloned().map(Box::new)))
+            }
+            Ask::DropSums => Some(Answer::DropSums(self.cx.plane.drops.sums().collect())),
+            Ask::EndTenant { tenant } => {
+                self.end_tenant(token, tenant);
+                None
+            }
+            Ask::ForgetTenant { tenant } => {
+                self.forget_tenant(tenant);
+                Some(Answer::Done)
+            }
+        };
+        if let Some(answer) = answer {
+            self.cx.effects.push(Effect::Answer { token, answer });
+        }
+    }
+
+    /// Commits the writes of an admin request. The response is sent when the commit completes.
+    pub(crate) fn commit_asked(&mut self, token: u64, then: Asked, writes: Vec<Write>) {
+        self.cx.commit(Op::Asked { token, then }, writes, Durability::Synced);
+    }
+
+    /// Responds to an admin request whose commit has completed.
+    pub(crate) fn asked_stored(&mut self, token: u64, then: Asked, result: &CommitResult) {
+        let answer = match (result, then) {
+            (CommitResult::Done { .. }, Asked::Once) => Answer::Done,
+            (CommitResult::Done { .. }, Asked::Tenant(tenant)) => {
+                Answer::Left { count: self.left_of_tenant(tenant) }
+            }
+            (CommitResult::Refused(_) | CommitResult::Unknown, _) => Answer::Failed(result.clone()),
+        };
+        self.cx.effects.push(Effect::Answer { token, answer });
+    }
+
+    fn disconnect_client(&mut self, tenant: TenantId, client: &str, reason: Reason) -> Answer {
+        let Some(id) = self.cx.client(tenant, client) else { return Answer::Missing };
+        match self.cx.plane.session(id).and_then(|s| s.conn) {
+            Some(conn) => {
+                self.disconnect(conn, reason);
+                Answer::Done
+            }
+            None => Answer::Missing,
+        }
+    }
+
+    fn end_absent(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
+        let Some(id) = self.cx.client(tenant, client) else { return Some(Answer::Missing) };
+        let Some(session) = self.cx.plane.session(id) else { return Some(Answer::Missing) };
+        if session.conn.is_some() || session.busy {
+            return Some(Answer::Busy);
+        }
+        let writes = self.end_session_writes(id);
+        if writes.is_empty() {
+            return Some(Answer::Done);
+        }
+        self.commit_asked(token, Asked::Once, writes);
+        None
+    }
+
+    fn remove_retained(&mut self, token: u64, tenant: TenantId, topic: &str) -> Option<Answer> {
+        let there = self.cx.tenant(tenant).is_some_and(|t| t.retained.get(topic).is_some());
+        if !there {
+            return Some(Answer::Missing);
+        }
+        let write = delete_tenant::burial(tenant, topic);
+        self.commit_asked(token, Asked::Once, alloc::vec![Write::Append(write)]);
+        None
+    }
+}
