@@ -42,6 +42,7 @@ mod delivery;
 mod effect;
 mod field;
 mod group;
+mod invariant;
 mod peer;
 mod pending;
 mod persistence;

@@ -113,12 +113,12 @@ fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
         last_disconnect: session.last_disconnect,
     };
     info.connection = conn.and_then(|id| cx.plane.conn(id)).map(|conn| ConnectionInfo {
-        id: conn.id,
-        version: conn.version,
-        keep_alive: (conn.keep_alive_micros / 1_500_000) as u32,
-        since: conn.since,
-        expires: conn.expires,
-        out_bytes: conn.out.len() as u64,
+        id: conn.id(),
+        version: conn.version(),
+        keep_alive: conn.activity().keep_alive_secs(),
+        since: conn.activity().admitted_at(),
+        expires: conn.credential_expiry(),
+        out_bytes: conn.out().len() as u64,
     });
     Some(info)
 }

@@ -5,7 +5,8 @@ pub(crate) mod rates;
 mod send;
 
 use crate::clients::rates::DeliveryRates;
-use crate::conn::{Conn, Phase};
+use crate::codec::Packet;
+use crate::conn::Conn;
 use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
 use crate::message::Message;
 use crate::peer::GroupRef;
@@ -63,7 +64,7 @@ impl Plane {
     #[inline]
     pub fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
         match self.conns.get_mut(id.idx as usize) {
-            Some(Some(conn)) if conn.id == id => Some(conn),
+            Some(Some(conn)) if conn.id() == id => Some(conn),
             Some(_) | None => None,
         }
     }
@@ -76,9 +77,8 @@ impl Plane {
     /// Marks the connection as having output to write.
     #[inline]
     pub fn mark(dirty: &mut Vec<ConnId>, conn: &mut Conn) {
-        if !conn.dirty {
-            conn.dirty = true;
-            dirty.push(conn.id);
+        if conn.mark_dirty() {
+            dirty.push(conn.id());
         }
     }
 
@@ -86,11 +86,18 @@ impl Plane {
     pub fn write(&mut self, id: ConnId, encode: impl FnOnce(&mut Conn)) {
         let Some(conn) = self.conn(id) else { return };
         encode(conn);
-        conn.traffic.responded();
+        conn.traffic_mut().responded();
         let idx = id.idx as usize;
         if let Some(Some(conn)) = self.conns.get_mut(idx) {
             Plane::mark(&mut self.dirty, conn);
         }
+    }
+
+    /// Appends a response. Returns false if it cannot be encoded or is too large for the client.
+    pub fn write_if_fits(&mut self, id: ConnId, packet: &Packet<'_>) -> bool {
+        let mut written = false;
+        self.write(id, |conn| written = conn.put_if_fits(packet));
+        written
     }
 
     /// Counts dropped messages.
@@ -117,6 +124,6 @@ impl Plane {
 
     /// Whether the connection exists and is online.
     pub(crate) fn is_online(&mut self, id: ConnId) -> bool {
-        self.conn(id).is_some_and(|c| c.phase == Phase::Online)
+        self.conn(id).is_some_and(|c| c.is_online())
     }
 }

@@ -74,14 +74,15 @@ pub(crate) fn take(
 ) -> bool {
     let Some(Some(own)) = rates.get_mut(parts.tenant.0 as usize) else { return true };
     let amounts = [1, (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64];
-    let behind = conn.quota.out_waiting || !own.waiting.is_empty() && conn.quota.out_turn == 0;
+    let behind =
+        conn.quota().waits_for_delivery() || !own.waiting.is_empty() && !conn.quota().has_delivery_turn();
     let mut ready = true;
     let mut hits = own.hits;
     for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
         let Some(rate) = rate.filter(|r| !r.observe) else { continue };
         if behind || !rate.is_ready(n, now) {
             ready = false;
-            hit[0] += u64::from(!conn.quota.out_waiting && conn.quota.out_turn == 0);
+            hit[0] += u64::from(!conn.quota().waits_for_delivery() && !conn.quota().has_delivery_turn());
         }
     }
     if ready {
@@ -93,14 +94,13 @@ pub(crate) fn take(
                 None => {}
             }
         }
-        conn.quota.out_turn = conn.quota.out_turn.saturating_sub(1);
+        conn.quota_mut().count_delivery();
     }
     own.hits = hits;
-    let joins = !ready && !conn.quota.out_waiting;
+    let joins = !ready && !conn.quota().waits_for_delivery();
     if joins {
-        conn.quota.out_waiting = true;
-        conn.quota.out_turn = 0;
-        own.waiting.push_back((conn.id, amounts[1]));
+        conn.quota_mut().wait_for_delivery();
+        own.waiting.push_back((conn.id(), amounts[1]));
     }
     let asks = own.rates().into_iter().flatten().any(|r| r.leased && !r.asked && r.want > 0);
     if joins || asks {
@@ -168,7 +168,7 @@ impl Plane {
         for _ in 0..many {
             let Some(Some(own)) = self.rates.get_mut(at) else { return false };
             let Some((id, bytes)) = own.waiting.pop_front() else { break };
-            if self.conn(id).is_none_or(|c| !c.quota.out_waiting) {
+            if self.conn(id).is_none_or(|c| !c.quota().waits_for_delivery()) {
                 continue;
             }
             let Some(Some(own)) = self.rates.get_mut(at) else { return false };
@@ -178,9 +178,8 @@ impl Plane {
                 break;
             }
             let Some(conn) = self.conn(id) else { continue };
-            conn.quota.out_waiting = false;
-            conn.quota.out_turn = share;
-            let session = conn.session;
+            conn.quota_mut().begin_delivery_turn(share);
+            let session = conn.session();
             self.pump(session);
         }
         let Some(slot) = self.rates.get_mut(at) else { return false };

@@ -5,7 +5,7 @@ use crate::clients::{Followup, Plane, rates};
 use crate::codec::{self, PublishHead, Version};
 use crate::conn::alias::AliasOut;
 use crate::conn::outbuf::SHARE_FROM;
-use crate::conn::{Conn, Phase, message_id};
+use crate::conn::{Conn, message_id};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::planted::{Planted, is_planted};
@@ -24,7 +24,7 @@ impl Plane {
     #[inline]
     fn mark_sent(dirty: &mut Vec<ConnId>, sent: &mut Vec<(TenantId, u64)>, conn: &mut Conn) {
         Plane::mark(dirty, conn);
-        let tenant = conn.mount.tenant();
+        let tenant = conn.tenant();
         match sent.last_mut() {
             Some((last, count)) if *last == tenant => *count += 1,
             _ => sent.push((tenant, 1)),
@@ -119,10 +119,10 @@ impl Plane {
         if queue_empty && direct && !overtakes && session.out.has_room() && session.conn.is_some() {
             let conn = session.conn.and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut);
             if let Some(conn) = conn
-                && conn.phase == Phase::Online
+                && conn.is_online()
                 && !session.reviving
-                && conn.out.len() < settings.out_high_water
-                && (!conn.quota.out_limited
+                && conn.out().len() < settings.out_high_water
+                && (!conn.quota().limits_deliveries()
                     || rates::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups))
             {
                 let (packet_id, serial) = session.out.next_id();
@@ -189,8 +189,8 @@ impl Plane {
         let keeps = self.settings.keep_qos0 && session.persistent;
         let overtakes = grant.qos > QoS::AtMostOnce
             && (keeps && session.feed.behind || session.feed.may_overtake(item.parts.topic));
-        let slow = conn.out.len().saturating_sub(conn.out_largest as usize) >= self.settings.out_high_water;
-        if overtakes || conn.phase != Phase::Online || slow {
+        let slow = conn.is_slow(self.settings.out_high_water);
+        if overtakes || !conn.is_online() || slow {
             self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost);
             return;
         }
@@ -198,12 +198,12 @@ impl Plane {
         // limit.
         let queued = session.feed.pending_qos0 > 0
             || item.parts.retain && session.has_unsent_retained(item.parts.topic);
-        let held = conn.quota.out_limited
+        let held = conn.quota().limits_deliveries()
             && !queued
             && !rates::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups);
         if queued || held {
             if session.feed.is_full(self.settings.queue_messages, self.settings.queue_bytes) {
-                let limited = conn.quota.out_waiting;
+                let limited = conn.quota().waits_for_delivery();
                 let reason = if limited { Drop::RateLimited } else { Drop::SlowConsumerQos0 };
                 self.dropped_of(id, Role::Receiver, reason, &lost);
                 return;
@@ -255,11 +255,11 @@ impl Plane {
             else {
                 return;
             };
-            if conn.phase != Phase::Online || session.reviving || session.out.unsent() {
+            if !conn.is_online() || session.reviving || session.out.unsent() {
                 return;
             }
             let Some(next) = session.feed.pending.front() else { break };
-            if conn.out.len() >= self.settings.out_high_water {
+            if conn.out().len() >= self.settings.out_high_water {
                 return;
             }
             if next.message.is_expired(self.now.wall) {
@@ -273,7 +273,7 @@ impl Plane {
             if next.qos > QoS::AtMostOnce && !session.out.has_room() {
                 return;
             }
-            if conn.quota.out_limited
+            if conn.quota().limits_deliveries()
                 && !rates::take(&mut self.rates, conn, &parts, self.now.mono, &mut self.followups)
             {
                 return;
@@ -392,7 +392,7 @@ impl Plane {
             sub_ids: &entry.sub_ids,
             pos: entry.pos,
         };
-        if dup && conn.quota.out_limited {
+        if dup && conn.quota().limits_deliveries() {
             // Resends from an earlier connection are charged to the rate but never wait for it.
             rates::charge(&mut self.rates, &parts, self.now.mono);
         }
@@ -449,12 +449,12 @@ fn put_publish(
     head: &Head<'_>,
     now: Now,
 ) -> bool {
-    if conn.mount.tenant() != parts.tenant {
+    if conn.tenant() != parts.tenant {
         // Impossible, because indexes are per tenant. If it happens anyway, nothing may be sent.
         return false;
     }
-    let v5 = conn.version == Version::V5;
-    let mut alias = if v5 { conn.aliases_out.look(parts.topic) } else { AliasOut::None };
+    let v5 = conn.version() == Version::V5;
+    let mut alias = if v5 { conn.aliases_out_mut().look(parts.topic) } else { AliasOut::None };
     let (topic, alias_number) = match alias {
         AliasOut::None => (parts.topic, None),
         AliasOut::New(alias) => (parts.topic, Some(alias)),
@@ -474,7 +474,7 @@ fn put_publish(
         props: parts.props,
         payload_len: parts.payload.len(),
     };
-    let (version, max) = (conn.version, conn.max_packet_out);
+    let (version, max) = (conn.version(), conn.max_packet_out());
     let fits = |out: &_| max == u32::MAX || codec::publish_len(out, version) <= max as usize;
     if !fits(&out) {
         // An alias adds three bytes, so the packet may fit without it.
@@ -484,19 +484,12 @@ fn put_publish(
             return false;
         }
     }
-    if codec::put_publish_head(&out, conn.version, conn.out.tail()).is_err() {
+    if codec::put_publish_head(&out, conn.version(), conn.out_mut().tail()).is_err() {
         return false;
     }
-    match shared {
-        Some(message) if parts.payload.len() >= SHARE_FROM => {
-            conn.out_largest = conn.out_largest.max(parts.payload.len() as u32);
-            conn.out.put_shared(message.payload_shared());
-        }
-        Some(_) | None => conn.out.put_payload(parts.payload),
-    }
-    conn.traffic.published(parts.payload.len());
+    conn.put_payload(parts.payload, shared);
     if let AliasOut::New(alias) = alias {
-        conn.aliases_out.sent(parts.topic, alias);
+        conn.aliases_out_mut().sent(parts.topic, alias);
     }
     true
 }

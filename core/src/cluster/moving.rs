@@ -5,7 +5,6 @@
 use crate::clients::Plane;
 use crate::cluster::membership::Membership;
 use crate::codec::{Property, PropsBuf};
-use crate::conn::Phase;
 use crate::effect::{Effect, LogEvent};
 use crate::ids::ConnId;
 use crate::time::Mono;
@@ -68,9 +67,9 @@ impl Moving {
             Some(due) if passed < order.within_ms => due.saturating_sub(self.moved),
             _ => u64::MAX,
         };
-        let online = plane.conns.iter().flatten().filter(|c| c.phase == Phase::Online);
+        let online = plane.conns.iter().flatten().filter(|c| c.is_online());
         let ids: Vec<ConnId> =
-            online.map(|c| c.id).take(usize::try_from(due).unwrap_or(usize::MAX)).collect();
+            online.map(|c| c.id()).take(usize::try_from(due).unwrap_or(usize::MAX)).collect();
         self.moved += ids.len() as u64;
         Some(ids)
     }

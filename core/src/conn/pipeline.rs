@@ -1,12 +1,6 @@
 //! Keeps pipelined packets in order. Some packets take effect only after the store or another shard responds; a
 //! later packet that could observe this stays in the connection's buffer until then.
 
-use crate::codec::PacketType;
-use crate::conn::Conn;
-
-/// QoS bits in the first byte of a PUBLISH.
-const QOS_BITS: u8 = 0b0110;
-
 /// A connection's unfinished requests other than publishes.
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
@@ -51,58 +45,50 @@ impl Pipeline {
         self.blocked
     }
 
+    pub const fn has_subscriptions(&self) -> bool {
+        self.subscriptions > 0
+    }
+
+    /// Makes the next packet wait for an earlier one.
+    pub(super) const fn block(&mut self) {
+        self.blocked = true;
+    }
+
     /// Allows another attempt at the next packet.
-    pub const fn unblock(&mut self) {
+    pub(super) const fn unblock(&mut self) {
         self.blocked = false;
     }
 }
 
-impl Conn {
-    /// Whether every packet processed so far has taken effect and has its response.
-    pub fn is_settled(&self) -> bool {
-        self.appends_total == 0 && self.pipeline.subscriptions == 0 && self.pipeline.releases == 0
-    }
-
-    /// Whether the Receive Maximum is used up, but a pending acknowledgement may free some of it.
-    pub fn awaits_window(&self) -> bool {
-        self.open_publishes >= u32::from(self.acks_max)
-            && self.version.is_v5()
-            && (!self.acks.is_empty() || self.pipeline.releases > 0)
-    }
-
-    /// Blocks the connection and returns true if the packet that starts with `first_byte` must wait.
-    #[inline]
-    pub fn defer(&mut self, first_byte: u8) -> bool {
-        let is = |ty: PacketType| first_byte >> 4 == ty as u8;
-        self.pipeline.blocked = if is(PacketType::Publish) {
-            self.pipeline.subscriptions > 0 || (first_byte & QOS_BITS != 0 && self.awaits_window())
-        } else if is(PacketType::Subscribe) || is(PacketType::Unsubscribe) {
-            self.appends_total > 0
-        } else {
-            is(PacketType::Disconnect) && !self.is_settled()
-        };
-        self.pipeline.blocked
-    }
-}
-
-/// How far a connection's SUBSCRIBE has come.
+/// The progress of a SUBSCRIBE or UNSUBSCRIBE that has to follow the messages accepted before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Fence {
-    /// There is none, or it was handled.
+pub(super) enum Fence {
+    /// No such packet is waiting.
     #[default]
     Open,
-    /// It waits; nothing behind it is handled meanwhile.
+    /// The packet waits, and so do all packets after it.
     Waiting,
-    /// It is next.
+    /// The commits announced before the packet have been delivered.
     Passed,
-    /// It waits for the mail of this node alone, which seems to be cut off.
-    Alone,
-    /// The fan-outs that were queued before it are complete.
+    /// Like `Waiting`, but without a store barrier, because this node seems to be cut off from the store.
+    WaitingLocally,
+    /// The fan-outs that were queued before the packet are complete.
     FannedOut,
 }
 
-impl Fence {
-    pub fn is_waiting(self) -> bool {
-        matches!(self, Fence::Waiting | Fence::Alone)
-    }
+/// The state of re-authentication (MQTT 5, 4.12.1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reauth {
+    /// No step is in progress.
+    #[default]
+    Idle,
+    /// An AUTH packet is being checked.
+    Checking,
+    /// Another AUTH arrived during the check. It and all later packets wait.
+    Followed,
+}
+
+crate::field::variants! {
+    Fence { 0 Open, 1 Waiting, 2 Passed, 3 WaitingLocally, 4 FannedOut }
+    Reauth { 0 Idle, 1 Checking, 2 Followed }
 }

@@ -1,10 +1,11 @@
 //! The quota that one connection holds or waits for.
 
 use alloc::boxed::Box;
+use core::mem::take;
 
 /// Why reading from a connection is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
+enum Wait {
     /// The tenant's publish rate is exhausted.
     Rate,
     /// A quota request to the home shard is pending.
@@ -25,26 +26,194 @@ pub(crate) struct Answered {
 #[derive(Debug, Default)]
 pub(crate) struct ConnQuota {
     /// The tenant has packet limits.
-    pub limited: bool,
+    limited: bool,
     /// The tenant has delivery limits.
-    pub out_limited: bool,
+    out_limited: bool,
     /// The connection counts towards the connection limit.
-    pub slot: bool,
+    slot: bool,
     /// Quota is reserved for a persistent session that has not been created yet.
-    pub session_slot: bool,
+    session_slot: bool,
     /// The session came from another node, which is about to release its slot.
-    pub moved: bool,
+    moved: bool,
     /// The CONNECT has been checked and counted towards the rate.
-    pub checked: bool,
-    pub wait: Option<Wait>,
+    checked: bool,
+    wait: Option<Wait>,
     /// Publishes left in this connection's turn while others wait.
-    pub turn: u32,
+    turn: u32,
     /// The session is waiting for delivery tokens.
-    pub out_waiting: bool,
+    out_waiting: bool,
     /// Deliveries left in the session's turn while others wait.
-    pub out_turn: u32,
+    out_turn: u32,
     /// The number of new filters granted by the home shard.
-    pub filters: Option<u32>,
+    filters: Option<u32>,
     /// The home shard's response for the next retained publish.
+    retain: Option<Box<Answered>>,
+}
+
+crate::field::fields! { ConnQuota { limited, out_limited, slot, session_slot, moved, checked, wait, turn, out_waiting, out_turn, filters, retain } }
+crate::field::variants! { Wait { 0 Rate, 1 Home } }
+
+/// The quota that a closing connection gives back.
+pub(crate) struct Released {
+    pub slot: bool,
+    pub session_slot: bool,
+    pub filters: u32,
     pub retain: Option<Box<Answered>>,
+}
+
+impl ConnQuota {
+    /// Records which kinds of limit the tenant has. The shard has just reported its usage without the grant of a waiting
+    /// SUBSCRIBE, which must therefore request it again.
+    pub const fn apply_limits(&mut self, packets: bool, deliveries: bool) {
+        (self.limited, self.out_limited, self.filters) = (packets, deliveries, None);
+    }
+
+    pub const fn limits_packets(&self) -> bool {
+        self.limited
+    }
+
+    pub const fn limits_deliveries(&self) -> bool {
+        self.out_limited
+    }
+
+    /// Returns true the first time that the CONNECT is checked.
+    pub const fn begin_check(&mut self) -> bool {
+        !core::mem::replace(&mut self.checked, true)
+    }
+
+    /// Whether the client carried its slot over from another node.
+    pub const fn is_moved(&self) -> bool {
+        self.moved
+    }
+
+    pub const fn set_moved(&mut self, moved: bool) {
+        self.moved = moved;
+    }
+
+    pub const fn has_slot(&self) -> bool {
+        self.slot
+    }
+
+    pub const fn has_session_slot(&self) -> bool {
+        self.session_slot
+    }
+
+    /// Returns false if the connection already had a slot.
+    pub const fn occupy_slot(&mut self) -> bool {
+        !core::mem::replace(&mut self.slot, true)
+    }
+
+    /// Returns false if the connection already had the reservation.
+    pub const fn reserve_session(&mut self) -> bool {
+        !core::mem::replace(&mut self.session_slot, true)
+    }
+
+    /// Gives the slot up to the connection that takes this one over.
+    pub const fn hand_over_slot(&mut self) {
+        debug_assert!(self.slot);
+        self.slot = false;
+    }
+
+    /// Removes the reservation for a persistent session, and returns whether there was one.
+    pub fn take_session_slot(&mut self) -> bool {
+        take(&mut self.session_slot)
+    }
+
+    pub fn release(&mut self) -> Released {
+        Released {
+            slot: take(&mut self.slot),
+            session_slot: take(&mut self.session_slot),
+            filters: self.take_filters(),
+            retain: self.retain.take(),
+        }
+    }
+
+    /// Whether the next packet waits for tokens or for the home shard.
+    pub const fn is_waiting(&self) -> bool {
+        self.wait.is_some()
+    }
+
+    pub const fn wait_for_home(&mut self) {
+        self.wait = Some(Wait::Home);
+    }
+
+    pub const fn connect_answered(&mut self) {
+        self.wait = None;
+    }
+
+    /// `granted` is `None` if the response is outdated, so that the SUBSCRIBE has to repeat its request.
+    pub const fn filters_answered(&mut self, granted: Option<u32>) {
+        (self.wait, self.filters) = (None, granted);
+    }
+
+    pub const fn has_filter_grant(&self) -> bool {
+        self.filters.is_some()
+    }
+
+    /// Uses one of the granted filters. Returns false if none is left.
+    pub fn take_filter(&mut self) -> bool {
+        self.filters.as_mut().filter(|left| **left > 0).map(|left| *left -= 1).is_some()
+    }
+
+    /// Ends the grant and returns the number of unused filters.
+    pub fn take_filters(&mut self) -> u32 {
+        self.filters.take().unwrap_or(0)
+    }
+
+    pub fn retain_answered(&mut self, answer: Answered) {
+        (self.wait, self.retain) = (None, Some(Box::new(answer)));
+    }
+
+    /// Whether the home shard has responded for a retained publish of this topic and size.
+    pub fn has_retain_answer(&self, topic: &str, size: u64) -> bool {
+        self.retain.as_ref().is_some_and(|answer| *answer.topic == *topic && answer.size == size)
+    }
+
+    pub const fn take_retain_answer(&mut self) -> Option<Box<Answered>> {
+        self.retain.take()
+    }
+
+    /// Whether the connection may publish although others are waiting for tokens.
+    pub const fn has_publish_turn(&self) -> bool {
+        self.turn > 0
+    }
+
+    pub const fn count_publish(&mut self) {
+        self.turn = self.turn.saturating_sub(1);
+    }
+
+    pub const fn wait_to_publish(&mut self) {
+        (self.wait, self.turn) = (Some(Wait::Rate), 0);
+    }
+
+    pub fn waits_to_publish(&self) -> bool {
+        self.wait == Some(Wait::Rate)
+    }
+
+    pub fn begin_publish_turn(&mut self, publishes: u32) {
+        debug_assert!(self.waits_to_publish());
+        (self.wait, self.turn) = (None, publishes);
+    }
+
+    /// Whether the session may receive although others are waiting for tokens.
+    pub const fn has_delivery_turn(&self) -> bool {
+        self.out_turn > 0
+    }
+
+    pub const fn count_delivery(&mut self) {
+        self.out_turn = self.out_turn.saturating_sub(1);
+    }
+
+    pub const fn wait_for_delivery(&mut self) {
+        (self.out_waiting, self.out_turn) = (true, 0);
+    }
+
+    pub const fn waits_for_delivery(&self) -> bool {
+        self.out_waiting
+    }
+
+    pub const fn begin_delivery_turn(&mut self, deliveries: u32) {
+        debug_assert!(self.out_waiting);
+        (self.out_waiting, self.out_turn) = (false, deliveries);
+    }
 }

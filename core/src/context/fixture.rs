@@ -1,7 +1,7 @@
 //! A context for the unit tests of components.
 
 use crate::codec::Version;
-use crate::conn::{Conn, Phase};
+use crate::conn::Conn;
 use crate::context::{Context, ShardConfig};
 use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
 use crate::message::{Message, MessageParts, QoS};
@@ -49,8 +49,10 @@ pub fn connect(cx: &mut Context, client: &str) -> SessionId {
     (session.conn, session.persistent, session.stored.revision) = (Some(id), true, Some(Seq(1)));
     let (idx, generation) = cx.plane.sessions.insert(session);
     let session = SessionId { idx, generation };
-    let conn = Conn::new(id, Version::V5, Mount::new(TENANT), session, cx.plane.now);
-    cx.plane.conns.push(Some(Box::new(Conn { phase: Phase::Online, ..conn })));
+    let mut conn = Conn::new(id, Version::V5, Mount::new(TENANT), cx.plane.now);
+    conn.bind(session);
+    conn.go_online();
+    cx.plane.conns.push(Some(Box::new(conn)));
     session
 }
 

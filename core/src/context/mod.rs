@@ -283,17 +283,16 @@ impl Context {
             AckKind::PubRel => false,
         };
         if let (true, Some(conn)) = (ends, self.plane.conn(id)) {
-            // A PUBCOMP may end an exchange of an earlier connection, which does not count on this one.
-            conn.open_publishes = conn.open_publishes.saturating_sub(1);
+            conn.publishes_mut().finish();
         }
-        self.plane.write(id, |conn| codec::put_ack(kind, packet_id, reason, conn.version, conn.out.tail()));
+        self.plane
+            .write(id, |conn| codec::put_ack(kind, packet_id, reason, conn.version(), conn.out_mut().tail()));
     }
 
     /// Marks a connection whose held bytes may be processable again.
     pub(crate) fn unhold(&mut self, id: ConnId) {
         let Some(conn) = self.plane.conn(id) else { return };
-        conn.pipeline.unblock();
-        if conn.paused || conn.ended || !conn.hold.is_empty() {
+        if conn.unblock() {
             self.unheld.push(id);
         }
     }

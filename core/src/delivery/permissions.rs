@@ -62,7 +62,7 @@ pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Pr
         && let Some(conn) = cx.plane.conn(conn)
     {
         // The cached verdict is based on the old permissions.
-        conn.route = None;
+        drop(conn.take_route_cache());
     }
     if online {
         withhold(cx, id);
@@ -155,7 +155,7 @@ pub(crate) fn reason_of_denial(cx: &Context, tenant: TenantId, verdict: Verdict)
 pub(crate) fn explanation(cx: &mut Context, id: ConnId, why: &str) -> PropsBuf {
     let mut props = PropsBuf::new();
     let wanted = cx.plane.settings.explain_denials
-        && cx.plane.conn(id).is_some_and(|c| c.version.is_v5() && c.problem_info);
+        && cx.plane.conn(id).is_some_and(|c| c.version().is_v5() && c.wants_problem_info());
     if wanted && props.push(&Property::ReasonString(why)).is_err() {
         // Too long for a property, so omit it.
         return PropsBuf::new();

@@ -253,7 +253,7 @@ pub(crate) fn pubrel(cx: &mut Context, conn: ConnId, id: SessionId, packet_id: u
     let tail = inbound_tail(session.uid, packet_id);
     let key = cx.key(tenant, Space::Inbound, &[client_id.as_bytes(), &tail]);
     if let Some(conn) = cx.plane.conn(conn) {
-        conn.pipeline.begin_release();
+        conn.pipeline_mut().begin_release();
     }
     persistence::commit_for(
         cx,

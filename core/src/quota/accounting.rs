@@ -215,7 +215,7 @@ impl Quotas {
         let granted = answer.refused.is_none() && current;
         match asking {
             Asking::Connect { conn, admission } => {
-                let waits = cx.plane.conn(conn).is_some_and(|c| c.phase != crate::conn::Phase::Closing);
+                let waits = cx.plane.conn(conn).is_some_and(|c| !c.is_closing());
                 if !waits {
                     if granted {
                         answer.wants.rows().for_each(|row| self.release(cx, answer.tenant, row, 1));
@@ -224,7 +224,7 @@ impl Quotas {
                     return Some(Unblocked::Refuse(conn, super::connect::refusal_of(row)));
                 } else {
                     if let Some(c) = cx.plane.conn(conn) {
-                        c.quota.wait = None;
+                        c.quota_mut().connect_answered();
                     }
                     if granted {
                         connect::occupy(cx, conn, answer.tenant, &answer.wants);
@@ -233,9 +233,8 @@ impl Quotas {
                 }
             }
             Asking::Filters { conn } => match cx.plane.conn(conn) {
-                Some(c) if c.phase != crate::conn::Phase::Closing => {
-                    c.quota.wait = None;
-                    c.quota.filters = current.then_some(answer.granted);
+                Some(c) if !c.is_closing() => {
+                    c.quota_mut().filters_answered(current.then_some(answer.granted));
                     cx.unheld.push(conn);
                 }
                 Some(_) | None if current => {
@@ -364,9 +363,8 @@ impl Quotas {
         };
         let answered = Answered { topic, size, held, refused };
         match cx.plane.conn(conn) {
-            Some(c) if c.phase != crate::conn::Phase::Closing => {
-                c.quota.wait = None;
-                c.quota.retain = Some(Box::new(answered));
+            Some(c) if !c.is_closing() => {
+                c.quota_mut().retain_answered(answered);
                 cx.unheld.push(conn);
             }
             Some(_) | None => self.release_retained(cx, tenant, &answered),

@@ -2,7 +2,7 @@
 
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
-use crate::conn::quota::Wait;
+use crate::conn::quota::Released;
 use crate::context::Context;
 use crate::ids::{ConnId, TenantId};
 use crate::peer::quota::{Ask, QuotaMsg, Wants};
@@ -37,7 +37,7 @@ impl Quotas {
         let tenant = admission.identity.tenant;
         let makes = self.caps(cx, tenant).expiry(connect, admission, &cx.plane.settings) > 0;
         let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
-        let first = !core::mem::replace(&mut conn.quota.checked, true);
+        let first = conn.quota_mut().begin_check();
         if first && let Err(reason) = self.check_will(tenant, connect) {
             return Room::Refused(reason);
         }
@@ -46,28 +46,28 @@ impl Quotas {
         }
         if persistent
             && let Some(conn) = cx.plane.conn(id)
-            && core::mem::take(&mut conn.quota.session_slot)
+            && conn.quota_mut().take_session_slot()
         {
             // The session was created while this connection waited, so its reservation is not needed.
             self.release_session(cx, tenant);
         }
-        let has_place = cx.plane.conn(id).is_some_and(|c| c.quota.slot);
+        let has_place = cx.plane.conn(id).is_some_and(|c| c.quota().has_slot());
         // A connection that waited may already hold a slot. The displaced connection then releases its own.
-        let inherits =
-            !has_place && succeeds.and_then(|loser| cx.plane.conn(loser)).is_some_and(|c| c.quota.slot);
+        let inherits = !has_place
+            && succeeds.and_then(|loser| cx.plane.conn(loser)).is_some_and(|c| c.quota().has_slot());
         let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
-        let moved = conn.quota.moved;
+        let moved = conn.quota().is_moved();
         let mut wants = Wants::default();
         // Clients must not be able to keep their tenant's connectors from starting or resuming.
         let is_client = !conn.is_connector();
         wants.push(Row::ConnectsPerSecond, is_client && first);
         wants.push(Row::Connections, is_client && !has_place && !inherits);
-        wants.push(Row::PersistentSessions, makes && !persistent && !conn.quota.session_slot);
+        wants.push(Row::PersistentSessions, makes && !persistent && !conn.quota().has_session_slot());
         if cx.is_spread(tenant) && wants.rows().any(|row| self.limit(tenant, row).is_some()) {
             wants.retain(|row| self.limit(tenant, row).is_some());
             let token = cx.new_token();
             if let Some(conn) = cx.plane.conn(id) {
-                conn.quota.wait = Some(Wait::Home);
+                conn.quota_mut().wait_for_home();
             }
             self.pending.insert(token, Asking::Connect { conn: id, admission: Box::new(admission.clone()) });
             let era = cx.rules_version;
@@ -106,10 +106,7 @@ impl Quotas {
     /// Releases all quota that a connection holds.
     pub(crate) fn release_conn(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId) {
         let Some(conn) = cx.plane.conn(id) else { return };
-        let slot = core::mem::take(&mut conn.quota.slot);
-        let session = core::mem::take(&mut conn.quota.session_slot);
-        let filters = conn.quota.filters.take().unwrap_or(0);
-        let retain = conn.quota.retain.take();
+        let Released { slot, session_slot: session, filters, retain } = conn.quota_mut().release();
         if let Some(state) = cx.tenant(tenant) {
             let usage = &mut state.usage;
             usage.connections = usage.connections.saturating_sub(u64::from(slot));
@@ -133,7 +130,7 @@ impl Quotas {
 
     /// Charges a session that has become persistent, using its connection's reservation if there is one.
     pub(crate) fn session_persists(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
-        let had = cx.plane.conn(id).is_some_and(|c| core::mem::take(&mut c.quota.session_slot));
+        let had = cx.plane.conn(id).is_some_and(|c| c.quota_mut().take_session_slot());
         if had {
             return;
         }
@@ -179,14 +176,8 @@ impl Quotas {
 pub(super) fn occupy(cx: &mut Context, id: ConnId, tenant: TenantId, wants: &Wants) {
     let (mut connections, mut sessions) = (0, 0);
     if let Some(conn) = cx.plane.conn(id) {
-        if wants.has(Row::Connections) && !conn.quota.slot {
-            conn.quota.slot = true;
-            connections = 1;
-        }
-        if wants.has(Row::PersistentSessions) && !conn.quota.session_slot {
-            conn.quota.session_slot = true;
-            sessions = 1;
-        }
+        connections = u64::from(wants.has(Row::Connections) && conn.quota_mut().occupy_slot());
+        sessions = u64::from(wants.has(Row::PersistentSessions) && conn.quota_mut().reserve_session());
     }
     if let Some(tenant) = cx.tenant(tenant) {
         tenant.usage.connections += connections;
@@ -197,10 +188,10 @@ pub(super) fn occupy(cx: &mut Context, id: ConnId, tenant: TenantId, wants: &Wan
 /// Transfers the slot of a displaced connection to its successor.
 fn inherit(cx: &mut Context, loser: ConnId, id: ConnId) {
     if let Some(conn) = cx.plane.conn(loser) {
-        conn.quota.slot = false;
+        conn.quota_mut().hand_over_slot();
     }
     if let Some(conn) = cx.plane.conn(id) {
-        conn.quota.slot = true;
+        conn.quota_mut().occupy_slot();
     }
 }
 

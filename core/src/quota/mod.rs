@@ -212,11 +212,9 @@ impl Quotas {
             self.arm_rates(cx, id, 1);
         }
         for conn in cx.plane.conns.iter_mut().flatten() {
-            let at = conn.mount.tenant().0 as usize;
-            conn.quota.limited = self.limits_packets(conn.mount.tenant());
-            conn.quota.out_limited = cx.plane.rates.get(at).is_some_and(Option::is_some);
-            // The usage just reported excludes the grant of a waiting SUBSCRIBE, which must therefore request it again.
-            conn.quota.filters = None;
+            let at = conn.tenant().0 as usize;
+            let packets = self.limits_packets(conn.tenant());
+            conn.quota_mut().apply_limits(packets, cx.plane.rates.get(at).is_some_and(Option::is_some));
         }
     }
 

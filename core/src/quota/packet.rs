@@ -2,7 +2,6 @@
 //! Anything that a limit forbids is refused with the reason code from the specification.
 
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
-use crate::conn::quota::Wait;
 use crate::context::Context;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::QoS;
@@ -59,7 +58,7 @@ impl Quotas {
         frame: &codec::Frame<'_>,
     ) -> bool {
         let Some(conn) = cx.plane.conn(id) else { return false };
-        let tenant = conn.mount.tenant();
+        let tenant = conn.tenant();
         let kind = frame.first >> 4;
         if kind == PacketType::Publish as u8 {
             return self.awaits_retained_quota(cx, id, frame)
@@ -72,10 +71,10 @@ impl Quotas {
     /// pending.
     fn awaits_retained_quota(&mut self, cx: &mut Context, id: ConnId, frame: &codec::Frame<'_>) -> bool {
         let Some(conn) = cx.plane.conn(id).filter(|_| frame.first & 1 == 1) else { return false };
-        let (tenant, version) = (conn.mount.tenant(), conn.version);
+        let (tenant, version) = (conn.tenant(), conn.version());
         let Ok(Packet::Publish(publish)) = codec::decode(frame, version) else { return false };
         let name: String = match publish.props.topic_alias() {
-            Some(alias) if publish.topic.is_empty() => match conn.aliases_in.get(alias) {
+            Some(alias) if publish.topic.is_empty() => match conn.aliases_in().get(alias) {
                 Ok(topic) => String::from(topic),
                 Err(_) => return false,
             },
@@ -91,12 +90,12 @@ impl Quotas {
     /// Takes the tokens for a publish, or queues the connection and returns true if a rate is exhausted.
     fn throttled(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId, bytes: u64) -> bool {
         let now = cx.plane.now.mono;
-        let turn = cx.plane.conn(id).map_or(0, |c| c.quota.turn);
+        let has_turn = cx.plane.conn(id).is_some_and(|c| c.quota().has_publish_turn());
         let Some(quota) = self.quota(tenant) else { return false };
         if quota.publishes.is_none() && quota.publish_bytes.is_none() {
             return false;
         }
-        let behind = !quota.waiting.is_empty() && turn == 0;
+        let behind = !quota.waiting.is_empty() && !has_turn;
         let mut wait = 0;
         let mut over = None;
         for (row, rate, n) in quota.publish_rates(bytes) {
@@ -120,19 +119,18 @@ impl Quotas {
                 quota.hit(row, true);
             }
             if let Some(conn) = cx.plane.conn(id) {
-                conn.quota.turn = turn.saturating_sub(1);
+                conn.quota_mut().count_publish();
             }
             self.request_leases(cx, tenant);
             return false;
         };
-        if turn == 0 {
+        if !has_turn {
             // A connection that is still in its turn was counted when it first had to wait.
             quota.hit(row, false);
         }
         quota.waiting.push_back((id, bytes));
         if let Some(conn) = cx.plane.conn(id) {
-            conn.quota.wait = Some(Wait::Rate);
-            conn.quota.turn = 0;
+            conn.quota_mut().wait_to_publish();
         }
         self.arm_rates(cx, tenant, wait);
         self.request_leases(cx, tenant);
@@ -155,7 +153,7 @@ impl Quotas {
         loop {
             round.left = round.left.checked_sub(1)?;
             let (id, bytes) = quota.waiting.pop_front()?;
-            let Some(conn) = cx.plane.conn(id).filter(|c| c.quota.wait == Some(Wait::Rate)) else {
+            let Some(conn) = cx.plane.conn(id).filter(|c| c.quota().waits_to_publish()) else {
                 continue;
             };
             if quota.publish_wait(bytes, now).is_some() {
@@ -163,7 +161,7 @@ impl Quotas {
                 quota.waiting.push_front((id, bytes));
                 return None;
             }
-            (conn.quota.wait, conn.quota.turn) = (None, round.share);
+            conn.quota_mut().begin_publish_turn(round.share);
             return Some(id);
         }
     }
@@ -191,8 +189,8 @@ impl Quotas {
             return false;
         }
         let Some(conn) = cx.plane.conn(id) else { return false };
-        let version = conn.version;
-        if conn.quota.filters.is_some() {
+        let version = conn.version();
+        if conn.quota().has_filter_grant() {
             return false;
         }
         let Ok(Packet::Subscribe(packet)) = codec::decode(frame, version) else { return false };
@@ -204,7 +202,7 @@ impl Quotas {
         }
         let (token, era) = (cx.new_token(), cx.rules_version);
         if let Some(conn) = cx.plane.conn(id) {
-            conn.quota.wait = Some(Wait::Home);
+            conn.quota_mut().wait_for_home();
         }
         self.pending.insert(token, Asking::Filters { conn: id });
         let (wants, partial) = (Wants::default(), new.len() as u32);
@@ -226,15 +224,12 @@ impl Quotas {
         if !cx.is_spread(tenant) || self.limit(tenant, Row::Subscriptions).is_none() {
             return self.acquire_local(cx, tenant, Row::Subscriptions);
         }
-        let Some(filters) = cx.plane.conn(id).and_then(|c| c.quota.filters.as_mut()) else { return false };
-        let there = *filters > 0;
-        *filters -= u32::from(there);
-        there
+        cx.plane.conn(id).is_some_and(|c| c.quota_mut().take_filter())
     }
 
     /// Releases the quota that a SUBSCRIBE was granted but did not use.
     pub(crate) fn release_filters(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
-        let left = cx.plane.conn(id).and_then(|c| c.quota.filters.take()).unwrap_or(0);
+        let left = cx.plane.conn(id).map_or(0, |c| c.quota_mut().take_filters());
         self.release(cx, tenant, Row::Subscriptions, u64::from(left));
     }
 
@@ -276,7 +271,7 @@ impl Quotas {
     ) -> Result<(), Violation> {
         let Some(conn) = cx.plane.conn(id) else { return Ok(()) };
         let (open, acks, v5) =
-            (u64::from(conn.open_publishes), conn.acks.len() as u64, conn.version == Version::V5);
+            (u64::from(conn.publishes().open()), conn.acks().len() as u64, conn.version() == Version::V5);
         let Some(quota) = self.quota(tenant) else { return Ok(()) };
         let violation = |reason, why, statement| Err(Violation { reason, why, statement });
         let (bytes, levels) = topic::measure(topic);

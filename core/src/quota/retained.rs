@@ -1,8 +1,7 @@
 //! Tenant limits on retained messages. The index is on the tenant's home shard. Messages that are being
 //! committed reserve their quota there, so that concurrent publishes cannot exceed the limit together.
 
-use crate::conn::Phase;
-use crate::conn::quota::{Answered, Wait};
+use crate::conn::quota::Answered;
 use crate::context::Context;
 use crate::ids::{ConnId, TenantId};
 use crate::message::Message;
@@ -122,18 +121,16 @@ impl Quotas {
         if !self.limits_retained(tenant) || cx.home(tenant) == cx.me || !cx.is_spread(tenant) {
             return false;
         }
-        let Some(conn) = cx.plane.conn(id).filter(|c| c.phase == Phase::Online) else { return false };
-        match conn.quota.retain.take() {
-            Some(answered) if *answered.topic == *topic && answered.size == size => {
-                conn.quota.retain = Some(answered);
-                return false;
-            }
-            Some(answered) => self.release_retained(cx, tenant, &answered),
-            None => {}
+        let Some(conn) = cx.plane.conn(id).filter(|c| c.is_online()) else { return false };
+        if conn.quota().has_retain_answer(topic, size) {
+            return false;
+        }
+        if let Some(unused) = conn.quota_mut().take_retain_answer() {
+            self.release_retained(cx, tenant, &unused);
         }
         let token = cx.new_token();
         if let Some(conn) = cx.plane.conn(id) {
-            conn.quota.wait = Some(Wait::Home);
+            conn.quota_mut().wait_for_home();
         }
         self.pending.insert(token, Asking::Retain { conn: id, tenant, topic: Box::from(topic), size });
         super::send_home(cx, tenant, QuotaMsg::RetainAsk { tenant, token, topic: Box::from(topic), size });
@@ -155,7 +152,7 @@ impl Quotas {
         } else if cx.home(tenant) == cx.me {
             self.hold_retained(cx, tenant, topic, size)
         } else {
-            let answered = cx.plane.conn(id).and_then(|c| c.quota.retain.take());
+            let answered = cx.plane.conn(id).and_then(|c| c.quota_mut().take_retain_answer());
             answered.map_or((false, false), |a| (a.held, a.refused))
         };
         if refused { Err(()) } else { Ok(held) }

@@ -27,7 +27,7 @@ impl Witness {
     pub fn of(shard: &Shard) -> Witness {
         let mut sent = Streams::default();
         for conn in shard.cx.plane.conns.iter().flatten() {
-            sent.open(conn.id, Stream::behind(conn.out.len(), conn.version));
+            sent.open(conn.id(), Stream::behind(conn.out().len(), conn.version()));
         }
         Witness { sent, ..Witness::default() }
     }

@@ -15,7 +15,6 @@ mod types;
 pub use crate::field::Payloads;
 pub use player::{Difference, Played, Player, Present, Seen};
 
-use crate::conn::Phase;
 use crate::conn::outbuf::OutBuf;
 use crate::context::ShardConfig;
 use crate::field::{Field, Sink, Source, variants};
@@ -86,10 +85,10 @@ impl Recorder {
         recorder.out.moment(shard);
         recorder.witness = Witness::of(shard);
         // Input from closing connections is ignored, so they need no stream.
-        for conn in shard.cx.plane.conns.iter().flatten().filter(|conn| conn.phase != Phase::Closing) {
-            let mut stream = Stream::new(conn.version, payloads.has(Some(conn.mount.tenant())));
-            stream.walk(&conn.hold, |_, _| {});
-            recorder.received.open(conn.id, stream);
+        for conn in shard.cx.plane.conns.iter().flatten().filter(|conn| !conn.is_closing()) {
+            let mut stream = Stream::new(conn.version(), payloads.has(Some(conn.tenant())));
+            stream.walk(conn.unprocessed(), |_, _| {});
+            recorder.received.open(conn.id(), stream);
         }
         recorder
     }

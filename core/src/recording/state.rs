@@ -7,9 +7,7 @@ use crate::clients::{Followup, Plane};
 use crate::codec::{AckKind, SubOptions};
 use crate::conn::acks::{AckState, PendingAck};
 use crate::conn::handshake::Admission;
-use crate::conn::pipeline::Fence;
-use crate::conn::quota::{Answered, ConnQuota, Wait};
-use crate::conn::{Conn, Phase, Reauth};
+use crate::conn::quota::Answered;
 use crate::field::{Field, Sink, Source, fields, newtypes, put_none, take_new, variants};
 use crate::group::election::Led;
 use crate::group::{Finished, Group, Member, Outstanding, Waiting};
@@ -19,7 +17,6 @@ use crate::quota::retained::Retaining;
 use crate::quota::{Asking, Quota};
 use crate::recording::steps::{put_admission, take_admission};
 use crate::redaction::parser::Stream;
-use crate::redaction::{put_stream, take_stream};
 use crate::retained::scan::ScanRequest;
 use crate::session::deadlines::Due;
 use crate::session::feed::{Feed, Queued, Source as Origin};
@@ -47,13 +44,7 @@ fields! {
         // Counted before every snapshot.
         sent(put_none, take_new)
     }
-    Conn {
-        id, phase, version, mount, session, out, out_max, dirty, paused, unread, arrived, ended, fence, keep_alive_micros,
-        last_seen, since, partial_since, stalled_since, max_packet_out, problem_info, aliases_in, aliases_out, route,
-        acks, reauth, open_publishes, acks_max, appends, appends_total, username, expires, bridge, auth_method, max_packet_in,
-        quota, applicant, out_largest, pipeline, traffic;
-        hold(put_hold, take_hold)
-    }
+
     Session {
         conn, mount, uid, feed, out, persistent, client_id, principal, claims, rights, expiry_secs, epoch, stored,
         subscriptions, inbound, inbound_unsure, will, away, moved, backlog, reviving, scans, replays, busy, waiting,
@@ -108,9 +99,7 @@ fields! {
         limits, hits, connects, publishes, publish_bytes, waiting, armed, ledger, nodes, retaining, retaining_total,
         packets,
     }
-    ConnQuota {
-        limited, out_limited, slot, session_slot, moved, checked, wait, turn, out_waiting, out_turn, filters, retain,
-    }
+
     Retaining { count, size, new, more }
     Answered { topic, size, held, refused }
     Counters {
@@ -123,13 +112,11 @@ fields! {
 }
 
 variants! {
-    Phase { 0 Connecting, 1 Online, 2 Closing }
-    Reauth { 0 Idle, 1 Asked, 2 Followed }
-    Fence { 0 Open, 1 Waiting, 2 Passed, 3 Alone, 4 FannedOut }
+
     GateKind { 0 Subscribe, 1 Unsubscribe }
     Due { 0 End, 1 Will }
     Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released }
-    Wait { 0 Rate, 1 Home }
+
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
     AckState { 0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict) }
     Access { 0 Publish, 1 Receive, 2 Subscribe }
@@ -193,18 +180,6 @@ variants! {
         8 EmptyGroup(group), 9 Sharing, 10 Brought(session), 11 Joins, 12 Amend(session), 13 Backlog(session),
         14 Absence { group, member }, 15 Rates(tenant), 16 Bring, 17 Lease, 18 Inherit, 19 Unlead, 20 Letters, 21 Move
     }
-}
-
-/// Unprocessed input always starts at a packet boundary, so a new stream can parse it.
-fn put_hold(conn: &Conn, out: &mut Sink) {
-    let payloads = out.payloads.has(Some(conn.mount.tenant()));
-    put_stream(&conn.hold, Some(&mut Stream::new(conn.version, payloads)), out);
-}
-
-fn take_hold(from: &mut Source<'_>) -> Option<Vec<u8>> {
-    let mut hold = Vec::new();
-    take_stream(from, &mut hold)?;
-    Some(hold)
 }
 
 fn put_will(will: &Will, out: &mut Sink) {

@@ -291,7 +291,7 @@ impl Scans {
                 return;
             }
         };
-        let blocked = cx.plane.conn(conn).is_none_or(|c| c.out.len() >= high / 2);
+        let blocked = cx.plane.conn(conn).is_none_or(|c| c.out().len() >= high / 2);
         let Some(scan) = self.scans.get_mut(&token) else { return };
         if room == 0 || blocked {
             // `pump` wakes it when there is room.

@@ -3,7 +3,6 @@
 use crate::admin::{inspect, read};
 use crate::ask::{Answer, Ask};
 use crate::codec::Reason;
-use crate::conn::Phase;
 use crate::effect::Effect;
 use crate::ids::TenantId;
 use crate::pending::ops::{Asked, Op};
@@ -37,7 +36,7 @@ impl Shard {
                 inspect::run(&mut self.cx, &self.groups, &mut self.persistence, token, inspection)
             }
             Ask::Connections => {
-                let open = self.cx.plane.conns.iter().flatten().filter(|c| c.phase != Phase::Closing);
+                let open = self.cx.plane.conns.iter().flatten().filter(|c| !c.is_closing());
                 Some(Answer::Connections(open.count() as u64))
             }
             Ask::Nodes => Some(self.cx.membership.as_ref().map_or(Answer::Missing, |membership| {

@@ -3,7 +3,6 @@
 use crate::codec::{
     self, Ack, AckKind, Disconnect, Packet, PacketType, Property, Props, PropsBuf, Reason, Version, Violation,
 };
-use crate::conn::Phase;
 use crate::conn::acks::AckState;
 use crate::conn::disconnected::Disconnected;
 use crate::delivery::permissions;
@@ -63,18 +62,18 @@ impl Shard {
     /// Like `disconnect`, with properties. They are omitted if the packet would be too large for the client.
     pub(crate) fn disconnect_saying(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        if conn.phase == Phase::Closing {
+        if conn.is_closing() {
             return;
         }
-        if conn.version == Version::V5 && conn.phase == Phase::Online {
-            let max = conn.max_packet_out as usize;
+        if conn.version() == Version::V5 && conn.is_online() {
+            let max = conn.max_packet_out() as usize;
             let with = |props| Packet::Disconnect(Disconnect { reason, props });
             let fits = |packet: &Packet<'_>| packet.encoded_len(Version::V5) <= max;
             if let Some(packet) = [with(props), with(Props::EMPTY)].iter().find(|packet| fits(packet)) {
                 let mut failed = false;
                 self.cx
                     .plane
-                    .write(id, |conn| failed = packet.encode(conn.version, conn.out.tail()).is_err());
+                    .write(id, |conn| failed = packet.encode(conn.version(), conn.out_mut().tail()).is_err());
                 debug_assert!(!failed, "a DISCONNECT of ours always encodes");
             }
         }
@@ -87,8 +86,8 @@ impl Shard {
     }
 
     fn end(&mut self, id: ConnId, publish_will: bool, flush: bool, how: Disconnected) {
-        let Some(conn) = self.cx.plane.conn(id).filter(|c| c.phase != Phase::Closing) else { return };
-        let session = conn.session;
+        let Some(conn) = self.cx.plane.conn(id).filter(|c| !c.is_closing()) else { return };
+        let session = conn.session();
         self.cx.effects.push(Effect::Close { conn: id, flush });
         self.leave(id, session, publish_will, how);
     }
@@ -96,9 +95,8 @@ impl Shard {
     /// Marks the connection as closing and detaches it from its session.
     fn leave(&mut self, id: ConnId, session: SessionId, publish_will: bool, how: Disconnected) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        let was_online = conn.phase == Phase::Online;
-        conn.phase = Phase::Closing;
-        let hold = core::mem::take(&mut conn.hold);
+        let was_online = conn.is_online();
+        let hold = conn.begin_close();
         self.count_unprocessed(id, session, &hold);
         let will = publish_will && !self.said_goodbye(id, session, &hold);
         if let Some(state) = self.cx.plane.session(session).filter(|_| was_online) {
@@ -116,7 +114,7 @@ impl Shard {
 
     /// Counts the QoS 0 messages that still waited in a closed connection's buffer. The client resends the others.
     pub(crate) fn count_unprocessed(&mut self, id: ConnId, session: SessionId, hold: &[u8]) {
-        let Some((max, version)) = self.cx.plane.conn(id).map(|c| (c.max_packet_in, c.version)) else {
+        let Some((max, version)) = self.cx.plane.conn(id).map(|c| (c.max_packet_in(), c.version())) else {
             return;
         };
         each_qos_0(hold, max, version, |lost| {
@@ -128,7 +126,7 @@ impl Shard {
     /// even though the broker had not reached it yet.
     fn said_goodbye(&mut self, id: ConnId, session: SessionId, hold: &[u8]) -> bool {
         let Some(conn) = self.cx.plane.conn(id).filter(|_| !hold.is_empty()) else { return false };
-        let (max, version) = (conn.max_packet_in, conn.version);
+        let (max, version) = (conn.max_packet_in(), conn.version());
         let mut at = 0;
         while let Ok(Some(frame)) = codec::cut(&hold[at..], max) {
             if frame.first >> 4 == PacketType::Disconnect as u8 {
@@ -147,7 +145,7 @@ impl Shard {
     /// Handles the end of the client's stream.
     pub(crate) fn ended(&mut self, id: ConnId) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        conn.ended = true;
+        conn.end_input();
         self.end_if_read(id);
     }
 
@@ -155,11 +153,7 @@ impl Shard {
     /// acknowledged.
     pub(crate) fn end_if_read(&mut self, id: ConnId) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        if conn.ended
-            && conn.phase == Phase::Online
-            && conn.is_settled()
-            && matches!(codec::cut(&conn.hold, conn.max_packet_in), Ok(None))
-        {
+        if conn.is_finished() {
             self.shut(id, true);
         }
     }
@@ -167,15 +161,15 @@ impl Shard {
     /// Frees a connection whose socket has closed.
     pub(crate) fn closed(&mut self, id: ConnId) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        let (phase, session) = (conn.phase, conn.session);
-        if phase != Phase::Closing {
+        let session = conn.session();
+        if !conn.is_closing() {
             self.leave(id, session, true, Disconnected::Lost);
         }
         self.cx.plane.counters.disconnects += 1;
         if let Some(mut conn) = self.cx.plane.conns[id.idx as usize].take()
-            && let Some(tenant) = self.cx.tenant(conn.mount.tenant())
+            && let Some(tenant) = self.cx.tenant(conn.tenant())
         {
-            conn.traffic.move_to(&mut tenant.counters);
+            conn.traffic_mut().move_to(&mut tenant.counters);
         }
     }
 
@@ -190,12 +184,12 @@ impl Shard {
             .conns
             .iter()
             .flatten()
-            .filter(|c| c.phase == Phase::Online && c.out.len() >= CUT_FROM)
+            .filter(|c| c.is_online() && c.out().len() >= CUT_FROM)
             .filter(|c| {
-                let session = sessions.get(c.session.idx, c.session.generation);
+                let session = sessions.get(c.session().idx, c.session().generation);
                 session.is_some_and(|s| !s.subscriptions.values().any(Subscription::is_durable))
             })
-            .map(|c| (c.out.len(), c.id))
+            .map(|c| (c.out().len(), c.id()))
             .collect();
         large.sort_by_key(|(bytes, id)| (Reverse(*bytes), id.idx));
         for (_, id) in large.iter().take(large.len().div_ceil(8)) {
@@ -225,7 +219,7 @@ impl Shard {
         session: SessionId,
         disconnect: &Disconnect<'_>,
     ) -> Result<(), Violation> {
-        let tenant = self.cx.plane.conn(id).map(|c| c.mount.tenant());
+        let tenant = self.cx.plane.conn(id).map(|c| c.tenant());
         let max = tenant.map_or(self.cx.plane.settings.session_expiry_max, |t| {
             self.quotas.caps(&self.cx, t).session_expiry
         });
@@ -247,7 +241,7 @@ impl Shard {
     /// Disconnects all clients and stores all sessions.
     pub(crate) fn drain(&mut self, reason: Reason) {
         self.cx.draining = true;
-        let ids: alloc::vec::Vec<ConnId> = self.cx.plane.conns.iter().flatten().map(|c| c.id).collect();
+        let ids: alloc::vec::Vec<ConnId> = self.cx.plane.conns.iter().flatten().map(|c| c.id()).collect();
         for id in ids {
             if self.cx.plane.is_online(id) {
                 self.disconnect(id, reason);
@@ -265,13 +259,13 @@ impl Shard {
             AckState::Ready(reason) => self.cx.put_ack(id, kind, packet_id, reason),
             AckState::Refused(refused) => {
                 let mut props = PropsBuf::new();
-                let wanted = self.cx.plane.conn(id).is_some_and(|c| c.problem_info)
+                let wanted = self.cx.plane.conn(id).is_some_and(|c| c.wants_problem_info())
                     && props.push(&Property::ReasonString(refused.why())).is_ok();
                 let props = if wanted { props } else { PropsBuf::new() };
                 self.put_refusing(id, kind, packet_id, Reason::QUOTA_EXCEEDED, &props);
             }
             AckState::Denied(verdict) => {
-                let tenant = self.cx.plane.conn(id).map(|c| c.mount.tenant());
+                let tenant = self.cx.plane.conn(id).map(|c| c.tenant());
                 let explains = self.cx.plane.settings.explain_denials;
                 let props = match tenant.filter(|_| explains) {
                     Some(tenant) => {
@@ -295,19 +289,12 @@ impl Shard {
             AckKind::PubRec => Packet::PubRec(ack),
             AckKind::PubAck | AckKind::PubRel | AckKind::PubComp => Packet::PubAck(ack),
         };
-        let mut written = false;
-        if wanted {
-            self.cx.plane.write(id, |conn| {
-                written = packet.encoded_len(conn.version) <= conn.max_packet_out as usize
-                    && packet.encode(conn.version, conn.out.tail()).is_ok();
-            });
-        }
-        if !written {
+        if !(wanted && self.cx.plane.write_if_fits(id, &packet)) {
             self.cx.put_ack(id, kind, packet_id, reason);
             return;
         }
         if let Some(conn) = self.cx.plane.conn(id) {
-            conn.open_publishes = conn.open_publishes.saturating_sub(1);
+            conn.publishes_mut().finish();
         }
     }
 }

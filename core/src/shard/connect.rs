@@ -5,7 +5,7 @@ use crate::authz::{Access, Request};
 use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version};
 use crate::conn::alias::{AliasesIn, AliasesOut};
 use crate::conn::handshake::{Admission, put_refusal};
-use crate::conn::{Conn, Phase};
+use crate::conn::{Conn, Terms};
 use crate::delivery::permissions;
 use crate::effect::{Effect, LogEvent};
 use crate::identity::CONNECTOR_PREFIX;
@@ -25,28 +25,20 @@ use crate::tenant::mount::Mount;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Output allowance for responses, in addition to that for messages, in bytes: about 250,000
-/// acknowledgements.
-const ANSWERS_MAX: usize = 1 << 20;
-
-/// Maximum number of unacknowledged publishes from a connector.
-const CONNECTOR_WINDOW: u16 = 1000;
-
 /// Clients reject a larger Maximum Packet Size.
 const ANNOUNCED_PACKET_MAX: u32 = 268_435_455;
 
 impl Shard {
     pub(crate) fn admit(&mut self, id: ConnId, admission: Box<Admission>) {
         let mount = Mount::new(admission.identity.tenant);
-        let placeholder = SessionId { idx: u32::MAX, generation: u32::MAX };
-        let mut conn = Conn::new(id, admission.version, mount, placeholder, self.cx.plane.now);
+        let mut conn = Conn::new(id, admission.version, mount, self.cx.plane.now);
         let Ok(connect) = admission.packet() else {
             // The handshake decoded the same bytes, so this is a driver bug.
             self.cx.log(LogEvent::Invariant { what: "admitted CONNECT does not decode" });
             self.cx.effects.push(Effect::Close { conn: id, flush: false });
             return;
         };
-        self.fill_conn(&mut conn, &connect, &admission);
+        self.negotiate(&mut conn, &connect, &admission);
         let slot = id.idx as usize;
         if self.cx.plane.conns.len() <= slot {
             self.cx.plane.conns.resize_with(slot + 1, || None);
@@ -71,30 +63,22 @@ impl Shard {
         self.arrive(id, admission);
     }
 
-    fn fill_conn(&mut self, conn: &mut Conn, connect: &Connect<'_>, admission: &Admission) {
-        let settings = &self.cx.plane.settings;
-        let tenant = admission.identity.tenant;
+    /// Applies the node's settings and the tenant's limits to a new connection.
+    fn negotiate(&self, conn: &mut Conn, connect: &Connect<'_>, admission: &Admission) {
+        let (settings, tenant) = (&self.cx.plane.settings, admission.identity.tenant);
         let caps = self.quotas.caps(&self.cx, tenant);
-        conn.bridge = connect.bridge || admission.client_id.starts_with(CONNECTOR_PREFIX);
-        conn.out_max = settings.out_high_water.saturating_add(ANSWERS_MAX);
-        conn.max_packet_out = connect.props.maximum_packet_size().unwrap_or(u32::MAX);
-        conn.problem_info = connect.props.request_problem_info().unwrap_or(true);
-        conn.acks_max = if conn.is_connector() { CONNECTOR_WINDOW } else { caps.receive_maximum };
-        conn.max_packet_in = caps.max_packet;
-        conn.quota.limited = self.quotas.limits_packets(tenant);
-        conn.quota.out_limited = self.cx.plane.rates.get(tenant.0 as usize).is_some_and(Option::is_some);
-        conn.aliases_in = AliasesIn::new(caps.aliases);
-        let out_max = connect.props.topic_alias_maximum().unwrap_or(0).min(settings.topic_alias_out_max);
-        conn.aliases_out = AliasesOut::new(out_max, self.cx.hash_seed);
-        conn.username.clone_from(&admission.identity.principal);
-        conn.expires = admission.identity.expires;
-        conn.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));
-        conn.auth_method.clone_from(&admission.auth_method);
-        let keep_alive =
-            if conn.is_connector() { 0 } else { caps.keep_alive(connect.version, connect.keep_alive) };
-        conn.keep_alive_micros = u64::from(keep_alive) * 1_500_000;
-        conn.traffic.received(Packet::Connect(*connect).encoded_len(connect.version));
-        conn.hold.clone_from(&admission.leftover);
+        let aliases_out = connect.props.topic_alias_maximum().unwrap_or(0).min(settings.topic_alias_out_max);
+        let terms = Terms {
+            receive_maximum: caps.receive_maximum,
+            max_packet: caps.max_packet,
+            keep_alive_secs: caps.keep_alive(connect.version, connect.keep_alive),
+            aliases_in: AliasesIn::new(caps.aliases),
+            aliases_out: AliasesOut::new(aliases_out, self.cx.hash_seed),
+            out_high_water: settings.out_high_water,
+        };
+        conn.negotiate(connect, admission, terms);
+        let limits_deliveries = self.cx.plane.rates.get(tenant.0 as usize).is_some_and(Option::is_some);
+        conn.quota_mut().apply_limits(self.quotas.limits_packets(tenant), limits_deliveries);
     }
 
     /// Resumes, replaces or creates the session for a CONNECT.
@@ -235,8 +219,8 @@ impl Shard {
         session.busy = must_store || !writes.is_empty();
         let mut session_since = crate::store::position::Seq(0);
         if let Some(conn) = self.cx.plane.conn(id) {
-            conn.session = session_id;
-            session_since = conn.arrived;
+            conn.bind(session_id);
+            session_since = conn.arrival();
         }
         if let Some(session) = self.cx.plane.session(session_id) {
             session.stored.since = session.stored.since.max(session_since);
@@ -354,19 +338,18 @@ impl Shard {
     /// Like `refuse_admission`, with CONNACK properties.
     pub(crate) fn refuse_saying(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
         // A connection that waited for a session may already be closing, and must not be subtracted twice.
-        if self.cx.plane.conn(id).is_none_or(|conn| conn.phase == Phase::Closing) {
+        if self.cx.plane.conn(id).is_none_or(|conn| conn.is_closing()) {
             return;
         }
         self.cx.plane.counters.refused += 1;
         self.cx.plane.write(id, |conn| {
-            put_refusal(reason, props, conn.version, conn.max_packet_out, conn.out.tail());
+            put_refusal(reason, props, conn.version(), conn.max_packet_out(), conn.out_mut().tail());
         });
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        conn.phase = Phase::Closing;
-        let tenant = conn.mount.tenant();
-        let ((client_id, source), user) = (*conn.applicant.take().unwrap_or_default(), conn.username.clone());
+        let (unprocessed, tenant) = (conn.begin_close(), conn.tenant());
+        let ((client_id, source), user) = (conn.take_applicant(), conn.username().map(Box::from));
         let publisher = Party { tenant, role: Role::Publisher, name: &client_id };
-        each_qos_0(&core::mem::take(&mut conn.hold), conn.max_packet_in, conn.version, |lost| {
+        each_qos_0(&unprocessed, conn.max_packet_in(), conn.version(), |lost| {
             self.cx.plane.dropped(Drop::ConnectionClosed, &publisher, lost);
         });
         if let Some(tenant) = self.cx.tenant(tenant) {
@@ -394,8 +377,7 @@ impl Shard {
             return;
         }
         if let Some(conn) = self.cx.plane.conn(id) {
-            conn.phase = Phase::Online;
-            conn.applicant = None;
+            conn.go_online();
         }
         timeouts::arm_idle(&mut self.cx, id);
         let details = [
@@ -423,7 +405,8 @@ impl Shard {
         let mut props = PropsBuf::new();
         let Some(conn) = self.cx.plane.conn(id) else { return false };
         // Use the connection's values, because the limits may have changed since it was admitted.
-        let (acks_max, max_packet, aliases) = (conn.acks_max, conn.max_packet_in, conn.aliases_in.max());
+        let (acks_max, max_packet, aliases) =
+            (conn.publishes().receive_maximum(), conn.max_packet_in(), conn.aliases_in().max());
         if admission.version == Version::V5 {
             let s = &self.cx.plane.settings;
             let caps = self.quotas.caps(&self.cx, admission.identity.tenant);
@@ -477,13 +460,8 @@ impl Shard {
             code: Reason::SUCCESS,
             props: props.as_props(),
         });
-        let mut failed = false;
-        self.cx.plane.write(id, |conn| {
-            // [MQTT-3.1.2-24] None of these properties can be omitted, so an oversized CONNACK is not sent.
-            failed = packet.encoded_len(conn.version) > conn.max_packet_out as usize
-                || packet.encode(conn.version, conn.out.tail()).is_err();
-        });
-        !failed
+        // [MQTT-3.1.2-24] None of these properties can be omitted, so an oversized CONNACK is not sent.
+        self.cx.plane.write_if_fits(id, &packet)
     }
 
     /// Whether a CONNECT can proceed now. Sends the refusal if it is over a limit.

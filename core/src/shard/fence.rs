@@ -9,7 +9,6 @@
 use crate::authz::Request;
 use crate::codec;
 use crate::conn::handshake::Admission;
-use crate::conn::pipeline::Fence;
 use crate::effect::Effect;
 use crate::ids::{ConnId, TenantId};
 use crate::peer::PeerMsg;
@@ -63,10 +62,10 @@ impl Shard {
         let cut_off = self.cx.is_cut_off();
         let all_delivered = self.commits.announced == self.commits.delivered;
         let Some(conn) = self.cx.plane.conn(id) else { return false };
-        if matches!(conn.fence, Fence::Passed | Fence::FannedOut) || (alone && all_delivered && !shared) {
+        if conn.has_passed_fence() || (alone && all_delivered && !shared) {
             return self.is_fanned_out(id);
         }
-        conn.fence = if cut_off { Fence::Alone } else { Fence::Waiting };
+        conn.wait_at_fence(cut_off);
         if shared {
             self.want_filters(id, frame, !cut_off && self.cx.is_partitioned());
         }
@@ -86,7 +85,7 @@ impl Shard {
     /// With `preload`, the SUBSCRIBE also waits for their retained messages.
     fn want_filters(&mut self, id: ConnId, frame: &codec::Frame<'_>, preload: bool) {
         let Some((session, version, tenant)) =
-            self.cx.plane.conn(id).map(|conn| (conn.session, conn.version, conn.mount.tenant()))
+            self.cx.plane.conn(id).map(|conn| (conn.session(), conn.version(), conn.tenant()))
         else {
             return;
         };
@@ -118,8 +117,7 @@ impl Shard {
     /// True if no message accepted earlier still waits for its fan-out. Otherwise the connection resumes later.
     pub(crate) fn is_fanned_out(&mut self, id: ConnId) -> bool {
         let Some(conn) = self.cx.plane.conn(id) else { return false };
-        let done = conn.fence == Fence::FannedOut || self.work.is_empty();
-        conn.fence = if done { Fence::Open } else { Fence::Waiting };
+        let done = !conn.wait_for_fanouts(!self.work.is_empty());
         if !done {
             self.work.push_back(Work::Resume { conn: id });
         }
@@ -128,7 +126,7 @@ impl Shard {
 
     pub(crate) fn fanned_out(&mut self, id: ConnId) {
         if let Some(conn) = self.cx.plane.conn(id) {
-            conn.fence = Fence::FannedOut;
+            conn.fanouts_done();
             self.cx.unheld.push(id);
         }
     }
@@ -161,14 +159,12 @@ impl Shard {
         let mut waiting = core::mem::take(&mut self.commits.waiting);
         for (_, id) in waiting.extract_if(.., |(until, _)| *until <= delivered) {
             let cut_off = self.cx.is_cut_off();
-            let Some(conn) = self.cx.plane.conn(id).filter(|conn| conn.fence.is_waiting()) else { continue };
-            if conn.fence == Fence::Alone && !cut_off {
-                // It had stood still, and the mail said so.
-                conn.fence = Fence::Waiting;
-                self.cx.read(Op::Fence { conn: id }, Read::Barrier);
-            } else {
-                conn.fence = Fence::Passed;
+            let Some(conn) = self.cx.plane.conn(id).filter(|conn| conn.waits_at_fence()) else { continue };
+            if conn.pass_fence(!cut_off) {
                 self.cx.unheld.push(id);
+            } else {
+                // The process had only stalled: its mailbox held the missing lease renewals.
+                self.cx.read(Op::Fence { conn: id }, Read::Barrier);
             }
         }
         self.commits.waiting = waiting;

@@ -2,7 +2,6 @@
 //! runs the same cleanup: will, groups, indexes, interest, counters and stored keys.
 
 use crate::codec::SubOptions;
-use crate::conn::Phase;
 use crate::delivery::{offline, pages, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
@@ -53,7 +52,7 @@ impl Shard {
                 tenant.index.insert(filter, Sub::new(SubKey::session(id), *options, *sub_id));
             }
         }
-        debug_assert!(self.cx.plane.conn(conn).is_some_and(|c| c.phase == Phase::Online));
+        debug_assert!(self.cx.plane.conn(conn).is_some_and(|c| c.is_online()));
         offline::unwatch_backlog(&mut self.cx, id);
         sharing::report_presence(&mut self.cx, id);
         persistence::store_pending(&mut self.cx, id);
@@ -64,7 +63,7 @@ impl Shard {
     /// Detaches a closing connection from its session.
     pub(crate) fn detach(&mut self, conn: ConnId, id: SessionId, publish_will: bool, was_online: bool) {
         let now = self.cx.plane.now;
-        if let Some(tenant) = self.cx.plane.conn(conn).map(|c| c.mount.tenant())
+        if let Some(tenant) = self.cx.plane.conn(conn).map(|c| c.tenant())
             && let Some(state) = self.cx.tenant(tenant)
         {
             state.counters.connected -= 1;

@@ -30,6 +30,7 @@ pub use crate::context::ShardConfig;
 pub use stats::Census;
 
 use crate::cluster::moving::Moving;
+use crate::conn::Conn;
 use crate::conn::outbuf::OutBuf;
 use crate::context::Context;
 use crate::delivery::expiry::ExpirySweep;
@@ -203,7 +204,7 @@ impl Shard {
         out.dirty.append(&mut self.cx.plane.dirty);
         for id in &out.dirty {
             if let Some(conn) = self.cx.plane.conn(*id) {
-                conn.dirty = false;
+                conn.mark_clean();
             }
         }
         for peer in self.cx.peers() {
@@ -233,12 +234,17 @@ impl Shard {
     /// The received bytes of a connection that are not processed yet. They start at a packet.
     #[doc(hidden)]
     pub fn unprocessed(&self, id: ConnId) -> &[u8] {
-        self.cx.plane.conns.get(id.idx as usize).and_then(Option::as_ref).map_or(&[], |conn| &conn.hold)
+        self.cx
+            .plane
+            .conns
+            .get(id.idx as usize)
+            .and_then(Option::as_ref)
+            .map_or(&[], |conn| conn.unprocessed())
     }
 
     /// A connection's pending output.
     pub fn output(&mut self, conn: ConnId) -> Option<&mut OutBuf> {
-        self.cx.plane.conn(conn).map(|c| &mut c.out)
+        self.cx.plane.conn(conn).map(Conn::out_mut)
     }
 
     /// Reports that the driver has written `n` bytes of a connection's output.
@@ -247,16 +253,11 @@ impl Shard {
         self.cx.plane.counters.bytes_out += n as u64;
         let low = self.cx.plane.settings.out_high_water / 2;
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        conn.out.advance(n);
-        if conn.out.is_empty() {
-            conn.out_largest = 0;
-        }
-        conn.traffic.wrote(n);
-        conn.stalled_since = if conn.out.is_empty() { None } else { Some(now.mono) };
-        if conn.out.len() > low {
+        conn.wrote(n, now.mono);
+        if conn.out().len() > low {
             return;
         }
-        let (session, paused) = (conn.session, conn.paused);
+        let (session, paused) = (conn.session(), conn.is_paused());
         if paused {
             // It may have been paused because it was not reading its responses.
             self.cx.unhold(id);
@@ -337,12 +338,11 @@ impl Shard {
     /// meanwhile.
     pub fn set_unread(&mut self, now: Now, id: ConnId, unread: bool) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        conn.unread = unread;
-        conn.last_seen = now.mono;
+        conn.set_unread(unread, now.mono);
     }
 
     /// Whether a connection has published, so that reading it may increase memory use.
     pub fn has_published(&mut self, id: ConnId) -> bool {
-        self.cx.plane.conn(id).is_some_and(|conn| conn.route.is_some())
+        self.cx.plane.conn(id).is_some_and(|conn| conn.has_published())
     }
 }

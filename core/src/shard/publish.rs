@@ -2,9 +2,9 @@
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{AckKind, Publish, Reason, Version, Violation};
+use crate::conn::Conn;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
-use crate::conn::{Conn, Phase};
 use crate::delivery::{offline, permissions};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, TenantId};
@@ -32,14 +32,6 @@ use alloc::vec::Vec;
 
 const fn violation(reason: Reason, why: &'static str, statement: &'static str) -> Violation {
     Violation { reason, why, statement }
-}
-
-/// The limit on a persistent session's unreleased QoS 2 ids: one window from earlier connections and one from this.
-/// MQTT 3.x clients do not know the window, so they get room for a burst.
-fn max_unreleased(conn: &Conn) -> usize {
-    const V3_BURST: usize = 1024;
-    let windows = 2 * usize::from(conn.acks_max);
-    conn.pipeline.releases() + if conn.version.is_v5() { windows } else { windows.max(V3_BURST) }
 }
 
 /// Runs the checks that need only the packet and the settings. With `known`, the topic has already been
@@ -111,11 +103,11 @@ impl Shard {
 
     fn resolve_alias(&mut self, id: ConnId, alias: u16, topic: &str) -> Result<String, Violation> {
         let Some(conn) = self.cx.plane.conn(id) else { return Ok(String::new()) };
-        let tenant = conn.mount.tenant();
+        let tenant = conn.tenant();
         let named = if topic.is_empty() {
-            conn.aliases_in.get(alias).map(String::from)
+            conn.aliases_in().get(alias).map(String::from)
         } else {
-            conn.aliases_in.set(alias, topic).map(|()| String::from(topic))
+            conn.aliases_in_mut().set(alias, topic).map(|()| String::from(topic))
         };
         named.map_err(|error| match error {
             AliasError::Range => {
@@ -134,11 +126,11 @@ impl Shard {
         topic: &str,
     ) -> Result<(), Violation> {
         // The shard holds the connection's cache for the duration of this publish.
-        self.route_now = self.cx.plane.conn(id).and_then(|c| c.route.take());
+        self.route_now = self.cx.plane.conn(id).and_then(Conn::take_route_cache);
         let outcome = self.publish_cached(id, session_id, publish, topic);
         let cache = self.route_now.take();
         if let Some(conn) = self.cx.plane.conn(id) {
-            conn.route = cache;
+            conn.return_route_cache(cache);
         }
         outcome
     }
@@ -154,9 +146,9 @@ impl Shard {
         let known_topic = self.route_now.as_ref().is_some_and(|c| c.knows(topic, rules));
         check_publish(&self.cx.plane.settings, publish, topic, known_topic)?;
         if let Some(conn) = self.cx.plane.conn(id)
-            && conn.quota.limited
+            && conn.quota().limits_packets()
         {
-            let tenant = conn.mount.tenant();
+            let tenant = conn.tenant();
             self.quotas.check_limited(&mut self.cx, id, tenant, publish, topic)?;
         }
         let wall = self.cx.plane.now.wall;
@@ -191,13 +183,13 @@ impl Shard {
         }
         let denied = self.route_now.as_ref().and_then(|c| c.denied);
         let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
-        let version = conn.version;
+        let version = conn.version();
         let pending =
-            publish.qos == QoS::ExactlyOnce && conn.acks.contains(AckKind::PubRec, publish.packet_id);
+            publish.qos == QoS::ExactlyOnce && conn.acks().contains(AckKind::PubRec, publish.packet_id);
         if publish.qos > QoS::AtMostOnce {
             // QoS 1 counts until PUBACK and QoS 2 until PUBCOMP, on this connection only (MQTT 5, 4.9).
-            let over_window = version == Version::V5 && conn.open_publishes >= u32::from(conn.acks_max);
-            if over_window || stores_id && unreleased >= max_unreleased(conn) {
+            let over_window = version == Version::V5 && conn.publishes().is_window_full();
+            if over_window || stores_id && unreleased >= conn.max_unreleased() {
                 self.quotas.count_limit_hit(mount.tenant(), Row::ReceiveMaximum);
                 return Err(violation(
                     Reason::RECEIVE_MAXIMUM_EXCEEDED,
@@ -205,7 +197,7 @@ impl Shard {
                     "MQTT-3.3.4-7",
                 ));
             }
-            conn.open_publishes += 1;
+            conn.publishes_mut().begin();
         }
         if publish.qos == QoS::ExactlyOnce && (known || pending) {
             // [MQTT-4.3.3-10] A duplicate: acknowledge it without delivering it again. If the original's
@@ -269,10 +261,10 @@ impl Shard {
 
     fn decide_now(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        if conn.acks.is_empty() {
+        if conn.acks().is_empty() {
             self.put_decided(id, kind, packet_id, state);
         } else {
-            conn.acks.push(kind, packet_id, state);
+            conn.acks_mut().push(kind, packet_id, state);
         }
     }
 
@@ -292,7 +284,7 @@ impl Shard {
             return;
         };
         self.cx.plane.counters.refusals[refused as usize] += 1;
-        if self.cx.plane.conn(id).is_some_and(|c| c.version == Version::V5) {
+        if self.cx.plane.conn(id).is_some_and(|c| c.version() == Version::V5) {
             self.decide_now(id, kind, packet_id, AckState::Refused(refused));
         } else {
             self.disconnect(id, Reason::QUOTA_EXCEEDED);
@@ -365,10 +357,10 @@ impl Shard {
                 }
             }
         }
-        let outstanding = self.cx.plane.conn(id).is_some_and(|c| !c.appends.is_empty());
+        let outstanding = self.cx.plane.conn(id).is_some_and(|c| c.publishes().appends() > 0);
         let held_up = outstanding && {
             let key = self.order_key(parts.topic, parts.qos);
-            self.cx.plane.conn(id).is_some_and(|c| c.appends.iter().any(|(k, _)| *k == key))
+            self.cx.plane.conn(id).is_some_and(|c| c.publishes().is_appending(key))
         };
         let mut log = self.may_log(parts.qos) && self.wants_log(parts.tenant.0 as usize, parts.topic);
         if log
@@ -431,12 +423,8 @@ impl Shard {
         }
         let key = self.order_key(parts.topic, parts.qos);
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        let number = kind.map(|kind| conn.acks.push(kind, packet_id, AckState::Waiting));
-        conn.appends_total += 1;
-        match conn.appends.iter_mut().find(|(k, _)| *k == key) {
-            Some((_, n)) => *n += 1,
-            None => conn.appends.push((key, 1)),
-        }
+        let number = kind.map(|kind| conn.acks_mut().push(kind, packet_id, AckState::Waiting));
+        conn.publishes_mut().begin_append(key);
         persistence::commit_for(
             &mut self.cx,
             session_id,
@@ -446,13 +434,13 @@ impl Shard {
         if is_planted(Planted::AckBeforeStore)
             && let (Some(number), Some(conn)) = (number, self.cx.plane.conn(id))
         {
-            conn.acks.resolve(number, Reason::SUCCESS);
+            conn.acks_mut().resolve(number, Reason::SUCCESS);
         }
     }
 
     /// The success code for a publish. Only MQTT 5 can report that no subscriber matched.
     fn reason_matched(&mut self, id: ConnId, matched: bool) -> Reason {
-        let v5 = self.cx.plane.conn(id).is_some_and(|c| c.version == Version::V5);
+        let v5 = self.cx.plane.conn(id).is_some_and(|c| c.version() == Version::V5);
         if matched || !v5 { Reason::SUCCESS } else { Reason::NO_MATCHING_SUBSCRIBERS }
     }
 
@@ -495,18 +483,12 @@ impl Shard {
             }
         }
         let Some(conn) = self.cx.plane.conn(id) else { return };
-        conn.appends_total -= 1;
-        if let Some(at) = conn.appends.iter().position(|(k, _)| *k == key) {
-            conn.appends[at].1 -= 1;
-            if conn.appends[at].1 == 0 {
-                conn.appends.swap_remove(at);
-            }
-        }
-        let v5 = conn.version == Version::V5;
+        conn.publishes_mut().end_append(key);
+        let v5 = conn.version() == Version::V5;
         match number {
             None => {
                 if reason.is_error() {
-                    let (session, lost) = (conn.session, Lost::unseen(1, Some(QoS::AtMostOnce)));
+                    let (session, lost) = (conn.session(), Lost::unseen(1, Some(QoS::AtMostOnce)));
                     self.cx.plane.dropped_of(session, Role::Publisher, Drop::StoreRefused, &lost);
                 }
             }
@@ -517,9 +499,9 @@ impl Shard {
                 return;
             }
             Some(number) => {
-                conn.acks.resolve(number, reason);
+                conn.acks_mut().resolve(number, reason);
                 while let Some(conn) = self.cx.plane.conn(id)
-                    && let Some(ack) = conn.acks.pop_ready()
+                    && let Some(ack) = conn.acks_mut().pop_ready()
                 {
                     self.put_decided(id, ack.kind, ack.packet_id, ack.state);
                 }
@@ -612,7 +594,7 @@ impl Shard {
         result: &CommitResult,
     ) {
         if let Some(conn) = self.cx.plane.conn(conn) {
-            conn.pipeline.end_release();
+            conn.pipeline_mut().end_release();
         }
         self.cx.unhold(conn);
         match result {
@@ -620,7 +602,7 @@ impl Shard {
                 if let Some(session) = self.cx.plane.session(id) {
                     session.inbound.remove(&packet_id);
                 }
-                if self.cx.plane.conn(conn).is_some_and(|c| c.phase == Phase::Online) {
+                if self.cx.plane.conn(conn).is_some_and(|c| c.is_online()) {
                     self.cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);
                 }
             }

@@ -1,7 +1,7 @@
 //! Read-only views of a shard, for metrics and for the simulator's checks.
 
 use crate::authz::Denials;
-use crate::conn::Phase;
+use crate::conn::Conn;
 use crate::group::memberships::Place;
 use crate::shard::Shard;
 use crate::sys::Counters;
@@ -69,7 +69,7 @@ impl Shard {
         let mut usage = crate::sys::Usage::default();
         let Some(id) = self.cx.tenancy.registry.id(name) else { return usage };
         let Some(tenant) = self.cx.tenants.get(id.0 as usize) else { return usage };
-        let online = |c: &&crate::conn::Conn| c.mount.tenant() == id && c.phase == crate::conn::Phase::Online;
+        let online = |c: &&Conn| c.tenant() == id && c.is_online();
         let clients = self.cx.plane.conns.iter().filter_map(Option::as_deref).filter(|c| !c.is_connector());
         usage.connections = clients.filter(online).count() as u64;
         for (_, _, session) in self.cx.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == id) {
@@ -90,7 +90,7 @@ impl Shard {
     pub fn movers(&self, name: &str) -> u64 {
         let id = self.cx.tenancy.registry.id(name);
         let conns = self.cx.plane.conns.iter().filter_map(Option::as_deref);
-        conns.filter(|c| Some(c.mount.tenant()) == id && c.quota.moved).count() as u64
+        conns.filter(|c| Some(c.tenant()) == id && c.quota().is_moved()).count() as u64
     }
 
     /// The totals over all shards of a tenant's connections, persistent sessions, subscriptions and groups,
@@ -158,7 +158,7 @@ impl Shard {
         let mut places = BTreeSet::new();
         for (_, _, session) in self.cx.plane.sessions.iter() {
             let conn = session.conn.and_then(|id| self.cx.plane.conns.get(id.idx as usize)?.as_deref());
-            let online = conn.is_some_and(|conn| conn.phase == Phase::Online);
+            let online = conn.is_some_and(|conn| conn.is_online());
             for (filter, subscription) in &session.subscriptions {
                 let Ok(Some(shared)) = topic::split_share(filter) else { continue };
                 let reads = session.may_share(shared.filter, subscription.options.qos);

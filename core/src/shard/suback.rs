@@ -2,7 +2,6 @@
 //! shard. It always has a deadline, through the operations that it waits for.
 
 use crate::codec::{Packet, PropsBuf, Reason, SubAck, Version};
-use crate::conn::Phase;
 use crate::delivery::{permissions, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::peer::{GroupRef, PeerMsg};
@@ -60,7 +59,7 @@ impl Shard {
     /// Puts a gate up; with nothing to wait for it opens at once.
     pub(crate) fn set_gate(&mut self, gate: Gate) -> (u32, u32) {
         if let Some(conn) = self.cx.plane.conn(gate.conn) {
-            conn.pipeline.begin_subscription();
+            conn.pipeline_mut().begin_subscription();
         }
         self.gates.insert(gate)
     }
@@ -165,7 +164,7 @@ impl Shard {
     /// 3.x has no way to say that an UNSUBSCRIBE failed, so its client gets no answer and is disconnected.
     fn refuse_unsubscribe(&mut self, gate_id: (u32, u32)) {
         let Some(conn) = self.gates.get(gate_id.0, gate_id.1).map(|g| g.conn) else { return };
-        if self.cx.plane.conn(conn).is_some_and(|c| c.version < Version::V5) {
+        if self.cx.plane.conn(conn).is_some_and(|c| c.version() < Version::V5) {
             self.disconnect(conn, Reason::UNSPECIFIED_ERROR);
         }
     }
@@ -242,10 +241,10 @@ impl Shard {
         let Some(gate) = self.gates.remove(gate_id.0, gate_id.1) else { return };
         self.tokens.retain(|_, g| *g != gate_id);
         if let Some(conn) = self.cx.plane.conn(gate.conn) {
-            conn.pipeline.end_subscription();
+            conn.pipeline_mut().end_subscription();
         }
         self.cx.unhold(gate.conn);
-        if !self.cx.plane.conn(gate.conn).is_some_and(|c| c.phase == Phase::Online) {
+        if !self.cx.plane.conn(gate.conn).is_some_and(|c| c.is_online()) {
             // The session is owed its retained messages all the same.
             for request in gate.scans.into_iter().filter(|r| r.replay > 0) {
                 self.scans.begin(&mut self.cx, gate.session, request);
@@ -259,7 +258,7 @@ impl Shard {
             }
         }
         let Some(conn) = self.cx.plane.conn(gate.conn) else { return };
-        if conn.version < Version::V5 {
+        if conn.version() < Version::V5 {
             // 3.x knows 0, 1, 2 and 0x80; 3.1 not even 0x80, but its clients read it as "not granted".
             for code in &mut codes {
                 *code = if *code >= 0x80 { 0x80 } else { *code };
@@ -272,7 +271,7 @@ impl Shard {
         };
         let Some(conn) = self.cx.plane.conn(gate.conn) else { return };
         let long = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };
-        if Packet::SubAck(long).encoded_len(conn.version) > conn.max_packet_out as usize {
+        if Packet::SubAck(long).encoded_len(conn.version()) > conn.max_packet_out() as usize {
             // [MQTT-3.9.2-1]
             props = PropsBuf::new();
         }
@@ -281,12 +280,7 @@ impl Shard {
             GateKind::Subscribe => Packet::SubAck(ack),
             GateKind::Unsubscribe => Packet::UnsubAck(ack),
         };
-        let mut failed = false;
-        self.cx.plane.write(gate.conn, |conn| {
-            failed = packet.encoded_len(conn.version) > conn.max_packet_out as usize
-                || packet.encode(conn.version, conn.out.tail()).is_err();
-        });
-        if failed {
+        if !self.cx.plane.write_if_fits(gate.conn, &packet) {
             self.disconnect(gate.conn, Reason::PACKET_TOO_LARGE);
             return;
         }

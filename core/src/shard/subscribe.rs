@@ -55,8 +55,8 @@ impl Shard {
             });
         }
         let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
-        check_syntax(conn.version, packet.filters.iter().map(|(filter, _)| filter))?;
-        let (bridge, limited, tenant) = (conn.bridge, conn.quota.limited, conn.mount.tenant());
+        check_syntax(conn.version(), packet.filters.iter().map(|(filter, _)| filter))?;
+        let (bridge, limited, tenant) = (conn.is_bridge(), conn.quota().limits_packets(), conn.tenant());
         let gate = Gate {
             kind: GateKind::Subscribe,
             conn: id,
@@ -147,7 +147,7 @@ impl Shard {
             return Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED;
         }
         let max_filters = settings.max_filters_per_session as usize;
-        let limited = self.cx.plane.conn(conn).filter(|c| c.quota.limited).map(|c| c.mount.tenant());
+        let limited = self.cx.plane.conn(conn).filter(|c| c.quota().limits_packets()).map(|c| c.tenant());
         if let Some(tenant) = limited
             && let Err(reason) = self.quotas.check_filter(tenant, filter, shared.is_some(), &mut options)
         {
@@ -302,7 +302,7 @@ impl Shard {
         packet: &Unsubscribe<'_>,
     ) -> Result<(), Violation> {
         let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
-        check_syntax(conn.version, packet.filters.iter())?;
+        check_syntax(conn.version(), packet.filters.iter())?;
         let mut codes = Vec::new();
         let mut writes = Vec::new();
         let mut stored = Vec::new();

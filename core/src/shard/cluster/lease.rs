@@ -5,7 +5,6 @@ use crate::cluster::links::Epoch;
 use crate::cluster::moving::{MOVE_MS, MoveOrder};
 use crate::cluster::node_key;
 use crate::codec::Reason;
-use crate::conn::Phase;
 use crate::ids::{ConnId, NodeId, ShardIx};
 use crate::peer::PeerMsg;
 use crate::peer::sequenced::Letter;
@@ -273,13 +272,13 @@ impl Shard {
             self.move_away(id);
         }
         // A connection whose CONNACK waits for the store moves afterwards.
-        if self.cx.plane.conns.iter().flatten().any(|c| c.phase != Phase::Closing) {
+        if self.cx.plane.conns.iter().flatten().any(|c| !c.is_closing()) {
             self.cx.arm_once(Timer::Move, MOVE_MS);
         }
     }
 
     fn move_away(&mut self, id: ConnId) {
-        let session = self.cx.plane.conn(id).map(|c| c.session);
+        let session = self.cx.plane.conn(id).map(|c| c.session());
         if let Some(session) = session.and_then(|s| self.cx.plane.session(s)).filter(|s| s.conn == Some(id)) {
             session.moved = true;
         }

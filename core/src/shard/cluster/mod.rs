@@ -14,6 +14,7 @@ pub(super) mod trimming;
 
 use crate::cluster::membership::Membership;
 use crate::codec::Reason;
+use crate::conn::Conn;
 use crate::delivery::sharing;
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{ConnId, NodeId, SessionId, SessionUid, TenantId};
@@ -299,7 +300,7 @@ impl Shard {
         let (persistent, uid, conn) = (session.persistent, session.uid, session.conn);
         let client = (session.mount.tenant(), session.client_id.clone());
         if let Some(conn) = conn {
-            let hold = self.cx.plane.conn(conn).map(|state| core::mem::take(&mut state.hold));
+            let hold = self.cx.plane.conn(conn).map(Conn::take_unprocessed);
             self.count_unprocessed(conn, id, &hold.unwrap_or_default());
             self.cx.plane.counters.takeovers += 1;
             self.cx.log(LogEvent::TakenOver { conn });
@@ -361,7 +362,7 @@ impl Shard {
 
     /// Whether a connection is admitted and still waiting for its session.
     pub(crate) fn still_connecting(&mut self, id: ConnId) -> bool {
-        self.cx.plane.conn(id).is_some_and(|c| c.phase == crate::conn::Phase::Connecting)
+        self.cx.plane.conn(id).is_some_and(|c| c.is_connecting())
     }
 
     /// Broadcasts that a client without a stored session is online here, so that other nodes drop their

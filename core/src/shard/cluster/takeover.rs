@@ -47,7 +47,7 @@ impl Shard {
         if self.cx.is_clustered()
             && let Some(conn) = self.cx.plane.conn(id)
         {
-            conn.arrived = conn.arrived.max(seen);
+            conn.set_arrival(conn.arrival().max(seen));
         }
         if self.cx.is_cut_off() {
             self.arrive_alone(id, &admission);
@@ -83,7 +83,7 @@ impl Shard {
         // The session may have moved here during the read.
         let owned = self.is_owned(&client);
         if let (Some(conn), Some(at)) = (self.cx.plane.conn(id), at) {
-            conn.arrived = at;
+            conn.set_arrival(at);
         }
         let Some(cluster) = &mut self.cluster else { return };
         if found.is_none() && self.cx.is_partitioned() {
@@ -372,7 +372,7 @@ impl Shard {
         match wanted {
             Some((conn, admission)) if self.still_connecting(conn) => {
                 if let Some(conn) = self.cx.plane.conn(conn) {
-                    conn.quota.moved = moves;
+                    conn.quota_mut().set_moved(moves);
                 }
                 if let Some(id) = id {
                     let at = self.cx.plane.now.mono.after_millis(self.cx.plane.settings.gate_deadline_ms);
