@@ -9,6 +9,7 @@ use crate::ids::TenantId;
 use crate::pending::ops::{Op, Then};
 use crate::persistence::Persistence;
 use crate::topic;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 fn totals(cx: &Context) -> Inspected {
@@ -32,8 +33,8 @@ fn totals(cx: &Context) -> Inspected {
         }
     }
     for (_, _, session) in cx.plane.sessions.iter() {
-        if let Some(totals) = all.get_mut(session.mount.tenant().0 as usize) {
-            totals.queued += (session.feed.pending.len() + session.out.inflight.len()) as u64;
+        if let Some(totals) = all.get_mut(session.tenant().0 as usize) {
+            totals.queued += (session.feed().pending().len() + session.window().inflight().len()) as u64;
         }
     }
     Inspected::Totals(
@@ -48,20 +49,20 @@ fn subscriptions(cx: &Context, tenant: TenantId, from: u32, name: Option<&str>) 
             return Inspected::Subscriptions(found, Some(idx));
         }
         visited += 1;
-        if session.mount.tenant() != tenant {
+        if session.tenant() != tenant {
             continue;
         }
-        visited += session.subscriptions.len();
-        for (filter, subscription) in &session.subscriptions {
+        visited += session.subscriptions().len();
+        for (filter, subscription) in session.subscriptions() {
             let inner = topic::split_share(filter).ok().flatten().map_or(&**filter, |shared| shared.filter);
             if name.is_none_or(|name| topic::matches(inner, name)) {
                 found.push((
-                    session.client_id.clone(),
-                    session.conn.is_some(),
+                    Box::<str>::from(session.client_id()),
+                    session.conn().is_some(),
                     SubscriptionInfo {
                         filter: filter.clone(),
-                        options: subscription.options,
-                        id: subscription.id,
+                        options: subscription.options(),
+                        id: subscription.id(),
                     },
                 ));
             }
@@ -91,16 +92,16 @@ pub(crate) fn run(
                     filter: group.filter.clone(),
                     members: group.members.len(),
                     connected: group.members.iter().filter(|member| member.window > 0).count(),
-                    queued: group.feed.pending.len(),
+                    queued: group.feed.pending().len(),
                     inflight: group.outstanding.len(),
-                    behind: group.feed.behind,
+                    behind: group.feed.is_behind(),
                 })
                 .collect(),
         ),
         Inspection::GroupLag { tenant, name, filter } => {
             let Some(group) = groups
                 .of_tenant(tenant)
-                .find(|group| group.name == name && group.filter == filter && group.feed.behind)
+                .find(|group| group.name == name && group.filter == filter && group.feed.is_behind())
             else {
                 return Some(Answer::Inspected(Inspected::Count(0)));
             };

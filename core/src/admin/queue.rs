@@ -21,7 +21,7 @@ const SHOWN: usize = 100;
 pub(super) const ALL: u64 = u32::MAX as u64;
 
 pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
-    if !cx.plane.session(id)?.feed.behind {
+    if !cx.plane.session(id)?.feed().is_behind() {
         return shown(cx, id, &[]);
     }
     let read = pages::log_read(cx, id)?.page();
@@ -32,10 +32,15 @@ pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer
 fn shown(cx: &mut Context, id: SessionId, logged: &[LogEntry]) -> Option<Answer> {
     let (now, session) = (cx.plane.now.wall, cx.plane.session(id)?);
     let unread =
-        logged.iter().filter(|entry| !session.feed.read_pos.covers(entry.seq.partition(), entry.seq));
-    let unsent =
-        session.feed.pending.iter().map(|queued| &queued.message).chain(unread.map(|entry| &entry.message));
-    let inflight = session.out.inflight.iter().filter_map(|entry| Some((entry.message.clone()?, true)));
+        logged.iter().filter(|entry| !session.feed().read_pos().covers(entry.seq.partition(), entry.seq));
+    let unsent = session
+        .feed()
+        .pending()
+        .iter()
+        .map(|queued| &queued.message)
+        .chain(unread.map(|entry| &entry.message));
+    let inflight =
+        session.window().inflight().iter().filter_map(|entry| Some((entry.message.clone()?, true)));
     let all = inflight
         .chain(unsent.filter(|message| !message.is_expired(now)).map(|message| (message.clone(), false)));
     Some(Answer::Inspected(Inspected::Queue(all.take(SHOWN).collect())))
@@ -49,13 +54,11 @@ pub(super) fn purge(
     id: SessionId,
 ) -> Option<Answer> {
     let session = cx.plane.session(id)?;
-    if session.reviving {
+    if session.is_reloading() {
         return Some(Answer::Busy);
     }
-    let before = session.feed.pending.len();
-    session.feed.pending.retain(|queued| !matches!(queued.source, Source::Log | Source::Live));
-    session.feed.recount();
-    let count = (before - session.feed.pending.len()) as u64;
+    let count =
+        session.feed_mut().retain(|queued| !matches!(queued.source, Source::Log | Source::Live)) as u64;
     cx.plane.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(count, None));
     purge_log(cx, persistence, token, id, cx.plane.head.clone(), count)
 }
@@ -70,19 +73,19 @@ fn purge_log(
     count: u64,
 ) -> Option<Answer> {
     let session = cx.plane.session(id)?;
-    if session.feed.behind && !session.feed.read_pos.covers_all(&end) {
+    if session.feed().is_behind() && !session.feed().read_pos().covers_all(&end) {
         let read = pages::log_read(cx, id)?.page();
         // This replaces the session's own read, so nothing is delivered meanwhile.
-        cx.plane.session(id)?.feed.reading =
-            Some(cx.read(Op::Inspect { token, then: Then::Purge(id, end, count) }, read));
+        let op = cx.read(Op::Inspect { token, then: Then::Purge(id, end, count) }, read);
+        cx.plane.session(id)?.feed_mut().begin_read(op);
         return None;
     }
-    if session.conn.is_none() {
-        session.stored.swept = true;
+    if session.conn().is_none() {
+        session.stored_mut().mark_swept();
         persistence.store_swept(cx, id);
         offline::unwatch_backlog(cx, id);
         offline::watch_backlog(cx, id);
-    } else if session.persistent && !core::mem::replace(&mut session.stored.moved, true) {
+    } else if session.mark_cursor_moved() {
         cx.plane.followups.push(Followup::Moved(id));
     }
     if cx.plane.is_attached(id) {

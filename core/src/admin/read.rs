@@ -24,9 +24,9 @@ const PAGE_BYTES: usize = 1 << 20;
 
 impl SessionFilter {
     fn admits(&self, session: &Session) -> bool {
-        session.client_id.starts_with(&*self.client_prefix)
-            && self.user.as_ref().is_none_or(|user| session.principal.as_ref() == Some(user))
-            && self.connected.is_none_or(|connected| session.conn.is_some() == connected)
+        session.client_id().starts_with(&*self.client_prefix)
+            && self.user.as_ref().is_none_or(|user| session.principal() == Some(user))
+            && self.connected.is_none_or(|connected| session.conn().is_some() == connected)
     }
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn list_sessions(
             next = Some(idx);
             break;
         }
-        if session.mount.tenant() == tenant && filter.admits(session) {
+        if session.tenant() == tenant && filter.admits(session) {
             found.push(SessionId { idx, generation });
         }
     }
@@ -65,7 +65,8 @@ pub(crate) fn count_backlog(
     tenant: TenantId,
     client: &str,
 ) -> Option<Answer> {
-    let behind = cx.client(tenant, client).filter(|id| cx.plane.session(*id).is_some_and(|s| s.feed.behind));
+    let behind =
+        cx.client(tenant, client).filter(|id| cx.plane.session(*id).is_some_and(|s| s.feed().is_behind()));
     let Some((id, read)) = behind.and_then(|id| Some((id, pages::log_read(cx, id)?))) else {
         return Some(one_session(cx, tenant, client));
     };
@@ -92,25 +93,25 @@ pub(crate) fn backlog_counted(cx: &mut Context, token: u64, id: SessionId, resul
 
 fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
     let session = cx.plane.sessions.get(id.idx, id.generation)?;
-    let conn = session.conn;
+    let conn = session.conn();
     let mut info = SessionInfo {
-        client: session.client_id.clone(),
-        user: session.principal.clone(),
+        client: Box::<str>::from(session.client_id()),
+        user: session.principal().map(Box::from),
         connection: None,
-        away_since: session.away.map(|away| away.since),
-        persistent: session.persistent,
+        away_since: session.away().map(|away| away.since),
+        persistent: session.is_persistent(),
         client_type: session.client_type(&cx.plane.settings),
-        expiry_secs: session.expiry_secs,
-        subscriptions: session.subscriptions.len() as u32,
-        inflight: session.out.inflight.len() as u32,
-        inflight_max: session.out.quota,
-        inbound: session.inbound.len() as u32,
-        queued: session.feed.pending.len() as u32,
-        queued_bytes: session.feed.pending_bytes as u64,
-        lag: session.feed.behind.then(|| session.feed.read_pos.distance_to(&cx.plane.head)),
-        will: session.will.is_some(),
-        epoch: session.epoch,
-        last_disconnect: session.last_disconnect,
+        expiry_secs: session.expiry_secs(),
+        subscriptions: session.subscriptions().len() as u32,
+        inflight: session.window().inflight().len() as u32,
+        inflight_max: session.window().size(),
+        inbound: session.inbound().accepted_count() as u32,
+        queued: session.feed().pending().len() as u32,
+        queued_bytes: session.feed().pending_bytes() as u64,
+        lag: session.feed().is_behind().then(|| session.feed().read_pos().distance_to(&cx.plane.head)),
+        will: session.will().is_some(),
+        epoch: session.epoch(),
+        last_disconnect: session.last_disconnect(),
     };
     info.connection = conn.and_then(|id| cx.plane.conn(id)).map(|conn| ConnectionInfo {
         id: conn.id(),
@@ -133,10 +134,10 @@ pub(crate) fn list_subscriptions(
     let Some(id) = cx.client(tenant, client) else { return Answer::Missing };
     let Some(session) = cx.plane.session(id) else { return Answer::Missing };
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let mut rest = session.subscriptions.range::<str, _>((from, Bound::Unbounded));
+    let mut rest = session.subscriptions().range::<str, _>((from, Bound::Unbounded));
     let page = rest.by_ref().take(max as usize);
     let subscriptions = page
-        .map(|(filter, s)| SubscriptionInfo { filter: filter.clone(), options: s.options, id: s.id })
+        .map(|(filter, s)| SubscriptionInfo { filter: filter.clone(), options: s.options(), id: s.id() })
         .collect();
     Answer::Subscriptions { subscriptions, more: rest.next().is_some() }
 }

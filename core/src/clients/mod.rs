@@ -114,12 +114,12 @@ impl Plane {
 
     /// The session's unique ID, or 0 if it has ended.
     pub fn uid_of(&mut self, id: SessionId) -> SessionUid {
-        self.session(id).map_or(SessionUid(0), |s| s.uid)
+        self.session(id).map_or(SessionUid(0), |s| s.uid())
     }
 
     /// Whether a session's connection is online.
     pub(crate) fn is_attached(&mut self, id: SessionId) -> bool {
-        self.session(id).and_then(|s| s.conn).is_some_and(|conn| self.is_online(conn))
+        self.session(id).and_then(|s| s.conn()).is_some_and(|conn| self.is_online(conn))
     }
 
     /// Whether the connection exists and is online.

@@ -1,6 +1,5 @@
 //! The hot path of delivery: writes a message to a socket buffer, queues it or leaves it in the log.
 
-use crate::authz::Request;
 use crate::clients::{Followup, Plane, rates};
 use crate::codec::{self, PublishHead, Version};
 use crate::conn::alias::AliasOut;
@@ -35,8 +34,7 @@ impl Plane {
     pub fn pass_over(&mut self, id: SessionId, item: &Outgoing<'_>) {
         if item.pos.is_some_and(|(partition, _)| partition.0 > 0)
             && let Some(session) = self.session(id)
-            && session.persistent
-            && !core::mem::replace(&mut session.stored.moved, true)
+            && session.mark_cursor_moved()
         {
             self.followups.push(Followup::Moved(id));
         }
@@ -46,14 +44,12 @@ impl Plane {
     #[inline]
     pub fn offer(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
-        if session.mount.tenant() != item.parts.tenant {
+        if session.tenant() != item.parts.tenant {
             // Impossible, because indexes are per tenant. If it happens anyway, nothing may be sent.
             self.counters.canary += 1;
             return;
         }
-        if let Some(rights) = &session.rights
-            && !rights.check(&Request::receive(item.parts.topic)).allowed
-        {
+        if !session.may_receive(item.parts.topic) {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
             let counters = (&mut self.counters, self.now);
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);
@@ -69,63 +65,65 @@ impl Plane {
         let settings = &self.settings;
         let source = if item.pos.is_some() { Source::Log } else { Source::Live };
         if let Some((partition, seq)) = item.pos
-            && !session.feed.overflows((partition, seq))
+            && !session.feed().overflows((partition, seq))
         {
-            if session.feed.read_pos.covers(partition, seq) {
+            if session.feed().read_pos().covers(partition, seq) {
                 return;
             }
-            if session.feed.behind {
-                session.feed.leave_to_log((partition, seq));
+            if session.feed().is_behind() {
+                session.feed_mut().leave_to_log((partition, seq));
                 if qos == QoS::AtMostOnce {
-                    session.feed.leave_qos0(item.parts.topic);
+                    session.feed_mut().leave_qos0(item.parts.topic);
                 }
                 return;
             }
         }
-        let queue_empty = session.feed.pending.is_empty();
-        if session.persistent && item.pos.is_some() && !session.stored.moved {
+        let queue_empty = session.feed().pending().is_empty();
+        if item.pos.is_some() && session.mark_cursor_moved() {
             // Whether the message is sent, queued or skipped, the stored cursor is now out of date.
-            session.stored.moved = true;
+
             self.followups.push(Followup::Moved(id));
         }
-        if session.feed.behind || session.feed.is_full(settings.queue_messages, settings.queue_bytes) {
-            session.feed.fall_behind(&self.head);
+        if session.feed().is_behind() || session.feed().is_full(settings.queue_messages, settings.queue_bytes)
+        {
+            session.feed_mut().fall_behind(&self.head);
             if qos == QoS::AtMostOnce {
-                session.feed.leave_qos0(item.parts.topic);
+                session.feed_mut().leave_qos0(item.parts.topic);
             }
             // From SUBACK on, a persistent session's messages are logged, and so are committed messages for
             // any live subscriber. An unlogged message of either kind predates the subscription. It need not
             // be delivered, and would be out of order after logged ones.
             let overflow = match item.pos {
-                None => !session.persistent && !item.passed,
-                Some(pos) => session.feed.overflows(pos),
+                None => !session.is_persistent() && !item.passed,
+                Some(pos) => session.feed().overflows(pos),
             };
             if overflow {
-                session.feed.begin_overflow(&self.head);
-                session.feed.spills += 1;
+                session.feed_mut().begin_overflow(&self.head);
+                session.feed_mut().begin_spill();
                 self.counters.spilled += 1;
                 self.followups.push(Followup::Spill { session: id, message: item.message() });
             } else if let Some(pos) = item.pos {
-                session.feed.leave_to_log(pos);
+                session.feed_mut().leave_to_log(pos);
             }
             return;
         }
-        if item.pos.is_some() {
-            session.feed.offered = item.pos;
+        if let Some(pos) = item.pos {
+            session.feed_mut().mark_offered(pos);
         }
         // Fast path: the window has room, the queue is empty and no packet ID has to be stored first.
-        let direct = qos == QoS::AtLeastOnce || qos == QoS::ExactlyOnce && !session.persistent;
-        let overtakes = item.parts.retain && session.is_reserving(item.parts.topic);
-        if queue_empty && direct && !overtakes && session.out.has_room() && session.conn.is_some() {
-            let conn = session.conn.and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut);
+        let direct = qos == QoS::AtLeastOnce || qos == QoS::ExactlyOnce && !session.is_persistent();
+        let overtakes = item.parts.retain && session.window().is_reserving(item.parts.topic);
+        if queue_empty && direct && !overtakes && session.window().has_room() && session.conn().is_some() {
+            let conn =
+                session.conn().and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut);
             if let Some(conn) = conn
                 && conn.is_online()
-                && !session.reviving
+                && !session.is_reloading()
                 && conn.out().len() < settings.out_high_water
                 && (!conn.quota().limits_deliveries()
                     || rates::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups))
             {
-                let (packet_id, serial) = session.out.next_id();
+                let (packet_id, serial) = session.window_mut().next_id();
                 let head = Head {
                     dup: false,
                     qos,
@@ -136,11 +134,12 @@ impl Plane {
                 };
                 if put_publish(conn, &item.parts, item.shared.as_ref(), &head, self.now) {
                     Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
-                    session.out.inflight.push_back(Inflight {
+                    // A clean session never resends, so it needs no body.
+                    let message = session.is_persistent().then(|| item.message());
+                    session.window_mut().push(Inflight {
                         packet_id,
                         serial,
-                        // A clean session never resends, so it needs no body.
-                        message: session.persistent.then(|| item.message()),
+                        message,
                         pos: item.pos,
                         source,
                         qos,
@@ -159,7 +158,7 @@ impl Plane {
             }
         }
         let message = item.message();
-        session.feed.push(Queued {
+        session.feed_mut().push(Queued {
             message,
             pos: item.pos,
             source,
@@ -177,7 +176,7 @@ impl Plane {
     fn offer_qos0(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
         let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
-        let Some(conn_id) = session.conn else {
+        let Some(conn_id) = session.conn() else {
             self.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
             return;
         };
@@ -186,9 +185,9 @@ impl Plane {
         // subscriber may receive more, and it would overtake those that the session has yet to read. For a
         // clean session, only the same topic counts: nothing has to be logged for it, and it would lose
         // messages needlessly.
-        let keeps = self.settings.keep_qos0 && session.persistent;
+        let keeps = self.settings.keep_qos0 && session.is_persistent();
         let overtakes = grant.qos > QoS::AtMostOnce
-            && (keeps && session.feed.behind || session.feed.may_overtake(item.parts.topic));
+            && (keeps && session.feed().is_behind() || session.feed().may_overtake(item.parts.topic));
         let slow = conn.is_slow(self.settings.out_high_water);
         if overtakes || !conn.is_online() || slow {
             self.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost);
@@ -196,13 +195,13 @@ impl Plane {
         }
         // A live message must queue after retained copies and after messages delayed by the tenant's rate
         // limit.
-        let queued = session.feed.pending_qos0 > 0
-            || item.parts.retain && session.has_unsent_retained(item.parts.topic);
+        let queued =
+            session.feed().has_qos0() || item.parts.retain && session.has_unsent_retained(item.parts.topic);
         let held = conn.quota().limits_deliveries()
             && !queued
             && !rates::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups);
         if queued || held {
-            if session.feed.is_full(self.settings.queue_messages, self.settings.queue_bytes) {
+            if session.feed().is_full(self.settings.queue_messages, self.settings.queue_bytes) {
                 let limited = conn.quota().waits_for_delivery();
                 let reason = if limited { Drop::RateLimited } else { Drop::SlowConsumerQos0 };
                 self.dropped_of(id, Role::Receiver, reason, &lost);
@@ -210,7 +209,7 @@ impl Plane {
             }
             let (message, pos) = (item.message(), None);
             let (retain, sub_ids) = (grant.retain, grant.sub_ids.clone());
-            session.feed.push(Queued {
+            session.feed_mut().push(Queued {
                 message,
                 pos,
                 source: Source::Live,
@@ -242,7 +241,7 @@ impl Plane {
     /// entry.
     pub fn enqueue(&mut self, id: SessionId, queued: Queued) {
         if let Some(session) = self.session(id) {
-            session.feed.push(queued);
+            session.feed_mut().push(queued);
         }
     }
 
@@ -251,14 +250,16 @@ impl Plane {
         loop {
             let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
             let Some(conn) =
-                session.conn.and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut)
+                session.conn().and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut)
             else {
                 return;
             };
-            if !conn.is_online() || session.reviving || session.out.unsent() {
+            if !conn.is_online() || session.is_reloading() || session.window().unsent() {
                 return;
             }
-            let Some(next) = session.feed.pending.front() else { break };
+            let persistent = session.is_persistent();
+            let (feed, window) = session.feed_and_window_mut();
+            let Some(next) = feed.pending().front() else { break };
             if conn.out().len() >= self.settings.out_high_water {
                 return;
             }
@@ -267,10 +268,10 @@ impl Plane {
                 continue;
             }
             let (shared, parts) = (&next.message, next.message.parts());
-            if parts.retain && next.qos < QoS::ExactlyOnce && session.is_reserving(parts.topic) {
+            if parts.retain && next.qos < QoS::ExactlyOnce && window.is_reserving(parts.topic) {
                 return;
             }
-            if next.qos > QoS::AtMostOnce && !session.out.has_room() {
+            if next.qos > QoS::AtMostOnce && !window.has_room() {
                 return;
             }
             if conn.quota().limits_deliveries()
@@ -294,8 +295,8 @@ impl Plane {
                 self.finish_front(id, if sent { None } else { Some(Drop::TooLargeForClient) });
                 continue;
             }
-            let reserve = next.qos == QoS::ExactlyOnce && session.persistent;
-            let (packet_id, serial) = session.out.next_id();
+            let reserve = next.qos == QoS::ExactlyOnce && persistent;
+            let (packet_id, serial) = window.next_id();
             if !reserve {
                 let head = Head {
                     dup: false,
@@ -311,24 +312,20 @@ impl Plane {
                 }
                 Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
             }
-            let Some(queued) = session.feed.pop() else { return };
+            let Some(queued) = session.feed_mut().pop() else { return };
             let stage = if reserve { Stage::Reserving } else { Stage::Sent };
-            if reserve {
-                // One write covers all entries that are in `Reserving` when it is issued.
-                if !session.stored.wanted {
-                    session.stored.wanted = true;
-                    self.followups.push(Followup::Store(id));
-                }
+            // One write covers all entries that are in `Reserving` when it is issued.
+            if reserve && session.stored_mut().want_cursor() {
+                self.followups.push(Followup::Store(id));
             }
-            if session.persistent && !session.stored.moved {
-                session.stored.moved = true;
+            if session.mark_cursor_moved() {
                 self.followups.push(Followup::Moved(id));
             }
             if let Source::Retained { replay } = queued.source {
-                session.replay_left(replay, queued.message.topic());
+                session.replays_mut().message_left(replay, queued.message.topic());
             }
-            let needs = session.stored.version + 1;
-            session.out.inflight.push_back(Inflight {
+            let needs = session.stored().version() + 1;
+            session.window_mut().push(Inflight {
                 packet_id,
                 serial,
                 message: Some(queued.message),
@@ -343,10 +340,10 @@ impl Plane {
             });
         }
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
-        if session.feed.behind && session.feed.reading.is_none() {
+        if session.feed().is_behind() && !session.feed().is_reading() {
             self.followups.push(Followup::Read(id));
         }
-        if session.scans > 0 {
+        if session.has_scans() {
             self.followups.push(Followup::Scan(id));
         }
     }
@@ -355,7 +352,7 @@ impl Plane {
     /// sent.
     fn finish_front(&mut self, id: SessionId, drop: Option<Drop>) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
-        let Some(queued) = session.feed.pop() else { return };
+        let Some(queued) = session.feed_mut().pop() else { return };
         if let Some(reason) = drop {
             let lost = Lost::message(&queued.message, queued.qos);
             self.drops.note((&mut self.counters, self.now), reason, &session.receiver(), &lost);
@@ -365,10 +362,9 @@ impl Plane {
         }
         let mut ended = false;
         if let Source::Retained { replay } = queued.source {
-            ended = session.replay_left(replay, queued.message.topic());
+            ended = session.replays_mut().message_left(replay, queued.message.topic());
         }
-        if session.persistent && (queued.pos.is_some() || ended) && !session.stored.moved {
-            session.stored.moved = true;
+        if (queued.pos.is_some() || ended) && session.mark_cursor_moved() {
             self.followups.push(Followup::Moved(id));
         }
     }
@@ -377,11 +373,11 @@ impl Plane {
     pub fn send_inflight(&mut self, id: SessionId, index: usize, dup: bool) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
         let Some(conn) =
-            session.conn.and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut)
+            session.conn().and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut)
         else {
             return;
         };
-        let Some(entry) = session.out.inflight.get_mut(index) else { return };
+        let Some(entry) = session.window().inflight().get(index) else { return };
         let Some(message) = entry.message.clone() else { return };
         let parts = message.parts();
         let head = Head {
@@ -411,9 +407,8 @@ impl Plane {
             let lost = Lost::message(&message, entry.qos);
             let counters = (&mut self.counters, self.now);
             self.drops.note(counters, reason, &session.receiver(), &lost);
-            let removed = session.out.inflight.remove(index);
-            if session.persistent && !session.stored.moved {
-                session.stored.moved = true;
+            let removed = session.window_mut().remove(index);
+            if session.mark_cursor_moved() {
                 self.followups.push(Followup::Moved(id));
             }
             if let Some(Source::Group { group, delivery }) = removed.map(|r| r.source) {

@@ -3,10 +3,11 @@
 use crate::codec::Version;
 use crate::conn::Conn;
 use crate::context::{Context, ShardConfig};
+use crate::identity::Claims;
 use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::peer::PeerMsg;
-use crate::session::Session;
+use crate::session::{Login, Session};
 use crate::settings::Settings;
 use crate::store::position::Seq;
 use crate::tenant::Tenancy;
@@ -46,7 +47,17 @@ pub fn connect(cx: &mut Context, client: &str) -> SessionId {
     let id = ConnId { idx: cx.plane.conns.len() as u32, generation: 0 };
     let mut session =
         Session::new(Mount::new(TENANT), SessionUid(u64::from(id.idx) + 1), client.into(), None);
-    (session.conn, session.persistent, session.stored.revision) = (Some(id), true, Some(Seq(1)));
+    session.attach(Login {
+        conn: id,
+        arrival: Seq(0),
+        previous_epoch: 0,
+        expiry_secs: 60,
+        window: u16::MAX,
+        claims: Claims::default(),
+        permissions: None,
+        will: None,
+    });
+    session.stored_mut().confirm_revision(Some(Seq(1)));
     let (idx, generation) = cx.plane.sessions.insert(session);
     let session = SessionId { idx, generation };
     let mut conn = Conn::new(id, Version::V5, Mount::new(TENANT), cx.plane.now);

@@ -95,7 +95,7 @@ impl Context {
     }
 
     pub(crate) fn client_of(&mut self, id: SessionId) -> Option<ClientKey> {
-        self.plane.session(id).map(|s| (s.mount.tenant(), s.client_id.clone()))
+        self.plane.session(id).map(|s| s.client_key())
     }
 
     /// The shard that leads a group.

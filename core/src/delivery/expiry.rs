@@ -66,11 +66,11 @@ impl ExpirySweep {
             return None;
         }
         let found = sessions.iter_from(self.slot).find(|(_, _, session)| {
-            session.conn.is_none()
-                && session.feed.behind
-                && !session.feed.read_pos.covers_all(head)
-                && !session.subscriptions.is_empty()
-                && self.tenants.contains(&session.mount.tenant())
+            session.conn().is_none()
+                && session.feed().is_behind()
+                && !session.feed().read_pos().covers_all(head)
+                && !session.subscriptions().is_empty()
+                && self.tenants.contains(&session.tenant())
         });
         let Some((idx, generation, _)) = found else {
             self.tenants.clear();
@@ -99,7 +99,7 @@ impl ExpirySweep {
             return;
         }
         let Some(id) = self.next(&cx.plane.sessions, &cx.plane.head) else { return };
-        let epoch = cx.plane.session(id).map_or(0, |session| session.epoch);
+        let epoch = cx.plane.session(id).map_or(0, |session| session.epoch());
         let Some(read) = pages::log_read(cx, id) else { return };
 
         cx.read(Op::Expire { session: id, epoch }, if whole_page { read.page() } else { read.first() });
@@ -114,11 +114,11 @@ impl ExpirySweep {
         result: ReadResult,
     ) {
         let now = cx.plane.now.wall;
-        let offline = cx.plane.session(id).filter(|s| s.epoch == epoch && s.conn.is_none());
+        let offline = cx.plane.session(id).filter(|s| s.epoch() == epoch && s.conn().is_none());
         let again = match (offline, reads::page(result)) {
             (Some(_), Some(page)) => self.skip_expired(cx, persistence, id, &page),
             (Some(session), _) => {
-                self.schedule(session.mount.tenant(), now);
+                self.schedule(session.tenant(), now);
                 false
             }
             (None, _) => false,
@@ -136,7 +136,9 @@ impl ExpirySweep {
         page: &Page,
     ) -> bool {
         let (now, clustered) = (cx.plane.now.wall, cx.is_clustered());
-        let Some(after) = cx.plane.session(id).map(|s| s.feed.read_pos.get(EMBEDDED)) else { return false };
+        let Some(after) = cx.plane.session(id).map(|s| s.feed().read_pos().get(EMBEDDED)) else {
+            return false;
+        };
         // Trimmed and damaged messages are counted when the client returns.
         if page.trimmed > 0 || !page.lost.is_empty() || !clustered && page.first.0 > after.0 + 1 {
             return false;
@@ -144,7 +146,8 @@ impl ExpirySweep {
         let expired = page.entries.iter().take_while(|entry| entry.message.is_expired(now)).count();
         for entry in &page.entries[..expired] {
             let pos = entry.seq.located();
-            if !cx.plane.session(id).is_some_and(|s| s.out.inflight.iter().any(|e| e.is_copy_of(pos))) {
+            if !cx.plane.session(id).is_some_and(|s| s.window().inflight().iter().any(|e| e.is_copy_of(pos)))
+            {
                 let lost = Lost::message(&entry.message, entry.message.qos);
                 cx.plane.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
             }
@@ -158,10 +161,10 @@ impl ExpirySweep {
             upto.lower(entry.seq.partition(), Seq(entry.seq.0 - 1));
         }
         let Some(session) = cx.plane.session(id) else { return false };
-        session.feed.read_pos.raise_to(&upto);
+        session.feed_mut().skip_to(&upto);
         // A single node trims its log by this position, so the stored cursor has to follow.
         if expired > 0 || upto.get(EMBEDDED) > after && !clustered {
-            session.stored.swept = true;
+            session.stored_mut().mark_swept();
             persistence.store_swept(cx, id);
         }
         expired > 0 && front.is_none()

@@ -21,7 +21,6 @@ use crate::store::partitioned::Measured;
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
 use crate::tenant_state::FullSession;
-use crate::topic;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -31,12 +30,7 @@ const LOOK_MS: u64 = 5_000;
 
 /// The session's durable filters, excluding shared subscriptions.
 fn kept_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {
-    session
-        .subscriptions
-        .iter()
-        .filter(|(filter, s)| s.is_durable() && matches!(topic::split_share(filter), Ok(None)))
-        .map(|(filter, s)| (filter.clone(), s.options))
-        .collect()
+    session.durable_subscriptions().map(|(filter, s)| (filter.clone(), s.options())).collect()
 }
 
 fn refuses_new(cx: &Context) -> bool {
@@ -49,15 +43,15 @@ pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
         return;
     }
     let Some(session) = cx.plane.session(id) else { return };
-    if !session.persistent || session.conn.is_some() || session.backlog.is_some() {
+    if !session.is_persistent() || session.conn().is_some() || session.tracks_backlog() {
         return;
     }
     let filters = kept_filters(session);
     if filters.is_empty() {
         return;
     }
-    session.backlog = Some(Box::default());
-    let tenant = session.mount.tenant();
+    session.track_backlog();
+    let tenant = session.tenant();
     let Some(tenant) = cx.tenant(tenant) else { return };
     for (filter, options) in filters {
         tenant.away.insert(&filter, Sub::new(SubKey::session(id), options, 0));
@@ -68,13 +62,13 @@ pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
 /// Stops counting the backlog of a session that has reconnected or ended.
 pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
-    if session.backlog.is_none() {
+    if !session.tracks_backlog() {
         return;
     }
     announce_full(cx, id, false);
     let Some(session) = cx.plane.session(id) else { return };
-    session.backlog = None;
-    let (tenant, filters) = (session.mount.tenant(), kept_filters(session));
+    session.untrack_backlog();
+    let (tenant, filters) = (session.tenant(), kept_filters(session));
     let Some(tenant) = cx.tenant(tenant) else { return };
     for (filter, _) in filters {
         tenant.away.remove(&filter, SubKey::session(id));
@@ -89,7 +83,7 @@ pub(crate) fn offline_limits_changed(cx: &mut Context) {
     for id in ids {
         if !refuses {
             unwatch_backlog(cx, id);
-        } else if cx.plane.session(id).is_some_and(|s| s.backlog.is_some()) {
+        } else if cx.plane.session(id).is_some_and(|s| s.tracks_backlog()) {
             measure_backlog(cx, id);
         } else {
             watch_backlog(cx, id);
@@ -99,14 +93,14 @@ pub(crate) fn offline_limits_changed(cx: &mut Context) {
 
 /// Asks the store for the size of the session's backlog.
 fn measure_backlog(cx: &mut Context, id: SessionId) {
-    if cx.plane.session(id).and_then(|s| s.backlog.as_ref()).is_none_or(|b| b.look.is_some()) {
+    if cx.plane.session(id).and_then(Session::backlog_mut).is_none_or(|b| b.is_measuring()) {
         return;
     }
     let Some(read) = pages::log_read(cx, id) else { return };
     let read = read.bound(u64::MAX, u64::MAX);
     let op = cx.read(Op::Backlog { session: id }, read);
-    if let Some(backlog) = cx.plane.session(id).and_then(|s| s.backlog.as_mut()) {
-        backlog.look = Some((op, backlog.messages, backlog.bytes));
+    if let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) {
+        backlog.begin_measurement(op);
     }
 }
 
@@ -119,19 +113,15 @@ pub(crate) fn backlog_read(
 ) {
     let limits = quotas.offline_limits(cx, id);
     let again = cx.plane.now.mono.after_millis(LOOK_MS);
-    let Some(backlog) = cx.plane.session(id).and_then(|s| s.backlog.as_mut()) else { return };
-    let Some((asked, messages, bytes)) = backlog.look.filter(|(asked, ..)| *asked == op) else { return };
-    debug_assert_eq!(asked, op);
-    backlog.look = None;
+    let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) else { return };
+    let measured = reads::measured(result);
+    if !backlog.end_measurement(op, measured.as_ref()) {
+        return;
+    }
     let mut look_again = true;
-    if let Some(Measured { kept, kept_bytes, upto, .. }) = reads::measured(result) {
-        // Messages counted since the read began may also be in its result. The next measurement corrects the
-        // excess.
-        backlog.messages = kept + (backlog.messages - messages);
-        backlog.bytes = kept_bytes + (backlog.bytes - bytes);
-        backlog.upto.raise_to(&upto);
+    if let Some(Measured { kept, kept_bytes, .. }) = measured {
         let full = backlog.is_over(&limits);
-        let newly = full && !backlog.full;
+        let newly = full && !backlog.is_full();
         announce_full(cx, id, full);
         look_again = full;
         quotas.observe_backlog(cx, id, kept, kept_bytes);
@@ -139,9 +129,8 @@ pub(crate) fn backlog_read(
             quotas.offline_hit(cx, id, kept);
         }
     }
-    let Some(backlog) = cx.plane.session(id).and_then(|s| s.backlog.as_mut()) else { return };
-    if look_again && backlog.again.is_none() {
-        backlog.again = Some(again);
+    let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) else { return };
+    if look_again && backlog.plan_measurement(again) {
         cx.at(again, Timer::Backlog(id));
     }
 }
@@ -149,9 +138,8 @@ pub(crate) fn backlog_read(
 /// Measures the backlog again, because the session may no longer be full.
 pub(crate) fn backlog_due(cx: &mut Context, id: SessionId) {
     let now = cx.plane.now.mono;
-    let Some(backlog) = cx.plane.session(id).and_then(|s| s.backlog.as_mut()) else { return };
-    if backlog.again.is_some_and(|at| at <= now) {
-        backlog.again = None;
+    let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) else { return };
+    if backlog.take_due(now) {
         measure_backlog(cx, id);
     }
 }
@@ -174,16 +162,15 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
         let Target::Session(id) = sub.key.target() else { continue };
         let limits = quotas.offline_limits(cx, id);
         let Some(session) = cx.plane.session(id) else { continue };
-        let own = sub.no_local() && session.uid == message.publisher;
-        let Some(backlog) = &mut session.backlog else { continue };
-        if own || counted == Some(id) || backlog.upto.covers(seq.partition(), seq) {
+        let own = sub.no_local() && session.uid() == message.publisher;
+        let Some(backlog) = session.backlog_mut() else { continue };
+        if own || counted == Some(id) || !backlog.add(seq, message.size()) {
             continue;
         }
         counted = Some(id);
-        backlog.messages += 1;
-        backlog.bytes += message.size() as u64;
-        if !backlog.full && backlog.is_over(&limits) {
-            let messages = backlog.messages;
+
+        if !backlog.is_full() && backlog.is_over(&limits) {
+            let messages = backlog.messages();
             announce_full(cx, id, true);
             quotas.offline_hit(cx, id, messages);
             measure_backlog(cx, id);
@@ -194,11 +181,11 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
 /// Notifies all shards that a session has become full or has room again.
 fn announce_full(cx: &mut Context, id: SessionId, full: bool) {
     let Some(session) = cx.plane.session(id) else { return };
-    let Some(backlog) = &mut session.backlog else { return };
-    if core::mem::replace(&mut backlog.full, full) == full {
+    let Some(backlog) = session.backlog_mut() else { return };
+    if !backlog.set_full(full) {
         return;
     }
-    let (tenant, uid) = (session.mount.tenant(), session.uid);
+    let (tenant, uid) = (session.tenant(), session.uid());
     let filters: Arc<[Box<str>]> = kept_filters(session).into_iter().map(|(filter, _)| filter).collect();
     let counters = &mut cx.plane.counters;
     counters.offline_full = if full { counters.offline_full + 1 } else { counters.offline_full - 1 };

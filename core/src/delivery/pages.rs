@@ -4,24 +4,25 @@ use crate::clients::Followup;
 use crate::context::Context;
 use crate::delivery::reads::{self, Page, Reader};
 use crate::delivery::{permissions, qos};
-use crate::ids::{OpId, SessionId};
+use crate::ids::{OpId, SessionId, TenantId};
 use crate::message::{Message, QoS};
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::planted::{Planted, is_planted};
 use crate::quota::Quotas;
+use crate::session::SubKey;
 use crate::session::feed::{Queued, Source};
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::Grant;
-use crate::session::{Session, SubKey};
 use crate::settings::WhenFull;
 use crate::store::partitioned::Measured;
-use crate::store::port::{Append, CommitResult, Durability, LogFilter, LogRead, ReadResult, Write};
+use crate::store::port::{Append, CommitResult, Durability, LogRead, ReadResult, Write};
 use crate::store::position::{EMBEDDED, Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::topic;
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
@@ -39,29 +40,31 @@ const MATCH_ONE_BY_ONE: usize = 32;
 /// reads the log.
 pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
-    session.out.left_over = session.out.inflight.len();
-    if session.replays.as_ref().is_some_and(|r| !r.names.is_empty()) {
-        session.reviving = true;
-        request_retained_bodies(cx, id);
+    session.window_mut().inherit();
+    let retained = session.replays().missing_bodies();
+    if !retained.is_empty() {
+        session.set_reloading(true);
+        let tenant = session.tenant();
+        request_retained_bodies(cx, id, tenant, retained);
         return;
     }
-    session.reviving = false;
+    session.set_reloading(false);
     let missing: Vec<Seq> = session
-        .out
-        .inflight
+        .window()
+        .inflight()
         .iter()
         .filter(|e| e.message.is_none() && e.stage == Stage::Sent)
         .filter_map(|e| e.pos.map(|(_, seq)| seq))
         .collect();
     if !missing.is_empty() {
-        session.reviving = true;
+        session.set_reloading(true);
         let mut seqs = missing;
         seqs.sort_unstable();
         let (Some(reader), Some(session)) = (log_read(cx, id), cx.plane.session(id)) else { return };
-        let read = reader.at(seqs, session.subscriptions.keys().map(|filter| &**filter));
+        let read = reader.at(seqs, session.subscriptions().keys().map(|filter| &**filter));
         let op = cx.read(Op::Revive { session: id }, read);
         if let Some(session) = cx.plane.session(id) {
-            session.feed.reading = Some(op);
+            session.feed_mut().begin_read(op);
         }
         return;
     }
@@ -82,16 +85,16 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
         cx.at(retry_at, Timer::Retry(id));
         return;
     };
-    session.reviving = false;
+    session.set_reloading(false);
     let damaged = page.lost.len() as u64;
     for lost in page.lost {
         // A QoS 1 delivery ends here. QoS 2 ends with PUBREL, as for a trimmed body.
         let is_it = |e: &Inflight| e.pos == Some((EMBEDDED, lost)) && e.stage == Stage::Sent;
-        session.out.inflight.retain(|e| !(is_it(e) && e.qos == QoS::AtLeastOnce));
+        session.window_mut().retain(|e| !(is_it(e) && e.qos == QoS::AtLeastOnce));
     }
     for entry in page.entries {
-        for inflight in &mut session.out.inflight {
-            if inflight.pos.is_some_and(|(_, seq)| seq == entry.seq) && inflight.stage == Stage::Sent {
+        for inflight in session.window_mut().unacknowledged_mut() {
+            if inflight.pos.is_some_and(|(_, seq)| seq == entry.seq) {
                 inflight.message = Some(Arc::clone(&entry.message));
             }
         }
@@ -104,18 +107,13 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
 
 /// Clears the session's pending read and returns true if that read is `op`.
 pub(crate) fn take_read(cx: &mut Context, op: OpId, id: SessionId) -> bool {
-    let Some(session) = cx.plane.session(id) else { return false };
-    if session.feed.reading != Some(op) {
-        return false;
-    }
-    session.feed.reading = None;
-    true
+    cx.plane.session(id).is_some_and(|session| session.feed_mut().end_read(op))
 }
 
 /// Whether the session's filters have changed since it issued its read. The store may have run the read after
 /// the SUBACK, in which case the result skips messages that match the new subscription.
 pub(crate) fn subscribed_since(cx: &mut Context, id: SessionId) -> bool {
-    cx.plane.session(id).is_some_and(|s| s.log_filters.is_none())
+    cx.plane.session(id).is_some_and(|s| s.have_log_filters_changed())
 }
 
 /// Applies the offline limits to the backlog, if the session is far enough behind to exceed them.
@@ -127,16 +125,16 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     // Not `distance_to`: this has to be an upper bound even for packs.
     let behind = head
         .iter()
-        .map(|(partition, seq)| seq.0.saturating_sub(session.feed.read_pos.get(partition).0))
+        .map(|(partition, seq)| seq.0.saturating_sub(session.feed().read_pos().get(partition).0))
         .fold(0, u64::saturating_add);
-    if limits.when_full == WhenFull::RefuseNew || !session.feed.behind || behind <= least {
+    if limits.when_full == WhenFull::RefuseNew || !session.feed().is_behind() || behind <= least {
         return;
     }
     let Some(read) = log_read(cx, id) else { return };
     let read = read.bound(limits.max_messages, limits.max_bytes);
     let op = cx.read(Op::Bound { session: id }, read);
     if let Some(session) = cx.plane.session(id) {
-        session.feed.reading = Some(op);
+        session.feed_mut().begin_read(op);
     }
 }
 
@@ -149,7 +147,7 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     } else if let Some(Measured { floor, dropped, kept, kept_bytes, .. }) = reads::measured(result)
         && let Some(session) = cx.plane.session(id)
     {
-        session.feed.read_pos.raise_to(&floor);
+        session.feed_mut().skip_to(&floor);
         cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineLimit, &Lost::unseen(dropped, None));
         quotas.observe_backlog(cx, id, kept, kept_bytes);
         if dropped > 0 {
@@ -166,20 +164,20 @@ pub(crate) fn log_read(cx: &mut Context, id: SessionId) -> Option<Reader> {
     let settings = &cx.plane.settings;
     let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);
     let session = cx.plane.session(id)?;
-    let filters = log_filters(session);
-    let room = max_messages.saturating_sub(session.feed.pending.len()).clamp(1, PAGE_MESSAGES);
-    let bytes = max_bytes.saturating_sub(session.feed.pending_bytes).clamp(1, PAGE_BYTES as usize);
+    let filters = session.log_filters();
+    let room = max_messages.saturating_sub(session.feed().pending().len()).clamp(1, PAGE_MESSAGES);
+    let bytes = max_bytes.saturating_sub(session.feed().pending_bytes()).clamp(1, PAGE_BYTES as usize);
     let read = LogRead {
-        tenant: session.mount.tenant(),
+        tenant: session.tenant(),
         filters,
-        spill_of: Some(session.uid),
+        spill_of: Some(session.uid()),
         partition: EMBEDDED,
-        after: session.feed.read_pos.get(EMBEDDED),
+        after: session.feed().read_pos().get(EMBEDDED),
         max_entries: room as u32,
         max_bytes: bytes as u32,
         now,
     };
-    Some(Reader::new(read, &session.feed.read_pos, partitioned, session.persistent))
+    Some(Reader::new(read, session.feed().read_pos(), partitioned, session.is_persistent()))
 }
 
 /// Requests the next page if the session is behind and its queue has room.
@@ -191,22 +189,17 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         return;
     }
     let Some(session) = cx.plane.session(id) else { return };
-    if session.reviving && session.feed.reading.is_none() {
+    if session.is_reloading() && !session.feed().is_reading() {
         resume_flow(cx, quotas, id);
         return;
     }
-    let feed = &session.feed;
-    if !feed.behind
-        || feed.waits
-        || feed.reading.is_some()
-        || feed.is_full(max_messages.max(1), max_bytes.max(1))
-    {
+    if !session.feed().wants_page(max_messages, max_bytes) {
         return;
     }
     let Some(read) = log_read(cx, id) else { return };
     let op = cx.read(Op::Page { session: id }, read.page());
     if let Some(session) = cx.plane.session(id) {
-        session.feed.reading = Some(op);
+        session.feed_mut().begin_read(op);
     }
 }
 
@@ -230,7 +223,7 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
     });
     let head = cx.plane.head.clone();
     let Some(session) = cx.plane.session(id) else { return };
-    session.feed.catch_up(&head);
+    session.feed_mut().catch_up(&head);
     cx.plane.pump(id);
     read_next(cx, quotas, id);
 }
@@ -244,24 +237,24 @@ pub(crate) fn take_page(
 ) {
     cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
     let Some(session) = cx.plane.session(id) else { return };
-    let after = session.feed.read_pos.get(EMBEDDED);
-    if page.first.0 > after.0 + 1 && session.persistent && !cx.is_clustered() {
+    let after = session.feed().read_pos().get(EMBEDDED);
+    if page.first.0 > after.0 + 1 && session.is_persistent() && !cx.is_clustered() {
         // The gap was trimmed by age or by the tenant's byte limit. In a cluster, gaps can also be other
         // records.
         cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
     }
     for lost in page.lost {
         let Some(session) = cx.plane.session(id) else { return };
-        if !session.out.inflight.iter().any(|e| e.is_copy_of((EMBEDDED, lost))) {
+        if !session.window().inflight().iter().any(|e| e.is_copy_of((EMBEDDED, lost))) {
             cx.plane.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(1, None));
         }
     }
     for entry in page.entries {
         let Some(session) = cx.plane.session(id) else { return };
         let pos = entry.seq.located();
-        let comes_as_overflow = !entry.spilled && session.feed.overflows(pos);
+        let comes_as_overflow = !entry.spilled && session.feed().overflows(pos);
         let careless = is_planted(Planted::DuplicateOnResume);
-        if comes_as_overflow || !careless && session.out.inflight.iter().any(|e| e.is_copy_of(pos)) {
+        if comes_as_overflow || !careless && session.window().inflight().iter().any(|e| e.is_copy_of(pos)) {
             continue;
         }
         let Some(grant) = grant_of(cx, id, &entry.message, entry.spilled, pos) else { continue };
@@ -287,9 +280,9 @@ pub(crate) fn take_page(
         );
     }
     if let Some(session) = cx.plane.session(id) {
-        session.feed.came_to(&page.upto);
+        session.feed_mut().came_to(&page.upto);
         // Otherwise the next owner would count the same loss again.
-        if page.trimmed > 0 && session.persistent && !core::mem::replace(&mut session.stored.moved, true) {
+        if page.trimmed > 0 && session.mark_cursor_moved() {
             cx.plane.followups.push(Followup::Moved(id));
         }
     }
@@ -304,7 +297,7 @@ fn grant_of(
     pos: (Partition, Seq),
 ) -> Option<Grant> {
     let session = cx.plane.session(id)?;
-    let own = session.uid == message.publisher;
+    let own = session.uid() == message.publisher;
     let mut grant: Option<Grant> = None;
     let mut add = |qos: QoS, no_local: bool, rap: bool, sub_id: u32| {
         if no_local && own {
@@ -318,14 +311,14 @@ fn grant_of(
         }
     };
     // The index does not record where a subscription starts.
-    let older = !spilled && session.newest_start.covers(pos.0, pos.1);
-    if older || session.subscriptions.len() <= MATCH_ONE_BY_ONE {
+    let older = !spilled && session.may_predate_subscription(pos);
+    if older || session.subscriptions().len() <= MATCH_ONE_BY_ONE {
         let careless = spilled || is_planted(Planted::FilterStartIgnored);
-        for (filter, s) in &session.subscriptions {
-            if (careless || !s.start.covers(pos.0, pos.1)) && topic::matches(filter, message.topic()) {
+        for (filter, s) in session.subscriptions() {
+            if (careless || !s.start().covers(pos.0, pos.1)) && topic::matches(filter, message.topic()) {
                 let no_local =
-                    s.options.no_local || s.own_from.as_ref().is_some_and(|from| from.covers(pos.0, pos.1));
-                add(s.options.qos, no_local, s.options.retain_as_published, s.id);
+                    s.options().no_local || s.own_from().is_some_and(|from| from.covers(pos.0, pos.1));
+                add(s.options().qos, no_local, s.options().retain_as_published, s.id());
             }
         }
         return grant;
@@ -357,19 +350,16 @@ pub(crate) fn spill_stored(cx: &mut Context, quotas: &Quotas, id: SessionId, res
         cx.plane.dropped_of(id, Role::Receiver, Drop::StoreRefused, &Lost::unseen(1, None));
     }
     let Some(session) = cx.plane.session(id) else { return };
-    session.feed.spill_answered(result);
-    if session.feed.spills == 0 {
+    session.feed_mut().spill_answered(result);
+    if !session.feed().is_spilling() {
         read_next(cx, quotas, id);
     }
 }
 
 /// Requests the bodies of in-flight retained messages from the home shard.
-fn request_retained_bodies(cx: &mut Context, id: SessionId) {
+fn request_retained_bodies(cx: &mut Context, id: SessionId, tenant: TenantId, names: Vec<Box<str>>) {
     let fence = (EMBEDDED, cx.plane.head.get(EMBEDDED));
-    let Some(session) = cx.plane.session(id) else { return };
-    let Some(replays) = &session.replays else { return };
-    let names = replays.names.values().cloned().collect();
-    let tenant = session.mount.tenant();
+
     let home = cx.home(tenant);
     cx.send(home, PeerMsg::RetainedGet { tenant, session: id, fence, names });
 }
@@ -384,36 +374,16 @@ pub(crate) fn retained_bodies_read(
 ) {
     let attached = cx.plane.is_attached(id);
     let Some(session) = cx.plane.session(id) else { return };
-    let asked = session.replays.as_mut().map(|r| core::mem::take(&mut r.names)).unwrap_or_default();
-    if asked.is_empty() {
+    if !session.replays_mut().clear_missing_bodies() {
         return;
     }
-    for entry in &mut session.out.inflight {
+    for entry in session.window_mut().unacknowledged_mut() {
         let body = entries.iter().find(|(seq, _)| entry.pos == Some(seq.located()));
-        if let (Some((_, message)), Stage::Sent, None) = (body, entry.stage, &entry.message) {
+        if let (Some((_, message)), None) = (body, &entry.message) {
             entry.message = Some(Arc::clone(message));
         }
     }
     if attached {
         resume_flow(cx, quotas, id);
     }
-}
-
-/// The filters for a session's log reads.
-fn log_filters(session: &mut Session) -> Arc<[LogFilter]> {
-    if let Some(filters) = &session.log_filters {
-        return Arc::clone(filters);
-    }
-    let filters: Arc<[LogFilter]> = session
-        .subscriptions
-        .iter()
-        .filter(|(filter, s)| s.is_durable() && matches!(topic::split_share(filter), Ok(None)))
-        .map(|(filter, s)| {
-            let careless = is_planted(Planted::FilterStartIgnored);
-            let start = if careless { crate::store::position::Position::start() } else { s.start.clone() };
-            LogFilter { filter: filter.clone(), start }
-        })
-        .collect();
-    session.log_filters = Some(Arc::clone(&filters));
-    filters
 }

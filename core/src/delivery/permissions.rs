@@ -2,17 +2,18 @@
 //! permitted are removed from the queue, and denials are recorded.
 
 use crate::authz::denied::Attempt;
-use crate::authz::{Access, Denials, Policy, Principal, Request, Verdict, Who};
+use crate::authz::{Access, Denials, Policy, Principal, Verdict, Who};
 use crate::clients::Followup;
 use crate::codec::{Property, PropsBuf};
 use crate::context::Context;
 use crate::delivery::sharing;
 use crate::identity::Claims;
 use crate::ids::{ConnId, SessionId, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::session::feed::Source;
 use crate::sys::Drop;
-use crate::sys::drops::{Lost, Party, Role};
+use crate::sys::drops::{Lost, Role};
 use crate::tenant::rules::Rules;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -40,10 +41,10 @@ pub(crate) fn refresh_rights(cx: &mut Context, former: &Rules) {
     }
     let mut changed = Vec::new();
     let sessions = cx.plane.sessions.iter();
-    for (idx, generation, session) in sessions.filter(|(_, _, s)| tenants.has(s.mount.tenant())) {
-        let (tenant, user) = (session.mount.tenant(), session.principal.as_deref());
-        let rights = rights_of(cx, tenant, user, &session.client_id, &session.claims);
-        if rights.is_some() || session.rights.is_some() {
+    for (idx, generation, session) in sessions.filter(|(_, _, s)| tenants.has(s.tenant())) {
+        let (tenant, user) = (session.tenant(), session.principal());
+        let rights = rights_of(cx, tenant, user, session.client_id(), session.claims());
+        if rights.is_some() || session.permissions().is_some() {
             changed.push((SessionId { idx, generation }, rights));
         }
     }
@@ -55,10 +56,10 @@ pub(crate) fn refresh_rights(cx: &mut Context, former: &Rules) {
 /// Applies new permissions to a session.
 pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Principal>>) {
     let Some(session) = cx.plane.session(id) else { return };
-    session.rights = rights;
-    let shares = session.subscriptions.values().any(|s| s.group.is_some());
-    let online = session.conn.is_some();
-    if let Some(conn) = session.conn
+    session.set_permissions(rights);
+    let shares = session.subscriptions().values().any(|s| s.group().is_some());
+    let online = session.conn().is_some();
+    if let Some(conn) = session.conn()
         && let Some(conn) = cx.plane.conn(conn)
     {
         // The cached verdict is based on the old permissions.
@@ -75,29 +76,18 @@ pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Pr
 /// Removes the queued messages that the client may no longer receive.
 fn withhold(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.sessions.get_mut(id.idx, id.generation) else { return };
-    let Some(rights) = session.rights.as_deref().filter(|r| !r.reads_everything()) else { return };
-    let who = Party { tenant: session.mount.tenant(), role: Role::Receiver, name: &session.client_id };
     let mut settled = Vec::new();
-    let before = session.feed.pending.len();
-    session.feed.pending.retain(|queued| {
-        let allowed = rights.check(&Request::receive(queued.message.topic())).allowed;
-        if let (false, Source::Group { group, delivery }) = (allowed, queued.source) {
+    let removed = session.remove_denied(|receiver, queued| {
+        if let Source::Group { group, delivery } = queued.source {
             settled.push(Followup::Settled { group, delivery, session: id, done: true });
         }
-        if !allowed {
-            let counters = (&mut cx.plane.counters, cx.plane.now);
-            let lost = Lost::message(&queued.message, queued.qos);
-            cx.plane.drops.note(counters, Drop::NotAuthorized, &who, &lost);
-        }
-        allowed
+        let lost = Lost::message(&queued.message, queued.qos);
+        cx.plane.drops.note((&mut cx.plane.counters, cx.plane.now), Drop::NotAuthorized, receiver, &lost);
     });
-    if session.feed.pending.len() == before {
+    if !removed {
         return;
     }
-    session.feed.recount();
-    session.recount_replays();
-    if session.persistent && !session.stored.moved {
-        session.stored.moved = true;
+    if session.mark_cursor_moved() {
         settled.push(Followup::Moved(id));
     }
     cx.plane.followups.append(&mut settled);
@@ -106,8 +96,7 @@ fn withhold(cx: &mut Context, id: SessionId) {
 
 /// Whether a session may receive a message. If not, counts it as dropped at `qos`.
 pub(crate) fn may_receive(cx: &mut Context, session: SessionId, message: &Message, qos: QoS) -> bool {
-    let rights = cx.plane.session(session).and_then(|s| s.rights.as_deref());
-    let allowed = rights.is_none_or(|r| r.check(&Request::receive(message.topic())).allowed);
+    let allowed = cx.plane.session(session).is_none_or(|s| s.may_receive(message.topic()));
     if !allowed {
         let lost = Lost::message(message, qos);
         cx.plane.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);
@@ -115,15 +104,36 @@ pub(crate) fn may_receive(cx: &mut Context, session: SessionId, message: &Messag
     allowed
 }
 
+/// The client whose request was denied.
+#[derive(Clone, Copy)]
+pub(crate) enum Requester<'a> {
+    /// A client without a session: its tenant and client ID.
+    Connecting(TenantId, &'a str),
+    Session(SessionId),
+}
+
 /// Records an authorization denial.
 pub(crate) fn note_denial(
     cx: &mut Context,
-    tenant: TenantId,
-    client_id: &str,
+    requester: Requester<'_>,
     access: Access,
     topic: &str,
     verdict: Verdict,
 ) {
+    let (tenant, client_id) = match requester {
+        Requester::Connecting(tenant, client_id) => (tenant, client_id),
+        Requester::Session(id) => {
+            let Some(session) = cx
+                .plane
+                .sessions
+                .get(id.idx, id.generation)
+                .debug_expect("a request is denied while its session exists")
+            else {
+                return;
+            };
+            (session.tenant(), session.client_id())
+        }
+    };
     let most = usize::from(cx.plane.settings.denials_kept);
     let (now, rules, seed) = (cx.plane.now.wall, cx.rules_version, cx.hash_seed);
     let policy = cx.tenancy.rules.of(tenant).unwrap_or_default();
@@ -131,18 +141,6 @@ pub(crate) fn note_denial(
     let denials = tenant.denials.get_or_insert_with(|| Box::new(Denials::new(seed)));
     let attempt = Attempt { client_id, access, topic, verdict };
     denials.note(most, now, &attempt, rules, || policy.reason(verdict));
-}
-
-/// Like [`note_denial`], for a session's client.
-pub(crate) fn note_denied(cx: &mut Context, id: SessionId, access: Access, topic: &str, verdict: Verdict) {
-    let Some(session) = cx.plane.session(id) else { return };
-    let tenant = session.mount.tenant();
-    // Moved out temporarily, because the call borrows the whole context.
-    let client_id = core::mem::take(&mut session.client_id);
-    note_denial(cx, tenant, &client_id, access, topic, verdict);
-    if let Some(session) = cx.plane.session(id) {
-        session.client_id = client_id;
-    }
 }
 
 /// Describes the rule behind a denial.

@@ -1,6 +1,5 @@
 //! QoS 1 and 2 flows: a client's acknowledgements of outbound messages, and its PUBREL for inbound ones.
 
-use crate::authz::Request;
 use crate::clients::Followup;
 use crate::codec::{AckKind, Reason, Violation};
 use crate::conn::protocol_error;
@@ -9,14 +8,13 @@ use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::persistence;
-use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::record::inbound_tail;
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
 use crate::sys::Drop;
-use crate::sys::drops::{Lost, Party, Role};
+use crate::sys::drops::{Lost, Role};
 
 /// An acknowledgement does not fit the message with its id. It is ignored if that message was not yet sent on this
 /// connection, because it may belong to an earlier exchange.
@@ -32,8 +30,8 @@ const fn wrong_type(entry: &Inflight) -> Result<(), Violation> {
 /// resumed.
 pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
     let Some(session) = cx.plane.session(id) else { return Ok(()) };
-    let Some(index) = session.out.find(packet_id) else { return Ok(()) };
-    let entry = &session.out.inflight[index];
+    let Some(index) = session.window().find(packet_id) else { return Ok(()) };
+    let entry = &session.window().inflight()[index];
     if entry.qos != QoS::AtLeastOnce {
         return wrong_type(entry);
     }
@@ -52,8 +50,8 @@ pub(crate) fn pubrec(
     reason: Reason,
 ) -> Result<(), Violation> {
     let Some(session) = cx.plane.session(id) else { return Ok(()) };
-    let persistent = session.persistent;
-    let Some(index) = session.out.find(packet_id) else {
+    let persistent = session.is_persistent();
+    let Some(index) = session.window().find(packet_id) else {
         // The exchange has ended on this side, and PUBREL lets the client end it too (MQTT 5, 3.6.2.1). A
         // PUBREC with a failure code has already done that.
         if !reason.is_error() {
@@ -61,8 +59,7 @@ pub(crate) fn pubrec(
         }
         return Ok(());
     };
-    let needs = session.stored.version + 1;
-    let entry = &mut session.out.inflight[index];
+    let Some(entry) = session.window_mut().get_mut(index) else { return Ok(()) };
     if entry.qos != QoS::ExactlyOnce {
         return wrong_type(entry);
     }
@@ -75,10 +72,7 @@ pub(crate) fn pubrec(
     }
     match entry.stage {
         Stage::Sent if persistent => {
-            entry.stage = Stage::Releasing;
-            entry.needs = needs;
-            if !session.stored.wanted {
-                session.stored.wanted = true;
+            if session.begin_release(index) {
                 cx.plane.followups.push(Followup::Store(id));
             }
         }
@@ -96,8 +90,8 @@ pub(crate) fn pubrec(
 /// Handles a PUBCOMP. An unknown packet ID is ignored.
 pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
     let Some(session) = cx.plane.session(id) else { return Ok(()) };
-    let Some(index) = session.out.find(packet_id) else { return Ok(()) };
-    let entry = &session.out.inflight[index];
+    let Some(index) = session.window().find(packet_id) else { return Ok(()) };
+    let entry = &session.window().inflight()[index];
     match entry.stage {
         Stage::Released => finish(cx, id, index),
         Stage::Sent => return wrong_type(entry),
@@ -109,21 +103,13 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
 /// Completes an in-flight message and frees its slot in the window.
 fn finish(cx: &mut Context, id: SessionId, index: usize) {
     let Some(session) = cx.plane.session(id) else { return };
-    let Some(entry) = session.out.inflight.remove(index) else { return };
-    let first_move = session.persistent && !session.stored.moved;
-    session.stored.moved |= first_move;
-    let unsent = session.out.unsent();
-    if first_move {
-        cx.plane.followups.push(Followup::Moved(id));
-    }
-    if let Source::Group { group, delivery } = entry.source {
-        cx.plane.followups.push(Followup::Settled { group, delivery, session: id, done: true });
-    }
-    if unsent {
+    debug_assert!(index < session.window().inflight().len());
+    forget_inflight(cx, id, index);
+    if cx.plane.session(id).is_some_and(|s| s.window().unsent()) {
         resend(cx, id);
     }
     let Some(session) = cx.plane.session(id) else { return };
-    if !session.feed.pending.is_empty() || session.feed.behind || session.scans > 0 {
+    if session.has_more_to_send() {
         cx.plane.pump(id);
     }
 }
@@ -133,18 +119,12 @@ fn finish(cx: &mut Context, id: SessionId, index: usize) {
 pub(super) fn resend(cx: &mut Context, id: SessionId) {
     let mut index = 0;
     let Some(session) = cx.plane.session(id) else { return };
-    if is_planted(Planted::ResentOutOfOrder) && session.out.inflight.iter().all(|e| !e.sent) {
-        session.out.inflight.make_contiguous().reverse();
-    }
-    let mut under_way = session.out.inflight.iter().filter(|e| e.sent).count();
+    let mut under_way = session.window_mut().begin_resend();
     while let Some(session) = cx.plane.sessions.get_mut(id.idx, id.generation) {
-        let Some(conn) = session.conn else { return };
-        let quota = session.out.quota as usize;
-        let Some(entry) = session.out.inflight.get_mut(index) else {
-            if !session.out.unsent() {
-                session.out.left_over = 0;
-            }
-            return;
+        let Some(conn) = session.conn() else { return };
+        let quota = session.window().size() as usize;
+        let Some(entry) = session.window().inflight().get(index) else {
+            return session.window_mut().end_resend();
         };
         if entry.sent {
             index += 1;
@@ -153,17 +133,12 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
         if under_way >= quota {
             return;
         }
-        let rights = session.rights.as_deref();
         let barred = entry.stage == Stage::Sent
-            && entry
-                .message
-                .as_ref()
-                .is_some_and(|m| rights.is_some_and(|r| !r.check(&Request::receive(m.topic())).allowed));
+            && entry.message.as_ref().is_some_and(|m| !session.may_receive(m.topic()));
         if barred {
             // The permission was revoked after the first send, so the message is not resent.
             if let Some(message) = &entry.message {
-                let (tenant, name) = (session.mount.tenant(), &*session.client_id);
-                let who = Party { tenant, role: Role::Receiver, name };
+                let who = session.receiver();
                 let counters = (&mut cx.plane.counters, cx.plane.now);
                 let lost = Lost::message(message, entry.qos);
                 cx.plane.drops.note(counters, Drop::NotAuthorized, &who, &lost);
@@ -172,6 +147,9 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 forget_inflight(cx, id, index);
                 continue;
             }
+        }
+        let Some(entry) = session.window_mut().get_mut(index) else { return };
+        if barred {
             // The match below then ends the exchange as for a missing body.
             entry.message = None;
         }
@@ -179,15 +157,15 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
             Stage::Sent if entry.message.is_some() => {
                 entry.sent = true;
                 under_way += 1;
-                let before = session.out.inflight.len();
+                let before = session.window().inflight().len();
                 cx.plane.send_inflight(id, index, true);
-                if cx.plane.session(id).is_some_and(|s| s.out.inflight.len() < before) {
+                if cx.plane.session(id).is_some_and(|s| s.window().inflight().len() < before) {
                     under_way -= 1;
                     continue;
                 }
             }
             Stage::Sent if entry.qos == QoS::AtLeastOnce => {
-                session.out.inflight.remove(index);
+                session.window_mut().remove(index);
                 let lost = Lost::unseen(1, Some(QoS::AtLeastOnce));
                 cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &lost);
                 continue;
@@ -197,10 +175,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 // client may have recorded the packet ID as received, so it cannot simply be reused.
                 entry.sent = true;
                 under_way += 1;
-                entry.stage = Stage::Releasing;
-                entry.needs = session.stored.version + 1;
-                if !session.stored.wanted {
-                    session.stored.wanted = true;
+                if session.begin_release(index) {
                     cx.plane.followups.push(Followup::Store(id));
                 }
                 if !barred && cx.is_partitioned() {
@@ -224,12 +199,11 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
     }
 }
 
-/// Abandons an in-flight message.
+/// Removes a message from the window, and reports that to the cursor flush and to the message's group.
 fn forget_inflight(cx: &mut Context, id: SessionId, index: usize) {
     let Some(session) = cx.plane.session(id) else { return };
-    let Some(entry) = session.out.inflight.remove(index) else { return };
-    if session.persistent && !session.stored.moved {
-        session.stored.moved = true;
+    let Some(entry) = session.window_mut().remove(index) else { return };
+    if session.mark_cursor_moved() {
         cx.plane.followups.push(Followup::Moved(id));
     }
     if let Source::Group { group, delivery } = entry.source {
@@ -240,17 +214,17 @@ fn forget_inflight(cx: &mut Context, id: SessionId, index: usize) {
 /// Handles a PUBREL. The packet ID can be reused once its release is stored [MQTT-4.3.3-11].
 pub(crate) fn pubrel(cx: &mut Context, conn: ConnId, id: SessionId, packet_id: u16) {
     let Some(session) = cx.plane.session(id) else { return };
-    if !session.inbound.contains(&packet_id) {
+    if !session.inbound().is_accepted(packet_id) {
         cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
         return;
     }
-    if session.stored.revision.is_none() || !session.persistent {
-        session.inbound.remove(&packet_id);
+    if !session.is_stored() || !session.is_persistent() {
+        session.inbound_mut().release(packet_id);
         cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);
         return;
     }
-    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
-    let tail = inbound_tail(session.uid, packet_id);
+    let (tenant, client_id) = session.client_key();
+    let tail = inbound_tail(session.uid(), packet_id);
     let key = cx.key(tenant, Space::Inbound, &[client_id.as_bytes(), &tail]);
     if let Some(conn) = cx.plane.conn(conn) {
         conn.pipeline_mut().begin_release();

@@ -26,7 +26,7 @@ pub(crate) fn deliver(
     qos: QoS,
 ) {
     let id = member.session;
-    let here = cx.plane.is_attached(id) && cx.plane.session(id).is_some_and(|s| s.uid == member.uid);
+    let here = cx.plane.is_attached(id) && cx.plane.session(id).is_some_and(|s| s.uid() == member.uid);
     if !here {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
         return;
@@ -36,12 +36,12 @@ pub(crate) fn deliver(
         return;
     }
     let Some(session) = cx.plane.session(id) else { return };
-    let subscription = session.subscriptions.values().find(|s| s.group == Some(group));
+    let subscription = session.subscriptions().values().find(|s| s.group() == Some(group));
     let mut sub_ids = SmallVec::new();
-    if let Some(sub_id) = subscription.map(|s| s.id).filter(|i| *i != 0) {
+    if let Some(sub_id) = subscription.map(|s| s.id()).filter(|i| *i != 0) {
         sub_ids.push(sub_id);
     }
-    let retain = message.retain && subscription.is_some_and(|s| s.options.retain_as_published);
+    let retain = message.retain && subscription.is_some_and(|s| s.options().retain_as_published);
     let queued =
         Queued { message, pos: seq, source: Source::Group { group, delivery }, qos, retain, sub_ids };
     cx.plane.enqueue(id, queued);
@@ -58,16 +58,16 @@ pub(crate) fn return_queued(cx: &mut Context, id: SessionId) {
 pub(crate) fn return_queued_of(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
     let me = cx.me;
     let Some(session) = cx.plane.session(id) else { return };
-    let member = MemberRef { shard: me, session: id, uid: session.uid };
+    let member = MemberRef { shard: me, session: id, uid: session.uid() };
     let mut returned = Vec::new();
-    session.feed.pending.retain(|queued| match queued.source {
+    session.feed_mut().retain(|queued| match queued.source {
         Source::Group { group, delivery } if only.is_none_or(|o| o == group) => {
             returned.push((group, delivery));
             false
         }
         Source::Group { .. } | Source::Log | Source::Live | Source::Retained { .. } => true,
     });
-    session.feed.recount();
+
     // Send now rather than as follow-ups: the leader ignores messages that arrive after the member has left.
     for (group, delivery) in returned {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
@@ -89,9 +89,9 @@ pub(crate) fn return_unsent(cx: &mut Context, id: SessionId, outcome: Settled) {
 fn hand_back(cx: &mut Context, id: SessionId, outcome: Settled, which: impl Fn(&Inflight, GroupRef) -> bool) {
     let me = cx.me;
     let Some(session) = cx.plane.session(id) else { return };
-    let member = MemberRef { shard: me, session: id, uid: session.uid };
+    let member = MemberRef { shard: me, session: id, uid: session.uid() };
     let mut returned = Vec::new();
-    session.out.inflight.retain(|entry| match entry.source {
+    session.window_mut().retain(|entry| match entry.source {
         Source::Group { group, delivery } if which(entry, group) => {
             returned.push((group, delivery));
             false
@@ -107,18 +107,18 @@ fn hand_back(cx: &mut Context, id: SessionId, outcome: Settled, which: impl Fn(&
 pub(crate) fn window_of(cx: &mut Context, id: SessionId) -> u16 {
     let Settings { max_inflight_out, max_inflight_clean, .. } = *cx.plane.settings;
     let Some(session) = cx.plane.session(id) else { return 0 };
-    let widened = !session.persistent && session.out.quota <= max_inflight_clean;
-    session.out.quota.min(if widened { max_inflight_out } else { u16::MAX })
+    let widened = !session.is_persistent() && session.window().size() <= max_inflight_clean;
+    session.window().size().min(if widened { max_inflight_out } else { u16::MAX })
 }
 
 /// The revision of a session's record.
 pub(crate) fn revision_of(cx: &mut Context, id: SessionId) -> Seq {
-    cx.plane.session(id).and_then(|s| s.stored.revision).unwrap_or_default()
+    cx.plane.session(id).and_then(|s| s.stored().revision()).unwrap_or_default()
 }
 
 /// The QoS 2 group messages that a session has started. They stay with the session, even if it moves.
 pub(crate) fn held_of_groups(cx: &mut Context, id: SessionId) -> Vec<(Partition, Seq)> {
-    let inflight = cx.plane.session(id).into_iter().flat_map(|s| &s.out.inflight);
+    let inflight = cx.plane.session(id).into_iter().flat_map(|s| s.window().inflight());
     // After a restart, a group delivery is restored as a live copy.
     let of_group = |e: &&Inflight| matches!(e.source, Source::Group { .. } | Source::Live);
     inflight.filter(|e| e.qos == QoS::ExactlyOnce).filter(of_group).filter_map(|e| e.pos).collect()
@@ -130,10 +130,10 @@ pub(crate) fn held_of_groups(cx: &mut Context, id: SessionId) -> Vec<(Partition,
 pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
     let me = cx.me;
     let Some(session) = cx.plane.session(id) else { return };
-    let member = MemberRef { shard: me, session: id, uid: session.uid };
+    let member = MemberRef { shard: me, session: id, uid: session.uid() };
     let kept: Vec<(GroupRef, u64)> = session
-        .out
-        .inflight
+        .window()
+        .inflight()
         .iter()
         .filter_map(|entry| match entry.source {
             Source::Group { group, delivery } if only.is_none_or(|o| o == group) => Some((group, delivery)),
@@ -147,7 +147,7 @@ pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId, only: Option<GroupR
 
 /// Handles a leader's request to return an offline member's deliveries.
 pub(crate) fn recall(cx: &mut Context, group: GroupRef, member: MemberRef) {
-    let away = cx.plane.session(member.session).is_some_and(|s| s.uid == member.uid && s.conn.is_none());
+    let away = cx.plane.session(member.session).is_some_and(|s| s.uid() == member.uid && s.conn().is_none());
     if away {
         return_inflight(cx, member.session, Some(group));
     }
@@ -157,7 +157,7 @@ pub(crate) fn recall(cx: &mut Context, group: GroupRef, member: MemberRef) {
 /// leaves again. Otherwise it reports its presence, which the leader has just reset to the state in the join.
 pub(crate) fn joined_again(cx: &mut Context, id: SessionId, group: GroupRef) {
     let session = cx.plane.session(id);
-    if session.is_some_and(|s| s.subscriptions.values().any(|s| s.group == Some(group))) {
+    if session.is_some_and(|s| s.subscriptions().values().any(|s| s.group() == Some(group))) {
         report_presence(cx, id);
     } else {
         let member = MemberRef { shard: cx.me, session: id, uid: SessionUid(0) };
@@ -181,16 +181,16 @@ fn report_window(cx: &mut Context, id: SessionId, filters: (Bound<&str>, Bound<&
     let attached = cx.plane.is_attached(id);
     let window = if attached { window_of(cx, id) } else { 0 };
     let Some(session) = cx.plane.session(id) else { return };
-    let member = MemberRef { shard: me, session: id, uid: session.uid };
+    let member = MemberRef { shard: me, session: id, uid: session.uid() };
     // A member that currently may read nothing under a group's filter must not take messages from members that may.
     let reads = |filter: &str, qos| {
         let inner = topic::split_share(filter).ok().flatten().map_or(filter, |s| s.filter);
         session.may_share(inner, qos)
     };
     let groups: Vec<_> = session
-        .subscriptions
+        .subscriptions()
         .range::<str, _>(filters)
-        .filter_map(|(filter, s)| Some((s.group?, if reads(filter, s.options.qos) { window } else { 0 })))
+        .filter_map(|(filter, s)| Some((s.group()?, if reads(filter, s.options().qos) { window } else { 0 })))
         .collect();
     for (group, window) in groups {
         cx.send(group.leader, PeerMsg::GroupPresence { group, member, window });

@@ -200,13 +200,11 @@ impl Groups {
             for entry in &record.inflight {
                 at.lower(entry.pos.0, crate::store::position::Seq(entry.pos.1.0.saturating_sub(1)));
             }
-            feed.behind = true;
-            feed.read_pos = at;
+            feed = Feed::reading_from(at);
             finished =
                 Finished { base: record.base, unfinished: record.inflight.iter().map(|e| e.pos.1).collect() };
         } else if let Some(start) = &join.start {
-            feed.behind = true;
-            feed.read_pos = start.clone();
+            feed = Feed::reading_from(start.clone());
         }
         let group = Group {
             tenant: join.tenant,
@@ -401,8 +399,8 @@ impl Groups {
                 return;
             }
         } else if let Some((partition, seq)) = item.pos
-            && (group.feed.read_pos.covers(partition, seq)
-                || group.feed.behind
+            && (group.feed.read_pos().covers(partition, seq)
+                || group.feed.is_behind()
                 || group.finished.contains(seq)
 // A new leader's feed can be behind that of the previous one.
 || item.parts.qos == QoS::ExactlyOnce && group.members.iter().any(|m| m.holds.contains(&(partition, seq))))
@@ -411,7 +409,7 @@ impl Groups {
             return;
         }
         let logged = item.pos.is_some();
-        if group.feed.behind || group.feed.is_full(max_messages, max_bytes) {
+        if group.feed.is_behind() || group.feed.is_full(max_messages, max_bytes) {
             if live_only {
                 let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
                 cx.plane.dropped(Drop::SlowConsumerQos0, &group.party(), &lost);
@@ -419,14 +417,14 @@ impl Groups {
             }
             group.feed.fall_behind(head);
             if !logged {
-                group.feed.spills += 1;
+                group.feed.begin_spill();
                 let message = item.message();
                 self.spill(cx, id, message);
             }
             return;
         }
-        if logged {
-            group.feed.offered = item.pos;
+        if let Some(pos) = item.pos {
+            group.feed.mark_offered(pos);
             if group.stores_cursor && !group.moved {
                 group.moved = true;
                 cx.arm_flush();
@@ -449,7 +447,7 @@ impl Groups {
     /// Drops expired messages of groups in which no member is receiving.
     pub(crate) fn expire_backlogs(&mut self, cx: &mut Context) {
         let now = cx.plane.now.wall;
-        let expired = |group: &Group| group.feed.pending.front().is_some_and(|q| q.message.is_expired(now));
+        let expired = |group: &Group| group.feed.pending().front().is_some_and(|q| q.message.is_expired(now));
         let groups = self.slab.iter().filter(|(_, _, group)| expired(group));
         for id in groups.map(|(idx, generation, _)| (idx, generation)).collect::<Vec<_>>() {
             self.assign(cx, id);
@@ -465,7 +463,7 @@ impl Groups {
             let random =
                 if strategy == crate::settings::ShareStrategy::Random { cx.rng.next_u64() } else { 0 };
             let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
-            let Some(first) = group.feed.pending.front() else { break };
+            let Some(first) = group.feed.pending().front() else { break };
             if first.message.is_expired(wall) {
                 let Some(next) = group.feed.pop() else { break };
                 let lost = Lost::message(&next.message, next.qos);
@@ -535,7 +533,7 @@ impl Groups {
             }
         }
         if outcome == Settled::Returned {
-            group.put_back(outstanding);
+            group.feed.put_back(outstanding);
         }
         if group.stores_cursor && !group.moved {
             group.moved = true;

@@ -32,12 +32,12 @@ impl Group {
             filters: Arc::from(filters),
             spill_of: Some(self.uid),
             partition: EMBEDDED,
-            after: feed.read_pos.get(EMBEDDED),
-            max_entries: (max_messages.saturating_sub(feed.pending.len())).clamp(1, PAGE) as u32,
+            after: feed.read_pos().get(EMBEDDED),
+            max_entries: (max_messages.saturating_sub(feed.pending().len())).clamp(1, PAGE) as u32,
             max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
             now,
         };
-        Reader::new(read, &feed.read_pos, cx.is_partitioned(), false)
+        Reader::new(read, feed.read_pos(), cx.is_partitioned(), false)
     }
 }
 
@@ -61,9 +61,10 @@ impl Groups {
         self.slab
             .iter()
             .filter(|(_, _, group)| {
-                group.feed.behind && (!group.durable || group.members.iter().any(|member| !member.persistent))
+                group.feed.is_behind()
+                    && (!group.durable || group.members.iter().any(|member| !member.persistent))
             })
-            .map(|(_, _, group)| ((group.tenant, &*group.filter), &group.feed.read_pos))
+            .map(|(_, _, group)| ((group.tenant, &*group.filter), group.feed.read_pos()))
     }
 
     /// Advances the cursors of groups of clean sessions before the log is trimmed. They have no offline queue, so a new leader
@@ -82,30 +83,23 @@ impl Groups {
         let (max_messages, max_bytes) =
             (cx.plane.settings.queue_messages / 2, cx.plane.settings.queue_bytes / 2);
         let Some(group) = self.get(id) else { return };
-        let feed = &group.feed;
         let nobody = group.members.iter().all(|m| m.window == 0);
-        if !feed.behind
-            || feed.waits
-            || feed.reading.is_some()
-            || nobody
-            || feed.is_full(max_messages.max(1), max_bytes.max(1))
-        {
+        if nobody || !group.feed.wants_page(max_messages, max_bytes) {
             return;
         }
         let read = group.reader(cx).page();
         let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, read);
         if let Some(group) = self.get(id) {
-            group.feed.reading = Some(op);
+            group.feed.begin_read(op);
         }
     }
 
     pub(crate) fn page_read(&mut self, cx: &mut Context, op: OpId, id: (u32, u32), result: ReadResult) {
         let head = cx.plane.head.clone();
         let Some(group) = self.get(id) else { return };
-        if group.feed.reading != Some(op) {
+        if !group.feed.end_read(op) {
             return;
         }
-        group.feed.reading = None;
         let Some(page) = reads::page(result) else {
             // Tried again at the next flush: members keep what they have.
             group.moved = true;

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
 use crate::peer::{GroupJoin, GroupName, MemberRef, PeerMsg};
-use crate::session::feed::{Feed, Queued, Source};
+use crate::session::feed::{Feed, Queued};
 use crate::session::record::CursorRecord;
 use crate::settings::ShareStrategy;
 use crate::slab::Slab;
@@ -163,7 +163,7 @@ impl Group {
                 outstanding.queued.pos.is_some_and(|pos| member.holds.contains(&pos))
             });
             if !holds {
-                self.put_back(outstanding.queued);
+                self.feed.put_back(outstanding.queued);
             }
         }
     }
@@ -173,26 +173,6 @@ impl Group {
         let gone: Vec<SessionUid> = self.members.iter().filter(|m| leaves(m)).map(|m| m.at.uid).collect();
         self.members.retain(|m| !gone.contains(&m.at.uid));
         self.resolve(|o| o.unsure && gone.contains(&o.to.uid));
-    }
-
-    /// Puts a message that came back where its order wants it.
-    pub fn put_back(&mut self, queued: Queued) {
-        let feed = &mut self.feed;
-        feed.pending_bytes += queued.message.size();
-        feed.pending_qos0 += usize::from(queued.qos == QoS::AtMostOnce);
-        let at = match (queued.source, queued.pos) {
-            (Source::Log, Some((partition, seq))) => feed
-                .pending
-                .iter()
-                .position(|q| {
-                    q.pos.is_some_and(|(p, s)| {
-                        s > seq && (p == partition || q.message.topic() == queued.message.topic())
-                    })
-                })
-                .unwrap_or(feed.pending.len()),
-            _ => 0,
-        };
-        feed.pending.insert(at, queued);
     }
 }
 
@@ -312,7 +292,7 @@ impl Groups {
             }
         };
         for (_, _, group) in self.slab.iter() {
-            if group.durable || group.feed.behind {
+            if group.durable || group.feed.is_behind() {
                 lower(group.tenant, group.floor(head));
             }
         }

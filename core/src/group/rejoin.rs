@@ -127,11 +127,11 @@ impl Groups {
     /// Handles a probe from a leader that could not reach a local session. Many probes may arrive at once, so only that
     /// session is examined.
     pub(crate) fn join_if_member(&mut self, cx: &mut Context, group: GroupRef, member: MemberRef) {
-        let Some(session) = cx.plane.session(member.session).filter(|s| s.uid == member.uid) else {
+        let Some(session) = cx.plane.session(member.session).filter(|s| s.uid() == member.uid) else {
             return;
         };
-        let of_group = session.subscriptions.iter().filter(|(_, s)| s.group == Some(group));
-        let found: Vec<(Box<str>, QoS)> = of_group.map(|(f, s)| (f.clone(), s.options.qos)).collect();
+        let of_group = session.subscriptions().iter().filter(|(_, s)| s.group() == Some(group));
+        let found: Vec<(Box<str>, QoS)> = of_group.map(|(f, s)| (f.clone(), s.options().qos)).collect();
         let start = cx.plane.head.clone();
         for (filter, qos) in found {
             self.rejoin_session(cx, member.session, filter, qos, start.clone());
@@ -176,12 +176,12 @@ impl Groups {
         }
         let mut found: Vec<LocalMember> = Vec::new();
         for (idx, generation, session) in cx.plane.sessions.iter() {
-            for (filter, subscription) in &session.subscriptions {
-                let Some(group) = subscription.group else { continue };
+            for (filter, subscription) in session.subscriptions() {
+                let Some(group) = subscription.group() else { continue };
                 found.push(LocalMember {
                     session: SessionId { idx, generation },
                     filter: filter.clone(),
-                    qos: subscription.options.qos,
+                    qos: subscription.options().qos,
                     group,
                     node: cx.links.node_at(group.leader),
                 });
@@ -204,11 +204,11 @@ impl Groups {
         let start = cx.plane.head.clone();
         let mut found = Vec::new();
         for (idx, generation, session) in cx.plane.sessions.iter() {
-            if session.mount.tenant() == *tenant
-                && let Some(subscription) = session.subscriptions.get(&*raw)
-                && subscription.group.is_some_and(|group| cx.links.node_at(group.leader) != Some(leader))
+            if session.tenant() == *tenant
+                && let Some(subscription) = session.subscriptions().get(&*raw)
+                && subscription.group().is_some_and(|group| cx.links.node_at(group.leader) != Some(leader))
             {
-                found.push((SessionId { idx, generation }, subscription.options.qos));
+                found.push((SessionId { idx, generation }, subscription.options().qos));
             }
         }
         for (id, qos) in found {
@@ -225,8 +225,8 @@ impl Groups {
         start: Position,
     ) {
         let Ok(Some(shared)) = topic::split_share(&filter) else { return };
-        if let Some(subscription) = cx.plane.session(id).and_then(|s| s.subscriptions.get_mut(&filter)) {
-            subscription.group = None;
+        if let Some(subscription) = cx.plane.session(id).and_then(|s| s.subscription_mut(&filter)) {
+            subscription.forget_group();
         }
         let token = self.request_join(cx, id, shared, qos, Some(start));
         self.rejoining.insert(token, filter);
@@ -248,16 +248,16 @@ impl Groups {
         let (holds, since) = (sharing::held_of_groups(cx, id), sharing::revision_of(cx, id));
         let window = sharing::window_of(cx, id);
         let Some(session) = cx.plane.session(id) else { return token };
-        let tenant = session.mount.tenant();
+        let tenant = session.tenant();
         // A member that may read nothing under the filter gets no deliveries, because it would drop them.
         let takes = attached && session.may_share(shared.filter, qos);
         let join = GroupJoin {
             tenant,
             group: Box::from(shared.group),
             filter: Box::from(shared.filter),
-            member: MemberRef { shard: me, session: id, uid: session.uid },
+            member: MemberRef { shard: me, session: id, uid: session.uid() },
             qos,
-            persistent: session.persistent,
+            persistent: session.is_persistent(),
             window: if takes { window } else { 0 },
             start,
             since,

@@ -6,7 +6,6 @@ use crate::ids::SessionId;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::persistence;
-use crate::session::record::FilterRecord;
 use crate::store::key::Space;
 use crate::store::port::{CommitResult, Expect, Write};
 use alloc::boxed::Box;
@@ -18,31 +17,27 @@ const RETRY_MS: u64 = 1000;
 /// The records of some filters are in doubt.
 pub(crate) fn mark_uncertain(cx: &mut Context, id: SessionId, filters: Vec<Box<str>>) {
     let Some(session) = cx.plane.session(id).filter(|_| !filters.is_empty()) else { return };
-    let owed = session.stored.owed.get_or_insert_default();
-    let writing = owed.writing;
-    for filter in filters {
-        owed.filters.entry(filter).and_modify(|again| *again = writing).or_insert(false);
-    }
+    session.stored_mut().mark_uncertain(filters);
     amend(cx, id);
 }
 
 /// Writes them as they are now: with their options, or not at all.
 pub(crate) fn amend(cx: &mut Context, id: SessionId) {
-    let owed = cx.plane.session(id).and_then(|s| s.stored.owed.as_ref()).filter(|o| !o.writing);
-    let names: Vec<Box<str>> = owed.into_iter().flat_map(|o| o.filters.keys().cloned()).collect();
+    let Some(session) = cx.plane.session(id).filter(|s| !s.stored().is_rewriting()) else { return };
+    let names: Vec<Box<str>> = session.stored().uncertain_filters().cloned().collect();
     let (mut writes, mut written, mut forget) = (Vec::new(), Vec::new(), Vec::new());
     for filter in names {
         let Some(state) = cx.plane.session(id) else { return };
-        let write = match state.subscriptions.get_mut(&filter) {
+        let write = match state.subscription_mut(&filter) {
             // An UNSUBSCRIBE is under way: with the next try.
-            Some(subscription) if subscription.leaving => continue,
-            Some(subscription) if !subscription.confirmed => {
+            Some(subscription) if subscription.is_leaving() => continue,
+            Some(subscription) if !subscription.is_confirmed() => {
                 // So is a SUBSCRIBE, which writes it, and if it fails sees to it that nothing stays.
-                subscription.doubtful = true;
+                subscription.mark_doubtful();
                 None
             }
             Some(_) => {
-                let replay = state.replay_of(&filter);
+                let replay = state.replays().latest_of(&filter);
                 filter_put(cx, id, &filter, replay)
             }
             None => filter_delete(cx, id, &filter),
@@ -55,32 +50,28 @@ pub(crate) fn amend(cx: &mut Context, id: SessionId) {
             None => forget.push(filter),
         }
     }
-    let Some(owed) = cx.plane.session(id).and_then(|s| s.stored.owed.as_mut()) else { return };
-    owed.filters.retain(|filter, _| !forget.contains(filter));
+    let Some(session) = cx.plane.session(id) else { return };
+    session.stored_mut().forget_uncertain(&forget);
     if writes.is_empty() {
         amend_later(cx, id);
         return;
     }
-    owed.writing = true;
+    session.stored_mut().begin_rewrite();
     persistence::commit_for(cx, id, Op::Amend { session: id, filters: written }, writes);
 }
 
 pub(crate) fn amended(cx: &mut Context, id: SessionId, written: &[Box<str>], result: &CommitResult) {
-    let Some(owed) = cx.plane.session(id).and_then(|s| s.stored.owed.as_mut()) else { return };
-    owed.writing = false;
-    // Refused for a condition as well: the session's record moved on, by a reconnect.
-    let done = matches!(result, CommitResult::Done { .. });
-    owed.filters.retain(|filter, again| core::mem::take(again) || !done || !written.contains(filter));
+    let Some(session) = cx.plane.session(id) else { return };
+    // A conflict is retried too: it means that a reconnect has updated the session's record.
+    session.stored_mut().end_rewrite(if matches!(result, CommitResult::Done { .. }) { written } else { &[] });
     amend_later(cx, id);
 }
 
 fn amend_later(cx: &mut Context, id: SessionId) {
     let at = cx.plane.now.mono.after_millis(RETRY_MS);
     let Some(session) = cx.plane.session(id) else { return };
-    match &session.stored.owed {
-        Some(owed) if owed.filters.is_empty() => session.stored.owed = None,
-        Some(owed) if !owed.writing => cx.at(at, Timer::Amend(id)),
-        Some(_) | None => {}
+    if session.stored_mut().needs_rewrite() {
+        cx.at(at, Timer::Amend(id));
     }
 }
 
@@ -88,18 +79,10 @@ fn amend_later(cx: &mut Context, id: SessionId) {
 pub(crate) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: u64) -> Option<Write> {
     let written = cx.is_partitioned().then(|| cx.plane.head.clone());
     let session = cx.plane.session(id)?;
-    session.stored.revision?;
-    let subscription = session.subscriptions.get(filter)?;
-    let record = FilterRecord {
-        owner: session.uid,
-        options: subscription.options,
-        id: subscription.id,
-        start: subscription.start.clone(),
-        replay,
-        own_from: subscription.own_from.clone(),
-        written,
-    };
-    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    session.stored().revision()?;
+    let subscription = session.subscriptions().get(filter)?;
+    let record = subscription.to_record(session.uid(), replay, written);
+    let (tenant, client_id) = session.client_key();
     let key = cx.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
     Some(Write::Put { key, value: record.encode(), expect: Expect::Any })
 }
@@ -107,8 +90,8 @@ pub(crate) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: 
 /// The delete of a stored filter.
 pub(crate) fn filter_delete(cx: &mut Context, id: SessionId, filter: &str) -> Option<Write> {
     let session = cx.plane.session(id)?;
-    session.stored.revision?;
-    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    session.stored().revision()?;
+    let (tenant, client_id) = session.client_key();
     let key = cx.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
     Some(Write::Delete { key, expect: Expect::Any })
 }

@@ -13,7 +13,7 @@ use crate::pending::timer::Timer;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
 use crate::session::outflow::{Inflight, Stage};
-use crate::session::record::{CursorRecord, SessionRecord, StoredInflight, encode_watermark};
+use crate::session::record::{CursorRecord, StoredInflight, encode_watermark};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use crate::store::position::{EMBEDDED, Position, Seq};
@@ -94,30 +94,29 @@ impl Persistence {
             self.write_watermark(cx);
         }
         let Some(session) = cx.plane.session(id) else { return Ok(()) };
-        session.stored.writing = false;
+        session.stored_mut().end_cursor_write(version, matches!(result, CommitResult::Done { .. }));
         match result {
             CommitResult::Done { .. } => {
-                session.stored.reached = session.stored.reached.max(version);
                 cursor_reached(cx, id, version);
                 // Retained messages may have been blocked by a reserved message.
                 cx.plane.pump(id);
-                if cx.plane.session(id).is_some_and(|s| s.stored.wanted) {
+                if cx.plane.session(id).is_some_and(|s| s.stored().is_cursor_wanted()) {
                     store_cursor(cx, id);
                 }
             }
             // A reconnect has updated the record: repeat the write with the current revision.
             CommitResult::Refused(Refusal::Conflict { current, .. })
-                if session.busy || session.stored.unsure || *current == session.stored.revision =>
+                if session.is_busy()
+                    || session.stored().is_unsure()
+                    || *current == session.stored().revision() =>
             {
-                session.stored.wanted = true;
+                session.stored_mut().want_cursor();
                 store_cursor(cx, id);
             }
             CommitResult::Refused(Refusal::Conflict { .. }) => return Err(Fenced),
             CommitResult::Refused(_) | CommitResult::Unknown => {
-                session.stored.wanted = true;
-                session.stored.retry_at = Some(retry_at);
-                if !session.stored.moved {
-                    session.stored.moved = true;
+                session.stored_mut().retry_cursor_at(retry_at);
+                if session.stored_mut().mark_moved() {
                     cx.plane.followups.push(Followup::Moved(id));
                 }
                 cx.at(retry_at, Timer::Retry(id));
@@ -139,7 +138,7 @@ impl Persistence {
         if deferred.is_empty() {
             self.flushing = Flushing { position: cx.plane.head.clone(), ..Flushing::default() };
             for id in core::mem::take(&mut self.moved) {
-                let version = cx.plane.session(id).map_or(0, |s| s.stored.version);
+                let version = cx.plane.session(id).map_or(0, |s| s.stored().version());
                 self.flushing.todo.push((id, version));
             }
             on_start(cx);
@@ -172,21 +171,21 @@ impl Persistence {
     fn flush_session(&mut self, cx: &mut Context, id: SessionId, version: u64) {
         let attached = cx.plane.is_attached(id);
         let Some(session) = cx.plane.session(id) else { return };
-        let busy = session.busy;
-        let stored = &mut session.stored;
-        if !stored.moved {
+        let busy = session.is_busy();
+        let stored = session.stored_mut();
+        if !stored.has_moved() {
             return;
         }
-        if stored.revision.is_none() {
-            stored.moved = false;
+        if stored.revision().is_none() {
+            stored.clear_moved();
             return;
         }
-        if stored.reached > version {
+        if stored.reached() > version {
             // Stored since the flush began, but the cursor may have moved again.
             self.moved.push(id);
             return;
         }
-        if busy || stored.writing || stored.retry_at.is_some() {
+        if busy || !stored.may_write_cursor() {
             // Defer the session, which also delays the watermark.
             self.flushing.deferred.push((id, version));
             return;
@@ -194,13 +193,13 @@ impl Persistence {
         if attached {
             self.flushing.pending += 1;
             write_cursor(cx, id, true);
-        } else if stored.leaving {
+        } else if stored.is_leaving() {
             // The write at disconnect failed.
             self.flushing.deferred.push((id, version));
             self.store_offline(cx, id);
         } else {
             // The disconnect already stored the cursor, marked as lagging.
-            stored.moved = false;
+            stored.clear_moved();
         }
     }
 
@@ -244,7 +243,7 @@ impl Persistence {
     /// Writes the cursor and record of a session that went offline. Until they are stored, a restart would treat the session
     /// as caught up, so `leaving` keeps the watermark from passing it.
     pub(crate) fn store_offline(&mut self, cx: &mut Context, id: SessionId) {
-        let listed = cx.plane.session(id).is_some_and(|s| s.stored.moved);
+        let listed = cx.plane.session(id).is_some_and(|s| s.stored().has_moved());
         let mut writes = cursor_writes(cx, id);
         // Last, so that the commit's sequence is the record's revision.
         writes.push(session_write(cx, id));
@@ -252,9 +251,8 @@ impl Persistence {
         // This write changes the record's revision. Until it completes, a new connection's writes would be conditional on
         // the old revision, so `busy` delays the next CONNECT.
         if let Some(session) = cx.plane.session(id) {
-            session.busy = true;
-            session.stored.leaving = true;
-            session.stored.moved = true;
+            session.begin_record_write();
+            session.stored_mut().begin_leaving();
             if !listed {
                 self.cursor_moved(cx, id);
             }
@@ -264,9 +262,8 @@ impl Persistence {
 
     /// Stores a cursor that the sweep has advanced, unless the session's record is being written.
     pub(crate) fn store_swept(&mut self, cx: &mut Context, id: SessionId) {
-        let idle =
-            cx.plane.session(id).filter(|s| s.conn.is_none() && !s.busy && s.stored.revision.is_some());
-        if idle.is_some_and(|session| core::mem::take(&mut session.stored.swept)) {
+        let idle = cx.plane.session(id).filter(|s| s.conn().is_none() && !s.is_busy() && s.is_stored());
+        if idle.is_some_and(|session| session.stored_mut().take_swept()) {
             self.store_offline(cx, id);
         }
     }
@@ -277,20 +274,20 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
     let head = cx.plane.head.clone();
     let run = cx.hash_seed | 1;
     let Some(session) = cx.plane.session(id) else { return Vec::new() };
-    let Some(revision) = session.stored.revision else { return Vec::new() };
-    session.stored.moved = false;
-    let names = session.replays.as_ref().map(|r| &r.names);
+    let Some(revision) = session.stored().revision() else { return Vec::new() };
+    session.stored_mut().clear_moved();
+
     let name_of = |entry: &Inflight| {
         let retained = matches!(entry.source, Source::Retained { .. });
         if !retained || matches!(entry.stage, Stage::Releasing | Stage::Released) {
             return None;
         }
-        let known = names.and_then(|names| names.get(&entry.packet_id)).cloned();
+        let known = session.replays().missing_body(entry.packet_id).map(Box::from);
         entry.message.as_ref().map(|m| Box::from(m.topic())).or(known)
     };
     let inflight = session
-        .out
-        .inflight
+        .window()
+        .inflight()
         .iter()
         .filter_map(|entry| {
             // The client may know the packet ID of an unlogged QoS 2 message, so the ID must not be reused.
@@ -307,11 +304,11 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
             })
         })
         .collect();
-    let live = if session.feed.is_idle() { run } else { 0 };
-    let (replays_upto, replays) = session.stored_replays();
-    let base = session.feed.floor(&head);
-    let record = CursorRecord { owner: session.uid, base, live, inflight, replays_upto, replays };
-    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    let live = if session.feed().is_idle() { run } else { 0 };
+    let (replays_upto, replays) = session.replays().to_stored();
+    let base = session.feed().floor(&head);
+    let record = CursorRecord { owner: session.uid(), base, live, inflight, replays_upto, replays };
+    let (tenant, client_id) = session.client_key();
     let client = client_id.as_bytes();
     let careless = is_planted(Planted::EpochUnchecked);
     let expect = if careless { Expect::Any } else { Expect::Revision(revision) };
@@ -337,24 +334,22 @@ fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
         return;
     }
     let Some(session) = cx.plane.session(id) else { return };
-    if session.stored.writing || session.stored.retry_at.is_some() {
+    if !session.stored().may_write_cursor() {
         return;
     }
-    session.stored.wanted = false;
-    session.stored.version += 1;
-    let version = session.stored.version;
-    if session.stored.revision.is_none() {
+    let version = session.stored_mut().begin_cursor_write();
+    if !session.is_stored() {
         // Nothing of this session is durable, so nothing has to wait.
         cursor_reached(cx, id, version);
         return;
     }
-    session.stored.writing = true;
-    let moved_before = session.stored.moved;
+
+    let moved_before = session.stored().has_moved();
     let writes = cursor_writes(cx, id);
     if !flush && let Some(session) = cx.plane.session(id) {
         // This write may fail unnoticed by a flush that starts meanwhile. The session counts as moved until a flush has seen
         // it stored, so that the watermark cannot pass it.
-        session.stored.moved = true;
+        session.stored_mut().mark_moved();
         if !moved_before {
             cx.plane.followups.push(Followup::Moved(id));
         }
@@ -364,7 +359,7 @@ fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
 
 pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
-    if session.stored.retry_at.take().is_some() && session.stored.wanted {
+    if session.stored_mut().take_retry() {
         store_cursor(cx, id);
     }
 }
@@ -373,8 +368,8 @@ pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
 pub(crate) fn store_pending(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.session(id) else { return };
     let waits = |e: &Inflight| matches!(e.stage, Stage::Reserving | Stage::Releasing);
-    if session.stored.wanted || session.out.inflight.iter().any(waits) {
-        session.stored.wanted = true;
+    if session.stored().is_cursor_wanted() || session.window().inflight().iter().any(waits) {
+        session.stored_mut().want_cursor();
         store_cursor(cx, id);
     }
 }
@@ -385,18 +380,18 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
     let mut made_room = false;
     // Send nothing before the CONNACK. Packets that become due meanwhile are sent with the other unfinished deliveries once
     // the connection is online.
-    let conn = cx.plane.session(id).and_then(|s| s.conn).filter(|c| cx.plane.is_online(*c));
+    let conn = cx.plane.session(id).and_then(|s| s.conn()).filter(|c| cx.plane.is_online(*c));
     while let Some(session) = cx.plane.session(id) {
-        let Some(entry) = session.out.inflight.get_mut(index) else { break };
+        let Some(entry) = session.window_mut().get_mut(index) else { break };
         if entry.needs <= version {
             match entry.stage {
                 Stage::Reserving => {
                     entry.stage = Stage::Sent;
                     if conn.is_some() {
                         entry.sent = true;
-                        let before = session.out.inflight.len();
+                        let before = session.window().inflight().len();
                         cx.plane.send_inflight(id, index, false);
-                        if cx.plane.session(id).is_some_and(|s| s.out.inflight.len() < before) {
+                        if cx.plane.session(id).is_some_and(|s| s.window().inflight().len() < before) {
                             made_room = true;
                             continue;
                         }
@@ -433,7 +428,7 @@ pub(crate) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
     if !writes.iter().any(lasts) {
         return;
     }
-    let Some(revision) = cx.plane.session(id).and_then(|s| s.stored.revision) else { return };
+    let Some(revision) = cx.plane.session(id).and_then(|s| s.stored().revision()) else { return };
     let Some((tenant, client)) = cx.client_of(id) else { return };
     let key = cx.key(tenant, Space::Session, &[client.as_bytes()]);
     if !writes.iter().any(|w| key_of(w) == Some(&key)) {
@@ -449,27 +444,14 @@ pub(crate) fn commit_for(cx: &mut Context, session: SessionId, op: Op, mut write
 
 /// Builds the write of a session's current record.
 pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
-    let (owner, node) = (cx.me.0, cx.node().unwrap_or_default());
+    let (owner, node) = (cx.me, cx.node().unwrap_or_default());
     let absent = if cx.is_clustered() { Expect::Absent } else { Expect::Any };
     let Some(session) = cx.plane.session(id) else {
         return Write::Check { key: Key::new(Space::Session, "-", &[]), expect: Expect::Any };
     };
-    let record = SessionRecord {
-        uid: session.uid,
-        epoch: session.epoch,
-        owner,
-        node,
-        persistent: session.persistent,
-        expiry_secs: session.expiry_secs,
-        away_since: session.away.map(|away| away.since),
-        moved: session.moved,
-        principal: session.principal.clone(),
-        claims: session.claims.clone(),
-        will: session.will.as_deref().cloned(),
-        kind: 0,
-    };
-    let expect = session.stored.revision.map_or(absent, Expect::Revision);
-    let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
+    let record = session.to_record(owner, node);
+    let expect = session.stored().revision().map_or(absent, Expect::Revision);
+    let (tenant, client_id) = session.client_key();
     let key = cx.key(tenant, Space::Session, &[client_id.as_bytes()]);
     Write::Put { key, value: record.encode(), expect }
 }
@@ -510,7 +492,7 @@ mod tests {
             let (mut persistence, mut cx) = (Persistence::default(), context(1));
             let (busy, _idle) = (connect(&mut cx, "busy"), connect(&mut cx, "idle"));
             cx.tenants[0].counters.sessions = 2;
-            cx.plane.session(busy).unwrap().stored.moved = true;
+            cx.plane.session(busy).unwrap().mark_cursor_moved();
             persistence.cursor_moved(&mut cx, busy);
             persistence.flush(&mut cx, |_| {});
             assert_eq!(written(&mut cx), [Space::Cursor]);

@@ -10,7 +10,7 @@ use crate::tenant::limits::Row;
 /// The tenant of a session, and the rows that limit its message count and its bytes.
 fn rows(cx: &Context, id: SessionId) -> Option<(TenantId, Option<Row>, Row)> {
     let session = cx.plane.sessions.get(id.idx, id.generation)?;
-    let tenant = session.mount.tenant();
+    let tenant = session.tenant();
     Some(match session.client_type(&cx.plane.settings) {
         ClientType::Device => (tenant, Some(Row::OfflineMessages), Row::OfflineBytes),
         ClientType::Application => (tenant, None, Row::ApplicationBytes),

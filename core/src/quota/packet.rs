@@ -195,8 +195,12 @@ impl Quotas {
         }
         let Ok(Packet::Subscribe(packet)) = codec::decode(frame, version) else { return false };
         let Some(state) = cx.plane.session(session) else { return false };
-        let new: BTreeSet<&str> =
-            packet.filters.iter().map(|(f, _)| f).filter(|f| !state.subscriptions.contains_key(*f)).collect();
+        let new: BTreeSet<&str> = packet
+            .filters
+            .iter()
+            .map(|(f, _)| f)
+            .filter(|f| !state.subscriptions().contains_key(*f))
+            .collect();
         if new.is_empty() {
             return false;
         }

@@ -132,7 +132,7 @@ impl Player {
         let plane = &self.shard.cx.plane;
         plane.conns.iter().flatten().map(|conn| {
             let session = plane.sessions.get(conn.session().idx, conn.session().generation);
-            let client = session.map_or("", |session| &session.client_id);
+            let client = session.map_or("", |session| session.client_id());
             let (version, received, waiting) = (conn.version(), conn.unprocessed(), conn.out().len());
             Present { conn: conn.id(), client, version, received, waiting }
         })

@@ -19,13 +19,13 @@ use crate::recording::steps::{put_admission, take_admission};
 use crate::redaction::parser::Stream;
 use crate::retained::scan::ScanRequest;
 use crate::session::deadlines::Due;
-use crate::session::feed::{Feed, Queued, Source as Origin};
+use crate::session::feed::{Queued, Source as Origin};
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::Grant;
 use crate::session::record::{CursorRecord, FilterRecord, SessionRecord, StoredInflight, StoredReplay};
 use crate::session::replays::Replay;
 use crate::session::will::Will;
-use crate::session::{Session, Stored, SubKey, Subscription, Target};
+use crate::session::{SubKey, Target};
 use crate::shard::cluster::Elsewhere;
 use crate::shard::fanout::Work;
 use crate::shard::suback::{self, Gate, GateKind};
@@ -45,24 +45,17 @@ fields! {
         sent(put_none, take_new)
     }
 
-    Session {
-        conn, mount, uid, feed, out, persistent, client_id, principal, claims, rights, expiry_secs, epoch, stored,
-        subscriptions, inbound, inbound_unsure, will, away, moved, backlog, reviving, scans, replays, busy, waiting,
-        log_filters, newest_start, last_disconnect,
-    }
+
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
         spread, usage, retained_totals, has_all_retained, retained_resident; remote_version(put_none, take_new),
     }
     Now { mono, wall }
-    Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, owed }
-    Subscription { options, id, start, own_from, group, serial, confirmed, leaving, doubtful }
+
+
     SubOptions { qos, no_local, retain_as_published, retain_handling }
     SubKey { idx, generation }
-    Feed {
-        pending, pending_bytes, pending_qos0, behind, read_pos, offered, due, overflows_from, reading, spills, waits,
-        left_qos0,
-    }
+
     Queued { message, pos, source, qos, retain, sub_ids }
     Inflight { packet_id, serial, message, pos, source, qos, retain, sub_ids, stage, sent, needs }
     Grant { qos, retain, sub_ids }

@@ -51,17 +51,17 @@ impl ClientEvent {
 /// Appends an event about a session's client, if a connector of its tenant wants it.
 pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details: &[(&str, &str)]) {
     let Some(session) = cx.plane.sessions.get(id.idx, id.generation) else { return };
-    let tenant = session.mount.tenant();
+    let tenant = session.tenant();
     let wanted = cx.plane.settings.client_events.get(&tenant).is_some_and(|kinds| kinds & event.bit() != 0);
-    if !wanted || session.client_id.starts_with(CONNECTOR_PREFIX) {
+    if !wanted || session.client_id().starts_with(CONNECTOR_PREFIX) {
         return;
     }
-    let (connection, time) = (session.epoch.to_string(), cx.plane.now.wall.0.to_string());
-    let address = session.claims.source.map(|address| address.to_string());
+    let (connection, time) = (session.epoch().to_string(), cx.plane.now.wall.0.to_string());
+    let address = session.claims().source.map(|address| address.to_string());
     let common = [
         ("event", Some(event.name())),
-        ("client_id", Some(&*session.client_id)),
-        ("username", session.principal.as_deref()),
+        ("client_id", Some(session.client_id())),
+        ("username", session.principal()),
         ("address", address.as_deref()),
         ("connection", Some(&*connection)),
         ("time", Some(&*time)),
@@ -80,7 +80,7 @@ pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details:
         qos: QoS::AtLeastOnce,
         retain: false,
         expires: None,
-        publisher: session.uid,
+        publisher: session.uid(),
         topic: EVENT_TOPIC,
         props: props.as_props().raw(),
         payload: &[],

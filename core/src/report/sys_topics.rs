@@ -61,10 +61,10 @@ fn gather_counters(cx: &mut Context) {
         let Some(tenant) = cx.tenants.get_mut(conn.tenant().0 as usize) else { continue };
         conn.traffic_mut().move_to(&mut tenant.counters);
         let session = cx.plane.sessions.get(conn.session().idx, conn.session().generation);
-        if let Some(session) = session.filter(|session| session.conn == Some(conn.id())) {
-            tenant.counters.inflight += session.out.inflight.len() as u64;
-            tenant.counters.stored += session.feed.pending.len() as u64;
-            tenant.counters.stored_bytes += session.feed.pending_bytes as u64;
+        if let Some(session) = session.filter(|session| session.conn() == Some(conn.id())) {
+            tenant.counters.inflight += session.window().inflight().len() as u64;
+            tenant.counters.stored += session.feed().pending().len() as u64;
+            tenant.counters.stored_bytes += session.feed().pending_bytes() as u64;
         }
     }
 }

@@ -208,17 +208,19 @@ impl Scans {
         let fence = cx.plane.head.clone();
         let attached = cx.plane.is_attached(session);
         let Some(state) = cx.plane.session(session) else { return };
-        if !state.subscriptions.contains_key(&request.filter) {
-            state.end_replay(request.replay);
+        if !state.subscriptions().contains_key(&request.filter) {
+            state.replays_mut().end(request.replay);
             return;
         }
         if request.replay > 0 {
             // Gone: a later SUBSCRIBE was faster.
-            let Some(replay) = state.replay(request.replay) else { return };
+            let Some(replay) = state.replays_mut().get_mut(request.replay) else { return };
             replay.fence = Some(fence.clone());
         }
         // A second SUBSCRIBE of a filter replaces the scan of the first.
-        state.end_replays_of(&request.filter, if request.replay == 0 { u64::MAX } else { request.replay });
+        state
+            .replays_mut()
+            .end_of_filter(&request.filter, if request.replay == 0 { u64::MAX } else { request.replay });
         self.cancel_filter(session, &request.filter);
         if attached {
             let cursor = RetainedCursor::new(&request.filter);
@@ -231,12 +233,12 @@ impl Scans {
         self.cancel(id);
         let Some(session) = cx.plane.session(id) else { return };
         let mut due = Vec::new();
-        for replay in session.replays.iter().flat_map(|r| r.all.values()) {
-            let (Some(fence), Some(s)) = (replay.fence.clone(), session.subscriptions.get(&replay.filter))
+        for replay in session.replays().iter() {
+            let (Some(fence), Some(s)) = (replay.fence.clone(), session.subscriptions().get(&replay.filter))
             else {
                 continue;
             };
-            let (filter, qos, sub_id) = (replay.filter.clone(), s.options.qos, s.id);
+            let (filter, qos, sub_id) = (replay.filter.clone(), s.options().qos, s.id());
             let request = ScanRequest { filter, qos, sub_id, replay: replay.number, resumed: true };
             let cursor = RetainedCursor::new(&replay.filter);
             let cursor = if replay.after.is_empty() { cursor } else { cursor.behind(&replay.after) };
@@ -265,7 +267,7 @@ impl Scans {
     fn count_scans(&mut self, cx: &mut Context, session: SessionId) {
         let n = self.count(session);
         if let Some(session) = cx.plane.session(session) {
-            session.scans = n as u32;
+            session.set_scan_count(n as u32);
         }
     }
 
@@ -281,8 +283,8 @@ impl Scans {
         let settings = &cx.plane.settings;
         let (queue, bytes, high) = (settings.queue_messages, settings.queue_bytes, settings.out_high_water);
         let room = cx.plane.session(session_id).map(|s| {
-            let free = (queue / 2).max(1).saturating_sub(s.feed.pending.len());
-            (if s.feed.pending_bytes >= bytes / 2 { 0 } else { free }, s.conn, s.mount.tenant())
+            let free = (queue / 2).max(1).saturating_sub(s.feed().pending().len());
+            (if s.feed().pending_bytes() >= bytes / 2 { 0 } else { free }, s.conn(), s.tenant())
         });
         let (room, conn, tenant) = match room {
             Some((room, Some(conn), tenant)) => (room, conn, tenant),
@@ -439,8 +441,7 @@ impl Scans {
 /// All of a replay is queued.
 fn replay_scanned(cx: &mut Context, id: SessionId, number: u64) {
     let Some(session) = cx.plane.session(id) else { return };
-    if session.replay_scanned(number) && session.persistent && !session.stored.moved {
-        session.stored.moved = true;
+    if session.replays_mut().scan_finished(number) && session.mark_cursor_moved() {
         cx.plane.followups.push(Followup::Moved(id));
     }
 }
@@ -460,12 +461,12 @@ fn queue_retained(
         return;
     }
     // [MQTT-3.8.3-3] speaks of retained messages as of others.
-    let state = cx.plane.session(session).filter(|s| s.uid == message.publisher);
-    let filter = state.and_then(|s| s.subscriptions.get(&request.filter));
-    if filter.is_some_and(|s| s.options.no_local) {
+    let state = cx.plane.session(session).filter(|s| s.uid() == message.publisher);
+    let filter = state.and_then(|s| s.subscriptions().get(&request.filter));
+    if filter.is_some_and(|s| s.options().no_local) {
         return;
     }
-    if let Some(replay) = cx.plane.session(session).and_then(|s| s.replay(request.replay)) {
+    if let Some(replay) = cx.plane.session(session).and_then(|s| s.replays_mut().get_mut(request.replay)) {
         replay.queued += 1;
     }
     let mut sub_ids = SmallVec::new();
@@ -525,9 +526,10 @@ mod tests {
         let id = connect(&mut cx, "c");
         let request =
             ScanRequest { filter: "#".into(), qos: QoS::AtLeastOnce, sub_id: 0, replay: 0, resumed: false };
-        scans.start_scan(&mut cx, id, request, RetainedCursor::new("#"), Position::start());
-        for (queued_bytes, requests) in [(usize::MAX, 0), (0, 1)] {
-            cx.plane.session(id).unwrap().feed.pending_bytes = queued_bytes;
+        scans.start_scan(&mut cx, id, request.clone(), RetainedCursor::new("#"), Position::start());
+        queue_retained(&mut cx, id, &request, Seq(1), message("queued"));
+        for (max_bytes, requests) in [(2, 0), (usize::MAX, 1)] {
+            cx.plane.settings.queue_bytes = max_bytes;
             scans.wake(id);
             scans.step(&mut cx, &mut 1);
             assert_eq!(sent(&mut cx).len(), requests);

@@ -47,32 +47,39 @@ pub(crate) struct Queued {
 /// A receiver's queue and its read position in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
-    pub pending: VecDeque<Queued>,
-    pub pending_bytes: usize,
+    pending: VecDeque<Queued>,
+    pending_bytes: usize,
     /// Number of QoS 0 messages in `pending`. Live QoS 0 messages must not overtake them.
-    pub pending_qos0: usize,
+    pending_qos0: usize,
     /// The receiver reads from the log. Live logged messages are skipped, and unlogged ones are spilled to
     /// the log.
-    pub behind: bool,
+    behind: bool,
     /// Every logged message up to here was queued or did not match. While the receiver is live, the shard's
     /// head applies instead.
-    pub read_pos: Position,
+    read_pos: Position,
     /// The last logged message that was offered live. A large fan-out reaches its receivers in several steps,
     /// so this may be ahead of the shard's head.
-    pub offered: Option<(Partition, Seq)>,
+    offered: Option<(Partition, Seq)>,
     /// The log has messages for the receiver up to here. It stays behind until it has read them.
-    pub due: Option<(Partition, Seq)>,
+    due: Option<(Partition, Seq)>,
     /// Set once the receiver has spilled a message. Logged messages after this position are spilled too, to
     /// preserve arrival order: a spill is appended late, possibly after messages that arrived later.
-    pub overflows_from: Option<(Partition, Seq)>,
-    pub reading: Option<OpId>,
+    overflows_from: Option<(Partition, Seq)>,
+    reading: Option<OpId>,
     /// Number of spills whose append is in flight.
-    pub spills: u32,
+    spills: u32,
     /// Everything has been read except the spills in flight. Reading pauses until one completes, because it
     /// would otherwise loop on empty pages.
-    pub waits: bool,
+    waits: bool,
     /// A hash bitmap of the topics whose QoS 0 messages were left in the log since the receiver fell behind.
-    pub left_qos0: u64,
+    left_qos0: u64,
+}
+
+crate::field::fields! {
+    Feed {
+        pending, pending_bytes, pending_qos0, behind, read_pos, offered, due, overflows_from, reading, spills, waits,
+        left_qos0,
+    }
 }
 
 fn bit_of(topic: &str) -> u64 {
@@ -80,6 +87,110 @@ fn bit_of(topic: &str) -> u64 {
 }
 
 impl Feed {
+    /// A feed that is behind and reads the log after `position`.
+    pub fn reading_from(position: Position) -> Feed {
+        Feed { behind: true, read_pos: position, ..Feed::default() }
+    }
+
+    pub const fn pending(&self) -> &VecDeque<Queued> {
+        &self.pending
+    }
+
+    pub const fn pending_bytes(&self) -> usize {
+        self.pending_bytes
+    }
+
+    pub const fn is_behind(&self) -> bool {
+        self.behind
+    }
+
+    pub const fn read_pos(&self) -> &Position {
+        &self.read_pos
+    }
+
+    pub const fn has_qos0(&self) -> bool {
+        self.pending_qos0 > 0
+    }
+
+    /// Keeps only the queued messages that `keep` selects. Returns the number removed.
+    pub fn retain(&mut self, keep: impl FnMut(&Queued) -> bool) -> usize {
+        let before = self.pending.len();
+        self.pending.retain(keep);
+        self.recount();
+        before - self.pending.len()
+    }
+
+    fn recount(&mut self) {
+        self.pending_bytes = self.pending.iter().map(|q| q.message.size()).sum();
+        self.pending_qos0 = self.pending.iter().filter(|q| q.qos == QoS::AtMostOnce).count();
+    }
+
+    /// Queues a message that a group member returned: a logged one in log order, any other at the front.
+    pub fn put_back(&mut self, queued: Queued) {
+        self.pending_bytes += queued.message.size();
+        self.pending_qos0 += usize::from(queued.qos == QoS::AtMostOnce);
+        let at = match (queued.source, queued.pos) {
+            (Source::Log, Some((partition, seq))) => self
+                .pending
+                .iter()
+                .position(|q| {
+                    q.pos.is_some_and(|(p, s)| {
+                        s > seq && (p == partition || q.message.topic() == queued.message.topic())
+                    })
+                })
+                .unwrap_or(self.pending.len()),
+            _ => 0,
+        };
+        self.pending.insert(at, queued);
+    }
+
+    /// Records that the logged message at `pos` was offered live.
+    pub fn mark_offered(&mut self, pos: (Partition, Seq)) {
+        debug_assert!(!self.behind);
+        self.offered = Some(pos);
+    }
+
+    /// Moves the read position past messages that are dropped unread.
+    pub fn skip_to(&mut self, position: &Position) {
+        self.read_pos.raise_to(position);
+    }
+
+    pub const fn is_reading(&self) -> bool {
+        self.reading.is_some()
+    }
+
+    /// Whether the next page should be read now. The queue must be below both limits.
+    pub fn wants_page(&self, max_messages: usize, max_bytes: usize) -> bool {
+        self.behind
+            && !self.waits
+            && !self.is_reading()
+            && !self.is_full(max_messages.max(1), max_bytes.max(1))
+    }
+
+    /// Records a read. The result of any earlier one will be ignored.
+    pub const fn begin_read(&mut self, op: OpId) {
+        self.reading = Some(op);
+    }
+
+    /// Ends the read `op`. Returns false if it was cancelled or replaced.
+    pub fn end_read(&mut self, op: OpId) -> bool {
+        self.reading.take_if(|reading| *reading == op).is_some()
+    }
+
+    pub(super) const fn cancel_read(&mut self) {
+        self.reading = None;
+    }
+
+    /// Records that a message is being appended to the log for this receiver only.
+    pub fn begin_spill(&mut self) {
+        debug_assert!(self.behind);
+        self.spills += 1;
+    }
+
+    pub const fn is_spilling(&self) -> bool {
+        self.spills > 0
+    }
+
     pub fn push(&mut self, queued: Queued) {
         self.pending_bytes += queued.message.size();
         self.pending_qos0 += usize::from(queued.qos == QoS::AtMostOnce);
@@ -91,12 +202,6 @@ impl Feed {
         self.pending_bytes -= queued.message.size();
         self.pending_qos0 -= usize::from(queued.qos == QoS::AtMostOnce);
         Some(queued)
-    }
-
-    /// Recomputes the queue's totals after entries were removed other than by `pop`.
-    pub fn recount(&mut self) {
-        self.pending_bytes = self.pending.iter().map(|q| q.message.size()).sum();
-        self.pending_qos0 = self.pending.iter().filter(|q| q.qos == QoS::AtMostOnce).count();
     }
 
     /// Whether the queue has reached either limit.
@@ -168,6 +273,7 @@ impl Feed {
 
     /// Handles the result of a spill's append.
     pub fn spill_answered(&mut self, result: &CommitResult) {
+        debug_assert!(self.is_spilling());
         self.spills = self.spills.saturating_sub(1);
         self.waits = false;
         if let CommitResult::Done { last } = result {

@@ -53,31 +53,96 @@ impl Inflight {
 #[derive(Debug)]
 pub(crate) struct Outflow {
     /// In order of packet ID allocation.
-    pub inflight: VecDeque<Inflight>,
+    inflight: VecDeque<Inflight>,
     /// Window size: the lower of the client's Receive Maximum and the broker's limit [MQTT-3.3.4-9].
-    pub quota: u16,
+    size: u16,
     next_id: u16,
     serial: u64,
     /// Number of entries inherited from an earlier connection. Only a hint that avoids a search when it is 0.
-    pub left_over: usize,
+    left_over: usize,
 }
 
-crate::field::fields! { Outflow { inflight, quota, next_id, serial, left_over } }
+crate::field::fields! { Outflow { inflight, size, next_id, serial, left_over } }
 
 /// Number of allocations before a packet ID can repeat: slightly less than the number of IDs.
 const TURN: u64 = 65_000;
 
 impl Default for Outflow {
     fn default() -> Outflow {
-        Outflow { inflight: VecDeque::new(), quota: u16::MAX, next_id: 1, serial: 0, left_over: 0 }
+        Outflow { inflight: VecDeque::new(), size: u16::MAX, next_id: 1, serial: 0, left_over: 0 }
     }
 }
 
 impl Outflow {
+    pub const fn inflight(&self) -> &VecDeque<Inflight> {
+        &self.inflight
+    }
+
+    pub const fn size(&self) -> u16 {
+        self.size
+    }
+
+    pub(super) fn set_size(&mut self, size: u16) {
+        debug_assert!(size > 0);
+        self.size = size;
+    }
+
+    pub fn push(&mut self, entry: Inflight) {
+        self.inflight.push_back(entry);
+    }
+
+    pub fn get_mut(&mut self, index: usize) -> Option<&mut Inflight> {
+        self.inflight.get_mut(index)
+    }
+
+    pub fn remove(&mut self, index: usize) -> Option<Inflight> {
+        self.inflight.remove(index)
+    }
+
+    pub fn retain(&mut self, keep: impl FnMut(&Inflight) -> bool) {
+        self.inflight.retain(keep);
+    }
+
+    /// The entries whose PUBLISH may have to be resent, so that their bodies can be reloaded.
+    pub fn unacknowledged_mut(&mut self) -> impl Iterator<Item = &mut Inflight> {
+        self.inflight.iter_mut().filter(|entry| entry.stage == Stage::Sent)
+    }
+
+    /// Whether a QoS 2 message on `topic` has left the queue but waits for its packet ID to be stored.
+    pub fn is_reserving(&self, topic: &str) -> bool {
+        let reserving = self.inflight.iter().filter(|entry| entry.stage == Stage::Reserving);
+        reserving.filter_map(|entry| entry.message.as_ref()).any(|message| message.topic() == topic)
+    }
+
+    /// Records that the connection has ended.
+    pub(super) fn mark_all_unsent(&mut self) {
+        self.inflight.iter_mut().for_each(|entry| entry.sent = false);
+    }
+
+    /// Records that a new connection has inherited all entries.
+    pub fn inherit(&mut self) {
+        self.left_over = self.inflight.len();
+    }
+
+    /// Prepares a pass that resends entries, and returns the number already sent on this connection.
+    pub fn begin_resend(&mut self) -> usize {
+        if is_planted(Planted::ResentOutOfOrder) && self.inflight.iter().all(|e| !e.sent) {
+            self.inflight.make_contiguous().reverse();
+        }
+        self.inflight.iter().filter(|e| e.sent).count()
+    }
+
+    /// Ends a pass that reached the last entry.
+    pub fn end_resend(&mut self) {
+        if !self.unsent() {
+            self.left_over = 0;
+        }
+    }
+
     /// Whether the window has room for another message.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.inflight.len() < self.quota as usize + usize::from(is_planted(Planted::WindowOffByOne))
+        self.inflight.len() < self.size as usize + usize::from(is_planted(Planted::WindowOffByOne))
     }
 
     /// Allocates an unused packet ID [MQTT-2.2.1-4] and returns it with its serial number. The window must
@@ -116,7 +181,7 @@ impl Outflow {
     /// The index of the message with this packet ID. Clients acknowledge in order, so it is usually the
     /// first.
     #[inline]
-    pub fn find(&mut self, packet_id: u16) -> Option<usize> {
+    pub fn find(&self, packet_id: u16) -> Option<usize> {
         self.inflight.iter().position(|f| f.packet_id == packet_id)
     }
 }
@@ -146,7 +211,7 @@ mod tests {
 
     #[test]
     fn packet_ids_are_never_zero_and_never_in_use() {
-        let mut out = Outflow { quota: 5, ..Outflow::default() };
+        let mut out = Outflow { size: 5, ..Outflow::default() };
         for round in 0..200_000u32 {
             let (id, serial) = out.next_id();
             assert_ne!(id, 0);

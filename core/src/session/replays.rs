@@ -5,9 +5,9 @@
 //! Replays are numbered. A filter's record holds the number of its replay, so one write stores both. The
 //! cursor holds the highest number that it knows and the progress of each unfinished replay.
 
-use crate::session::feed::Source;
+use crate::session::Subscription;
+use crate::session::feed::{Feed, Source};
 use crate::session::record::{CursorRecord, StoredReplay};
-use crate::session::{Session, Subscription};
 use crate::store::position::Position;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -34,24 +34,30 @@ pub(crate) struct Replay {
     pub scanned: bool,
 }
 
-/// All replays of a session.
+/// All replays of a session. Allocated on first use.
+#[derive(Debug, Default)]
+pub(crate) struct Replays(Option<Box<Table>>);
+
+crate::field::newtypes!(Replays);
+
+/// The contents of [`Replays`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Replays {
+struct Table {
     /// Unfinished replays by number.
-    pub all: BTreeMap<u64, Replay>,
+    all: BTreeMap<u64, Replay>,
     /// Replay numbers by filter.
     of: BTreeMap<Box<str>, BTreeSet<u64>>,
     /// Total length of the filters in `all`.
     filter_bytes: usize,
     /// The last number assigned.
-    pub last: u64,
+    last: u64,
     /// Topics of in-flight retained messages whose bodies must be reloaded after a restart, by packet ID.
-    pub names: BTreeMap<u16, Box<str>>,
+    names: BTreeMap<u16, Box<str>>,
 }
 
-crate::field::fields! { Replays { all, of, filter_bytes, last, names } }
+crate::field::fields! { Table { all, of, filter_bytes, last, names } }
 
-impl Replays {
+impl Table {
     fn begin(&mut self, filter: &str, number: u64, fence: Option<Position>, after: String) {
         let filter = Box::from(filter);
         let replay = Replay { filter, number, fence, after, queued: 0, scanned: false };
@@ -80,10 +86,41 @@ impl Replays {
     }
 }
 
-impl Session {
+impl Replays {
+    /// The unfinished replays, in order of their numbers.
+    pub fn iter(&self) -> impl Iterator<Item = &Replay> {
+        self.0.iter().flat_map(|table| table.all.values())
+    }
+
+    /// Continues the numbering of a stored cursor.
+    pub fn resume_numbers(&mut self, last: u64) {
+        if last > 0 {
+            self.0.get_or_insert_default().last = last;
+        }
+    }
+
+    /// Records the topic of an in-flight retained message whose body has to be reloaded.
+    pub fn add_missing_body(&mut self, packet_id: u16, topic: Box<str>) {
+        self.0.get_or_insert_default().names.insert(packet_id, topic);
+    }
+
+    pub fn missing_body(&self, packet_id: u16) -> Option<&str> {
+        self.0.as_ref()?.names.get(&packet_id).map(|topic| &**topic)
+    }
+
+    /// The topics of all bodies that have to be reloaded.
+    pub fn missing_bodies(&self) -> Vec<Box<str>> {
+        self.0.iter().flat_map(|table| table.names.values()).cloned().collect()
+    }
+
+    /// Forgets the missing bodies. Returns true if there were any.
+    pub fn clear_missing_bodies(&mut self) -> bool {
+        self.0.as_mut().is_some_and(|table| !core::mem::take(&mut table.names).is_empty())
+    }
+
     /// Registers a replay for a SUBSCRIBE to `filter` and returns its number.
-    pub fn owe_replay(&mut self, filter: &str) -> u64 {
-        let replays = self.replays.get_or_insert_default();
+    pub fn begin(&mut self, filter: &str) -> u64 {
+        let replays = self.0.get_or_insert_default();
         replays.last += 1;
         let number = replays.last;
         replays.begin(filter, number, None, String::new());
@@ -92,29 +129,29 @@ impl Session {
 
     /// Whether another replay can be tracked. All replays are stored in the cursor, which must fit into one
     /// value.
-    pub fn has_room_for_replay(&self) -> bool {
-        self.replays.as_ref().is_none_or(|r| r.filter_bytes < REPLAYS_MAX)
+    pub fn has_room(&self) -> bool {
+        self.0.as_ref().is_none_or(|r| r.filter_bytes < REPLAYS_MAX)
     }
 
     /// The number of the filter's latest replay, for its stored record; 0 if none.
-    pub fn replay_of(&self, filter: &str) -> u64 {
-        let numbers = self.replays.as_ref().and_then(|r| r.of.get(filter));
+    pub fn latest_of(&self, filter: &str) -> u64 {
+        let numbers = self.0.as_ref().and_then(|r| r.of.get(filter));
         numbers.and_then(BTreeSet::last).copied().unwrap_or(0)
     }
 
-    pub fn replay(&mut self, number: u64) -> Option<&mut Replay> {
-        self.replays.as_mut()?.all.get_mut(&number)
+    pub fn get_mut(&mut self, number: u64) -> Option<&mut Replay> {
+        self.0.as_mut()?.all.get_mut(&number)
     }
 
-    pub fn end_replay(&mut self, number: u64) {
-        if let Some(replays) = &mut self.replays {
+    pub fn end(&mut self, number: u64) {
+        if let Some(replays) = &mut self.0 {
             replays.end(number);
         }
     }
 
     /// Ends the filter's replays whose number is below `before`.
-    pub fn end_replays_of(&mut self, filter: &str, before: u64) {
-        let Some(replays) = &mut self.replays else { return };
+    pub fn end_of_filter(&mut self, filter: &str, before: u64) {
+        let Some(replays) = &mut self.0 else { return };
         while let Some(number) =
             replays.of.get(filter).and_then(BTreeSet::first).copied().filter(|n| *n < before)
         {
@@ -123,26 +160,26 @@ impl Session {
     }
 
     /// Records that a replay's message has left the queue. Returns true if that ended the replay.
-    pub fn replay_left(&mut self, number: u64, name: &str) -> bool {
-        let Some(replay) = self.replay(number) else { return false };
+    pub fn message_left(&mut self, number: u64, name: &str) -> bool {
+        let Some(replay) = self.get_mut(number) else { return false };
         replay.queued = replay.queued.saturating_sub(1);
         replay.after.clear();
         replay.after.push_str(name);
-        self.replays.as_mut().is_some_and(|r| r.end_if_finished(number))
+        self.0.as_mut().is_some_and(|r| r.end_if_finished(number))
     }
 
     /// Records that all of a replay's messages have been queued. Returns true if that ended the replay.
-    pub fn replay_scanned(&mut self, number: u64) -> bool {
-        let Some(replay) = self.replay(number) else { return false };
+    pub fn scan_finished(&mut self, number: u64) -> bool {
+        let Some(replay) = self.get_mut(number) else { return false };
         replay.scanned = true;
-        self.replays.as_mut().is_some_and(|r| r.end_if_finished(number))
+        self.0.as_mut().is_some_and(|r| r.end_if_finished(number))
     }
 
     /// Recounts each replay's queued messages after entries were removed without being sent.
-    pub fn recount_replays(&mut self) {
-        let Some(replays) = &mut self.replays else { return };
+    pub fn recount(&mut self, feed: &Feed) {
+        let Some(replays) = &mut self.0 else { return };
         replays.all.values_mut().for_each(|replay| replay.queued = 0);
-        for queued in &self.feed.pending {
+        for queued in feed.pending() {
             if let Source::Retained { replay } = queued.source
                 && let Some(replay) = replays.all.get_mut(&replay)
             {
@@ -156,16 +193,16 @@ impl Session {
     }
 
     /// Resets the replays when a disconnect clears the queue. Each resumes later from its last topic.
-    pub fn park_replays(&mut self) {
-        for replay in self.replays.iter_mut().flat_map(|r| r.all.values_mut()) {
+    pub fn park(&mut self) {
+        for replay in self.0.iter_mut().flat_map(|r| r.all.values_mut()) {
             replay.queued = 0;
             replay.scanned = false;
         }
     }
 
     /// The last replay number and the unfinished replays, for the cursor record.
-    pub fn stored_replays(&self) -> (u64, Vec<StoredReplay>) {
-        let Some(replays) = &self.replays else { return (0, Vec::new()) };
+    pub fn to_stored(&self) -> (u64, Vec<StoredReplay>) {
+        let Some(replays) = &self.0 else { return (0, Vec::new()) };
         let stored = |r: &Replay| StoredReplay {
             filter: r.filter.clone(),
             number: r.number,
@@ -177,7 +214,7 @@ impl Session {
 
     /// Restores a filter's unfinished replay after a restart. `revision` is that of the filter's record;
     /// messages retained before the SUBSCRIBE precede it.
-    pub fn restore_replay(
+    pub fn restore(
         &mut self,
         filter: &str,
         number: u64,
@@ -189,7 +226,7 @@ impl Session {
             return;
         }
         let listed = known.replays.iter().find(|r| r.number == number && &*r.filter == filter);
-        let replays = self.replays.get_or_insert_default();
+        let replays = self.0.get_or_insert_default();
         replays.last = replays.last.max(number).max(known.replays_upto);
         if !subscription.is_durable() || (listed.is_none() && number <= known.replays_upto) {
             return;

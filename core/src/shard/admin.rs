@@ -116,7 +116,7 @@ impl Shard {
 
     fn disconnect_client(&mut self, tenant: TenantId, client: &str, reason: Reason) -> Answer {
         let Some(id) = self.cx.client(tenant, client) else { return Answer::Missing };
-        match self.cx.plane.session(id).and_then(|s| s.conn) {
+        match self.cx.plane.session(id).and_then(|s| s.conn()) {
             Some(conn) => {
                 self.disconnect(conn, reason);
                 Answer::Done
@@ -128,7 +128,7 @@ impl Shard {
     fn end_absent(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
         let Some(id) = self.cx.client(tenant, client) else { return Some(Answer::Missing) };
         let Some(session) = self.cx.plane.session(id) else { return Some(Answer::Missing) };
-        if session.conn.is_some() || session.busy {
+        if session.conn().is_some() || session.is_busy() {
             return Some(Answer::Busy);
         }
         let writes = self.end_session_writes(id);

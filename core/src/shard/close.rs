@@ -101,7 +101,7 @@ impl Shard {
         let will = publish_will && !self.said_goodbye(id, session, &hold);
         if let Some(state) = self.cx.plane.session(session).filter(|_| was_online) {
             let how = if will == publish_will { how } else { Disconnected::ByClient(Reason::SUCCESS) };
-            state.last_disconnect = Some(how);
+            state.record_disconnect(how);
             let details = match how {
                 Disconnected::Lost => [("by", "network"), ("reason", "connection lost")],
                 Disconnected::ByClient(reason) => [("by", "client"), ("reason", reason.name())],
@@ -187,7 +187,7 @@ impl Shard {
             .filter(|c| c.is_online() && c.out().len() >= CUT_FROM)
             .filter(|c| {
                 let session = sessions.get(c.session().idx, c.session().generation);
-                session.is_some_and(|s| !s.subscriptions.values().any(Subscription::is_durable))
+                session.is_some_and(|s| !s.subscriptions().values().any(Subscription::is_durable))
             })
             .map(|c| (c.out().len(), c.id()))
             .collect();
@@ -225,7 +225,7 @@ impl Shard {
         });
         if let Some(expiry) = disconnect.props.session_expiry() {
             let Some(state) = self.cx.plane.session(session) else { return Ok(()) };
-            if state.expiry_secs == 0 && expiry != 0 {
+            if state.expiry_secs() == 0 && expiry != 0 {
                 // MQTT 5, 3.14.2.2.2
                 return Err(Violation {
                     reason: Reason::PROTOCOL_ERROR,
@@ -233,7 +233,7 @@ impl Shard {
                     statement: "",
                 });
             }
-            state.expiry_secs = expiry.min(max);
+            state.set_expiry(expiry.min(max));
         }
         Ok(())
     }

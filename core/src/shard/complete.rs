@@ -150,7 +150,7 @@ impl Shard {
     fn session_fenced(&mut self, id: SessionId) {
         if self.cx.is_clustered() {
             self.doubt_session(id);
-        } else if let Some(conn) = self.cx.plane.session(id).and_then(|session| session.conn) {
+        } else if let Some(conn) = self.cx.plane.session(id).and_then(|session| session.conn()) {
             self.disconnect(conn, Reason::SESSION_TAKEN_OVER);
         }
     }

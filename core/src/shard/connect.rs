@@ -6,7 +6,7 @@ use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, 
 use crate::conn::alias::{AliasesIn, AliasesOut};
 use crate::conn::handshake::{Admission, put_refusal};
 use crate::conn::{Conn, Terms};
-use crate::delivery::permissions;
+use crate::delivery::permissions::{self, Requester};
 use crate::effect::{Effect, LogEvent};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, SessionUid};
@@ -14,8 +14,8 @@ use crate::pending::ops::{Connecting, Op};
 use crate::persistence;
 use crate::quota::connect::Room;
 use crate::report::client_events::{self, ClientEvent};
-use crate::session::Session;
 use crate::session::will::Will;
+use crate::session::{Login, Session};
 use crate::shard::close::each_qos_0;
 use crate::shard::{Shard, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
@@ -97,8 +97,7 @@ impl Shard {
                 self.cx.plane.dropped(Drop::NotAuthorized, &who, &lost);
                 permissions::note_denial(
                     &mut self.cx,
-                    mount.tenant(),
-                    client_id,
+                    Requester::Connecting(mount.tenant(), client_id),
                     Access::Publish,
                     will.topic,
                     verdict,
@@ -114,15 +113,12 @@ impl Shard {
         let mut chosen = None;
         if let Some(old) = found {
             let Some(session) = self.cx.plane.session(old) else { return };
-            if session.claims.is_unowned() {
-                session.principal.clone_from(&admission.identity.principal);
-            } else if session.principal != admission.identity.principal {
-                // Only the principal that owns a session may take it over (MQTT 5, 5.4.2).
+            if !session.claim_for(user) {
                 self.refuse_admission(id, Reason::NOT_AUTHORIZED);
                 return;
             }
-            old_epoch = session.epoch;
-            let (busy, persistent, succeeds) = (session.busy, session.persistent, session.conn);
+            old_epoch = session.epoch();
+            let (busy, persistent, succeeds) = (session.is_busy(), session.is_persistent(), session.conn());
             // If the record is being written, the quota is checked after that write completes.
             let room = if busy {
                 Room::There
@@ -133,18 +129,16 @@ impl Shard {
                 return;
             }
             let Some(session) = self.cx.plane.session(old) else { return };
-            if let Some(loser) = session.conn.filter(|_| !session.busy) {
-                let replaying = session.scans > 0;
+            if let Some(loser) = session.conn().filter(|_| !session.is_busy()) {
+                let replaying = session.has_scans();
                 self.cx.plane.counters.takeovers += 1;
                 self.cx.plane.counters.takeovers_replaying += u64::from(replaying);
                 self.cx.log(LogEvent::TakenOver { conn: loser });
                 // [MQTT-3.1.4-3]
                 self.disconnect(loser, Reason::SESSION_TAKEN_OVER);
             }
-            if let Some(session) = self.cx.plane.session(old).filter(|s| s.busy) {
-                // The record is being written. Only the latest CONNECT waits; it displaces an earlier one.
-                let waiting = session.waiting.replace((id, Box::new(admission.clone())));
-                if let Some((loser, _)) = waiting {
+            if let Some(session) = self.cx.plane.session(old).filter(|s| s.is_busy()) {
+                if let Some(loser) = session.wait_for_record(id, Box::new(admission.clone())) {
                     self.refuse_admission(loser, Reason::SERVER_BUSY);
                 }
                 return;
@@ -156,7 +150,7 @@ impl Shard {
                     // [MQTT-3.1.2-4] The session ends, which publishes a pending will (MQTT 5, 3.1.3.2.2),
                     // unless the client was redirected here from another node.
                     if awaited {
-                        session.will = None;
+                        session.take_will();
                     }
                     discarded = Some(old);
                 } else {
@@ -180,7 +174,7 @@ impl Shard {
         {
             // The previous connection ended and the will delay has passed, so reconnecting does not cancel
             // the will.
-            fired = self.cx.plane.session(old).and_then(|s| s.will.clone());
+            fired = self.cx.plane.session(old).and_then(|s| s.will().cloned().map(Box::new));
             writes = self.fire_will(old, false);
         }
         let session_id = chosen.unwrap_or_else(|| {
@@ -196,34 +190,30 @@ impl Shard {
             let settings = &self.cx.plane.settings;
             let expiry = caps.expiry(connect, admission, settings);
             let windows = [settings.max_inflight_out, settings.max_inflight_clean];
-            let clean = expiry == 0 && self.cx.plane.session(session_id).is_some_and(|s| !s.persistent);
+            let clean = expiry == 0 && self.cx.plane.session(session_id).is_some_and(|s| !s.is_persistent());
             (expiry, if clean { windows[0].max(windows[1]) } else { windows[0] })
         };
         let quota = connect.props.receive_maximum().unwrap_or(u16::MAX).min(settings_quota).max(1);
         let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.plane.settings)));
+        let Some(conn) = self.cx.plane.conn(id) else { return };
+        conn.bind(session_id);
+        let login = Login {
+            conn: id,
+            arrival: conn.arrival(),
+            previous_epoch: old_epoch,
+            expiry_secs: expiry,
+            window: quota,
+            claims: identity.claims.clone(),
+            permissions: rights,
+            will,
+        };
         let Some(session) = self.cx.plane.session(session_id) else { return };
-        session.epoch = session.epoch.max(old_epoch) + 1;
-        session.expiry_secs = expiry;
-        let persists = !session.persistent && expiry > 0;
-        session.persistent = session.persistent || expiry > 0;
-        session.rights = rights;
-        session.claims.clone_from(&admission.identity.claims);
-        session.out.quota = quota;
-        session.conn = Some(id);
-        session.away = None;
-        session.moved = false;
-        // [MQTT-3.1.3-9] A will whose delay is still running is replaced and never sent.
-        let replaced = core::mem::replace(&mut session.will, will);
+        let persists = !session.is_persistent() && expiry > 0;
+        let replaced = session.attach(login);
         let previous = if writes.is_empty() { replaced } else { fired };
-        let must_store = session.persistent || session.will.is_some() || session.stored.revision.is_some();
-        session.busy = must_store || !writes.is_empty();
-        let mut session_since = crate::store::position::Seq(0);
-        if let Some(conn) = self.cx.plane.conn(id) {
-            conn.bind(session_id);
-            session_since = conn.arrival();
-        }
-        if let Some(session) = self.cx.plane.session(session_id) {
-            session.stored.since = session.stored.since.max(session_since);
+        let must_store = session.needs_record();
+        if must_store || !writes.is_empty() {
+            session.begin_record_write();
         }
         if persists {
             self.quotas.session_persists(&mut self.cx, id, mount.tenant());
@@ -268,22 +258,18 @@ impl Shard {
             self.connect_in_doubt(connecting, result);
             return;
         }
-        if self.adopt_revision(connecting.session, result) {
+        let Some(session) = self.cx.plane.session(connecting.session) else { return };
+        if session.stored_mut().adopt_revision(result) {
             let write = persistence::session_write(&mut self.cx, connecting.session);
             let class = self.cx.class();
             self.cx.commit(Op::Connect(Box::new(connecting)), alloc::vec![write], class);
             return;
         }
-        let Some(session) = self.cx.plane.session(connecting.session) else { return };
-        session.busy = false;
-        let waiting = session.waiting.take();
-        self.cx.readmit.extend(waiting);
-        let Some(session) = self.cx.plane.session(connecting.session) else { return };
+        self.cx.readmit.extend(session.end_record_write());
         match result {
             CommitResult::Done { last } => {
-                if session.persistent || session.will.is_some() || session.stored.revision.is_some() {
-                    session.stored.revision = Some(*last);
-                    session.stored.unsure = false;
+                if session.needs_record() {
+                    session.stored_mut().confirm_revision(Some(*last));
                     if !self.still_owned(connecting.session, *last) {
                         return;
                     }
@@ -314,8 +300,9 @@ impl Shard {
     /// it is dropped here and reloaded from the store.
     fn connect_in_doubt(&mut self, connecting: Connecting, result: &CommitResult) {
         let id = connecting.conn;
+        let now = self.cx.plane.now;
         if let Some(session) = self.cx.plane.session(connecting.session) {
-            session.conn = None;
+            session.detach(now);
         }
         let client = self.cx.client_of(connecting.session);
         let waits = self.still_connecting(id);
@@ -371,7 +358,7 @@ impl Shard {
             self.shut(id, false);
             if let Some(made) = self.cx.plane.session(session).filter(|_| !present) {
                 // The client never learned its client ID, so it could not resume the session.
-                made.expiry_secs = 0;
+                made.set_expiry(0);
             }
             self.left_while_connecting(session);
             return;
@@ -401,7 +388,7 @@ impl Shard {
         connect: &Connect<'_>,
         admission: &Admission,
     ) -> bool {
-        let expiry = self.cx.plane.session(session).map_or(0, |s| s.expiry_secs);
+        let expiry = self.cx.plane.session(session).map_or(0, |s| s.expiry_secs());
         let mut props = PropsBuf::new();
         let Some(conn) = self.cx.plane.conn(id) else { return false };
         // Use the connection's values, because the limits may have changed since it was admitted.

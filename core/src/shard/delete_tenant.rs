@@ -59,15 +59,15 @@ impl Shard {
     }
 
     fn end_sessions(&mut self, tenant: TenantId) -> Vec<Write> {
-        let of = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == tenant);
+        let of = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant);
         let ids: Vec<SessionId> =
             of.map(|(idx, generation, _)| SessionId { idx, generation }).take(SESSIONS).collect();
         let mut writes = Vec::new();
         for id in ids {
             let Some(session) = self.cx.plane.session(id) else { continue };
             // A deleted tenant's wills are discarded.
-            session.will = None;
-            let (conn, waiting) = (session.conn, session.waiting.take());
+            session.take_will();
+            let (conn, waiting) = (session.conn(), session.take_waiting_connect());
             if let Some((waiting, _)) = waiting {
                 // 0x98 (Administrative action) is not valid in a CONNACK.
                 self.refuse_admission(waiting, Reason::NOT_AUTHORIZED);
@@ -77,7 +77,7 @@ impl Shard {
             }
             // The session may have ended with its connection. If its record is being written, the next step
             // ends it.
-            if self.cx.plane.session(id).is_some_and(|s| !s.busy && s.conn.is_none()) {
+            if self.cx.plane.session(id).is_some_and(|s| !s.is_busy() && s.conn().is_none()) {
                 writes.extend(self.end_session_writes(id));
             }
         }
@@ -104,7 +104,7 @@ impl Shard {
     }
 
     pub(super) fn left_of_tenant(&mut self, tenant: TenantId) -> u64 {
-        let sessions = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == tenant).count();
+        let sessions = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant).count();
         let others = match &self.cluster {
             Some(cluster) => cluster.loading().filter(|client| client.0 == tenant).count(),
             None => self.cx.tenant(tenant).map_or(0, |t| t.retained.len()),

@@ -307,7 +307,7 @@ impl Shard {
 fn grant_of(sub: &Sub, sessions: &Slab<Session>, publisher: SessionUid, retain: bool) -> Option<Grant> {
     if sub.no_local()
         && let Target::Session(id) = sub.key.target()
-        && sessions.get(id.idx, id.generation).is_some_and(|s| s.uid == publisher)
+        && sessions.get(id.idx, id.generation).is_some_and(|s| s.uid() == publisher)
     {
         return None;
     }

@@ -100,8 +100,7 @@ impl Shard {
             let valid = topic::check_filter(filter, &self.cx.plane.settings.topic_limits).is_ok();
             let Some(session) = self.cx.plane.session(session).filter(|_| valid) else { continue };
             if session
-                .rights
-                .as_ref()
+                .permissions()
                 .is_none_or(|rights| rights.check(&Request::subscribe(filter, options.qos)).allowed)
             {
                 self.cx.want(tenant, filter);

@@ -11,7 +11,7 @@ use crate::persistence;
 use crate::session::deadlines::Due;
 use crate::session::record::inbound_tail;
 use crate::session::will::Will;
-use crate::session::{Away, Session, Sub, SubKey};
+use crate::session::{Session, Sub, SubKey};
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Expect, Refusal, Write};
@@ -26,8 +26,8 @@ use alloc::vec::Vec;
 
 impl Shard {
     pub(crate) fn add_session(&mut self, session: Session) -> SessionId {
-        let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
-        let persistent = session.persistent;
+        let (tenant, client_id) = session.client_key();
+        let persistent = session.is_persistent();
         let (idx, generation) = self.cx.plane.sessions.insert(session);
         let id = SessionId { idx, generation };
         if let Some(tenant) = self.cx.tenant(tenant) {
@@ -42,9 +42,9 @@ impl Shard {
     /// online.
     pub(crate) fn attach(&mut self, conn: ConnId, id: SessionId) {
         let Some(session) = self.cx.plane.session(id) else { return };
-        let tenant = session.mount.tenant();
+        let tenant = session.tenant();
         let subscriptions: Vec<(Box<str>, SubOptions, u32)> =
-            session.subscriptions.iter().map(|(filter, s)| (filter.clone(), s.options, s.id)).collect();
+            session.subscriptions().iter().map(|(filter, s)| (filter.clone(), s.options(), s.id())).collect();
         for (filter, options, sub_id) in &subscriptions {
             if let Ok(None) = topic::split_share(filter)
                 && let Some(tenant) = self.cx.tenant(tenant)
@@ -71,28 +71,21 @@ impl Shard {
         }
         let head = self.cx.plane.head.clone();
         let Some(session) = self.cx.plane.session(id) else { return };
-        if session.conn != Some(conn) {
+        if session.conn() != Some(conn) {
             return;
         }
-        session.conn = None;
-        session.away = Some(Away::begin(now));
+        session.detach(now);
         if !publish_will {
             // [MQTT-3.1.2-10]
-            session.will = None;
+            session.take_will();
         }
         if !was_online {
             // The CONNECT is still being stored. Its completion does the remaining cleanup.
             return;
         }
-        let lost = session.feed.rewind(&head);
-        session.park_replays();
-        session.feed.reading = None;
-        session.reviving = false;
-        for entry in &mut session.out.inflight {
-            entry.sent = false;
-        }
-        let tenant = session.mount.tenant();
-        let filters: Vec<Box<str>> = session.subscriptions.keys().cloned().collect();
+        let lost = session.suspend_deliveries(&head);
+        let tenant = session.tenant();
+        let filters: Vec<Box<str>> = session.subscriptions().keys().cloned().collect();
         let lost = Lost::unseen(lost, Some(QoS::AtMostOnce));
         self.cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
         if let Some(tenant) = self.cx.tenant(tenant) {
@@ -101,9 +94,7 @@ impl Shard {
             }
         }
         self.scans.cancel(id);
-        if let Some(session) = self.cx.plane.session(id) {
-            session.scans = 0;
-        }
+
         self.gone(id);
     }
 
@@ -111,7 +102,7 @@ impl Shard {
     pub(crate) fn gone(&mut self, id: SessionId) {
         let awaited = self.awaits_moved(id);
         let Some(session) = self.cx.plane.session(id) else { return };
-        if (!session.persistent || session.expiry_secs == 0) && !awaited {
+        if !session.outlives_connection() && !awaited {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
             return;
@@ -127,8 +118,8 @@ impl Shard {
     pub(crate) fn arm_away(&mut self, id: SessionId) {
         let now = self.cx.plane.now.mono;
         let Some(session) = self.cx.plane.session(id) else { return };
-        let expiry = session.expiry_secs;
-        let will = session.will.as_ref().map(|w| w.delay_secs);
+        let expiry = session.expiry_secs();
+        let will = session.will().map(|w| w.delay_secs);
         if expiry != u32::MAX {
             self.absences.set(id, Due::End, now.after_millis(u64::from(expiry) * 1000));
         }
@@ -143,9 +134,9 @@ impl Shard {
     pub(crate) fn expiry_due_soon(&mut self, id: SessionId) {
         let now = self.cx.plane.now;
         let Some(session) = self.cx.plane.session(id) else { return };
-        let Some(away) = session.away else { return };
-        if session.expiry_secs != u32::MAX {
-            let left = away.left_of(session.expiry_secs, now);
+        let Some(away) = session.away() else { return };
+        if session.expiry_secs() != u32::MAX {
+            let left = away.left_of(session.expiry_secs(), now);
             self.absences.set(id, Due::End, now.mono.after_millis(left));
         }
     }
@@ -153,17 +144,17 @@ impl Shard {
     /// Ends a session if its expiry interval has passed.
     pub(crate) fn expiry_due(&mut self, id: SessionId) {
         let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
-        let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return };
-        if session.expiry_secs == u32::MAX || session.conn.is_some() {
+        let Some(session) = self.cx.plane.session(id).filter(|s| s.away().is_some()) else { return };
+        if session.expiry_secs() == u32::MAX || session.conn().is_some() {
             return;
         }
-        let left = session.absence_left(session.expiry_secs, hold_secs, now);
-        if session.busy || left > 0 {
+        let left = session.absence_left(session.expiry_secs(), hold_secs, now);
+        if session.is_busy() || left > 0 {
             // Too early (the client reconnected and left again), or a write is in flight.
             self.absences.set(id, Due::End, now.mono.after_millis(left.max(100)));
             return;
         }
-        let tenant = session.mount.tenant();
+        let tenant = session.tenant();
         if let Some(tenant) = self.cx.tenant(tenant) {
             tenant.counters.sessions_expired += 1;
         }
@@ -192,10 +183,10 @@ impl Shard {
     /// Ends a session in memory. Returns the writes that delete its records and publish its will.
     pub(crate) fn end_session_writes(&mut self, id: SessionId) -> Vec<Write> {
         offline::unwatch_backlog(&mut self.cx, id);
-        let mut writes = self.fire_will(id, false);
+        let (mut writes, now) = (self.fire_will(id, false), self.cx.plane.now);
         if let Some(session) = self.cx.plane.session(id) {
             // Otherwise groups could reassign the returned messages to it before they learn that it has left.
-            session.conn = None;
+            session.detach(now);
         }
         sharing::report_presence(&mut self.cx, id);
         sharing::return_queued(&mut self.cx, id);
@@ -203,39 +194,44 @@ impl Shard {
         sharing::return_unsent(&mut self.cx, id, Settled::Returned);
         sharing::keep_inflight(&mut self.cx, id, None);
         let me = self.cx.me;
-        let Some(session) = self.cx.plane.sessions.remove(id.idx, id.generation) else { return writes };
+        let Some(mut session) = self.cx.plane.sessions.remove(id.idx, id.generation) else { return writes };
         self.absences.forget(id);
-        self.cx.readmit.extend(session.waiting);
-        let tenant_id = session.mount.tenant();
-        let member = MemberRef { shard: me, session: id, uid: session.uid };
+        self.cx.readmit.extend(session.take_waiting_connect());
+        let tenant_id = session.tenant();
+        let member = MemberRef { shard: me, session: id, uid: session.uid() };
         let mut changes: Vec<InterestChange> = Vec::new();
         let mut name = Box::from("");
         if let Some(tenant) = self.cx.tenants.get_mut(tenant_id.0 as usize) {
             name = tenant.name.clone();
-            tenant.clients.remove(&*session.client_id);
+            tenant.clients.remove(session.client_id());
             tenant.counters.sessions -= 1;
-            tenant.counters.subscriptions -= session.subscriptions.len() as u64;
-            for (filter, subscription) in &session.subscriptions {
+            tenant.counters.subscriptions -= session.subscriptions().len() as u64;
+            for (filter, subscription) in session.subscriptions() {
                 if matches!(topic::split_share(filter), Ok(None)) {
                     tenant.index.remove(filter, SubKey::session(id));
                     changes.extend(tenant.remove_live(filter));
-                    if session.persistent && subscription.is_durable() {
+                    if session.is_persistent() && subscription.is_durable() {
                         changes.extend(tenant.remove_durable(filter));
                     }
                 }
             }
         }
-        for group in session.subscriptions.values().filter_map(|s| s.group) {
+        for group in session.subscriptions().values().filter_map(|s| s.group()) {
             self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
         }
         self.cx.announce(tenant_id, changes);
-        self.quotas.release(&mut self.cx, tenant_id, Row::Subscriptions, session.subscriptions.len() as u64);
-        if session.persistent {
+        self.quotas.release(
+            &mut self.cx,
+            tenant_id,
+            Row::Subscriptions,
+            session.subscriptions().len() as u64,
+        );
+        if session.is_persistent() {
             self.quotas.release_session(&mut self.cx, tenant_id);
         }
         self.scans.cancel(id);
-        if let Some(revision) = session.stored.revision {
-            let client = session.client_id.as_bytes();
+        if let Some(revision) = session.stored().revision() {
+            let client = session.client_id().as_bytes();
             // In a cluster, delete the record only if this node still owns it.
             let expect = if self.cx.is_clustered() { Expect::Revision(revision) } else { Expect::Any };
             writes.push(Write::Delete { key: Key::new(Space::Session, &name, &[client]), expect });
@@ -243,13 +239,13 @@ impl Shard {
                 writes.push(Write::Delete { key: Key::new(space, &name, parts), expect: Expect::Any });
             };
             delete(Space::Cursor, &[client]);
-            let known = |filter: &str| session.subscriptions.contains_key(filter);
-            let doubtful = session.stored.owed.iter().flat_map(|o| o.filters.keys()).filter(|f| !known(f));
-            for filter in session.subscriptions.keys().chain(doubtful) {
+            let known = |filter: &str| session.subscriptions().contains_key(filter);
+            let doubtful = session.stored().uncertain_filters().filter(|f| !known(f));
+            for filter in session.subscriptions().keys().chain(doubtful) {
                 delete(Space::Filter, &[client, filter.as_bytes()]);
             }
-            for packet_id in session.inbound.union(&session.inbound_unsure) {
-                delete(Space::Inbound, &[client, &inbound_tail(session.uid, *packet_id)]);
+            for packet_id in session.inbound().iter() {
+                delete(Space::Inbound, &[client, &inbound_tail(session.uid(), packet_id)]);
             }
         }
         writes
@@ -259,8 +255,8 @@ impl Shard {
     pub(crate) fn left_while_connecting(&mut self, id: SessionId) {
         let now = self.cx.plane.now;
         let Some(session) = self.cx.plane.session(id) else { return };
-        if session.conn.is_none() {
-            session.away.get_or_insert(Away::begin(now));
+        if session.conn().is_none() {
+            session.detach(now);
             self.gone(id);
         }
     }
@@ -269,15 +265,14 @@ impl Shard {
     pub(crate) fn connect_failed(&mut self, id: SessionId, present: bool, previous: Option<Box<Will>>) {
         let now = self.cx.plane.now;
         let Some(session) = self.cx.plane.session(id) else { return };
-        session.conn = None;
-        session.will = previous;
-        session.away.get_or_insert(Away::begin(now));
+        session.cancel_connect(previous, now);
         if present {
             self.arm_away(id);
         } else {
             // The new session must leave nothing behind. If the store did apply the write, the delete undoes
             // it.
-            session.stored.revision.get_or_insert(Seq(0));
+            let revision = session.stored().revision().unwrap_or(Seq(0));
+            session.stored_mut().assume_revision(Some(revision));
             let mut writes = self.end_session_writes(id);
             writes.retain(|w| !matches!(w, Write::Append(_)));
             self.commit_end(writes);
@@ -288,13 +283,7 @@ impl Shard {
     /// writes them again.
     pub(crate) fn left(&mut self, id: SessionId, result: &CommitResult) {
         let Some(session) = self.cx.plane.session(id) else { return };
-        match result {
-            CommitResult::Done { .. } => session.stored.leaving = false,
-            CommitResult::Refused(Refusal::Conflict { .. }) => {
-                session.stored.leaving &= session.stored.unsure
-            }
-            CommitResult::Refused(_) | CommitResult::Unknown => {}
-        }
+        session.stored_mut().end_leaving(result);
         self.away_stored(id, result);
         self.persistence.store_swept(&mut self.cx, id);
     }
@@ -308,39 +297,15 @@ impl Shard {
             return;
         }
         let Some(session) = self.cx.plane.session(id) else { return };
-        session.busy = false;
-        let waiting = session.waiting.take();
-        self.cx.readmit.extend(waiting);
-        let Some(session) = self.cx.plane.session(id) else { return };
+        self.cx.readmit.extend(session.end_record_write());
         match result {
             CommitResult::Done { last } => {
-                session.stored.revision = Some(*last);
-                session.stored.unsure = false;
+                session.stored_mut().confirm_revision(Some(*last));
                 self.still_owned(id, *last);
             }
             CommitResult::Refused(_) | CommitResult::Unknown => {
-                self.adopt_revision(id, result);
+                session.stored_mut().adopt_revision(result);
             }
-        }
-    }
-
-    /// Updates the known revision after a failed write of the session record. A write that timed out may have
-    /// changed the revision. The next write then conflicts, and the conflict reports the current revision,
-    /// which is safe to adopt because a single node has no other writer. Returns true if a revision was
-    /// adopted.
-    pub(crate) fn adopt_revision(&mut self, id: SessionId, result: &CommitResult) -> bool {
-        let Some(session) = self.cx.plane.session(id) else { return false };
-        match result {
-            CommitResult::Refused(Refusal::Conflict { current, .. }) if session.stored.unsure => {
-                session.stored.revision = *current;
-                session.stored.unsure = false;
-                true
-            }
-            CommitResult::Unknown => {
-                session.stored.unsure = true;
-                false
-            }
-            CommitResult::Done { .. } | CommitResult::Refused(_) => false,
         }
     }
 }

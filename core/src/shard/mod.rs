@@ -228,7 +228,7 @@ impl Shard {
     #[must_use]
     pub fn connection_of(&self, tenant: crate::ids::TenantId, client_id: &str) -> Option<ConnId> {
         let session = *self.cx.tenants.get(tenant.0 as usize)?.clients.get(client_id)?;
-        self.cx.plane.sessions.get(session.idx, session.generation)?.conn
+        self.cx.plane.sessions.get(session.idx, session.generation)?.conn()
     }
 
     /// The received bytes of a connection that are not processed yet. They start at a packet.
@@ -262,11 +262,7 @@ impl Shard {
             // It may have been paused because it was not reading its responses.
             self.cx.unhold(id);
         }
-        let waits = self
-            .cx
-            .plane
-            .session(session)
-            .is_some_and(|s| !s.feed.pending.is_empty() || s.feed.behind || s.scans > 0);
+        let waits = self.cx.plane.session(session).is_some_and(|s| s.has_more_to_send());
         if waits {
             self.cx.plane.pump(session);
         }

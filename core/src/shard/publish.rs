@@ -5,7 +5,8 @@ use crate::codec::{AckKind, Publish, Reason, Version, Violation};
 use crate::conn::Conn;
 use crate::conn::acks::AckState;
 use crate::conn::alias::AliasError;
-use crate::delivery::{offline, permissions};
+use crate::delivery::offline;
+use crate::delivery::permissions::{self, Requester};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::{Message, MessageParts, QoS};
@@ -154,20 +155,19 @@ impl Shard {
         let wall = self.cx.plane.now.wall;
         let expiry = cap_expiry(publish.props.message_expiry(), &self.cx.plane.settings);
         let Some(session) = self.cx.plane.session(session_id) else { return Ok(()) };
-        let (mount, uid) = (session.mount, session.uid);
-        let known = publish.qos == QoS::ExactlyOnce && session.inbound.contains(&publish.packet_id);
-        let unreleased = session.inbound.len() + session.inbound_unsure.len();
+        let (mount, uid) = (session.mount(), session.uid());
+        let known = publish.qos == QoS::ExactlyOnce && session.inbound().is_accepted(publish.packet_id);
+        let unreleased = session.inbound().len();
         let stores_id = publish.qos == QoS::ExactlyOnce
-            && session.persistent
-            && !known
-            && !session.inbound_unsure.contains(&publish.packet_id);
+            && session.is_persistent()
+            && !session.inbound().contains(publish.packet_id);
         if !known_topic || self.route_now.as_ref().is_some_and(|c| c.by_quality) {
             let request = Request::publish(topic, publish.qos, publish.retain);
             let reserved = Verdict::before_rules(&request).filter(|_| {
                 !(topic.starts_with("$SYS/broker/connection/")
-                    && session.client_id.starts_with(CONNECTOR_PREFIX))
+                    && session.client_id().starts_with(CONNECTOR_PREFIX))
             });
-            let (denied, by_quality) = match (reserved, &session.rights) {
+            let (denied, by_quality) = match (reserved, session.permissions()) {
                 (None, Some(rights)) => {
                     let verdict = rights.check(&request);
                     (Some(verdict).filter(|v| !v.allowed), rights.asks_quality())
@@ -212,7 +212,13 @@ impl Shard {
             tenant.counters.publish_bytes_in += publish.payload.len() as u64;
         }
         if let Some(verdict) = denied {
-            permissions::note_denied(&mut self.cx, session_id, Access::Publish, topic, verdict);
+            permissions::note_denial(
+                &mut self.cx,
+                Requester::Session(session_id),
+                Access::Publish,
+                topic,
+                verdict,
+            );
             let lost = Lost::packet(topic, publish.qos, publish.payload);
             self.cx.plane.dropped_of(session_id, Role::Publisher, Drop::NotAuthorized, &lost);
             self.deny(id, version, publish, verdict);
@@ -373,14 +379,14 @@ impl Shard {
             log = false;
         }
         let persistent =
-            self.cx.plane.session(session_id).is_some_and(|s| s.persistent && s.stored.revision.is_some());
+            self.cx.plane.session(session_id).is_some_and(|s| s.is_persistent() && s.is_stored());
         let durable_id = parts.qos == QoS::ExactlyOnce && persistent;
         // A stored packet ID must be committed with its message, or a retry could deliver the message twice.
         if !(log || parts.retain || held_up || durable_id) {
             if parts.qos == QoS::ExactlyOnce
                 && let Some(session) = self.cx.plane.session(session_id)
             {
-                session.inbound.insert(packet_id);
+                session.inbound_mut().accept(packet_id);
             }
             let matched = self.route(&mut Outgoing::borrowed(parts));
             if let Some(kind) = kind {
@@ -406,11 +412,11 @@ impl Shard {
         if parts.qos == QoS::ExactlyOnce
             && let Some(session) = self.cx.plane.session(session_id)
         {
-            let again = !session.inbound_unsure.insert(packet_id);
+            let again = session.inbound_mut().begin_write(packet_id);
             inbound = Some(InboundId { session: session_id, packet_id, again });
             if durable_id && !is_planted(Planted::Qos2IdForgotten) {
-                let (tenant, client_id) = (session.mount.tenant(), session.client_id.clone());
-                let uid = session.uid;
+                let (tenant, client_id) = session.client_key();
+                let uid = session.uid();
                 let parts: [&[u8]; 2] = [client_id.as_bytes(), &inbound_tail(uid, packet_id)];
                 // The message and its packet ID are committed atomically, so the message is neither
                 // duplicated nor lost.
@@ -471,16 +477,9 @@ impl Shard {
             reason = Reason::SUCCESS;
         }
         if let Some(InboundId { session, packet_id, .. }) = inbound
-            && let Some(session) = self.cx.plane.session(session)
+            && let Some(session) = self.cx.plane.session(session).filter(|_| !unknown)
         {
-            // [MQTT-4.3.3-9] After a refusal, the ID may be reused for another message. After an unknown
-            // outcome, it stays unsure.
-            if !unknown {
-                session.inbound_unsure.remove(&packet_id);
-            }
-            if !reason.is_error() {
-                session.inbound.insert(packet_id);
-            }
+            session.inbound_mut().end_write(packet_id, !reason.is_error());
         }
         let Some(conn) = self.cx.plane.conn(id) else { return };
         conn.publishes_mut().end_append(key);
@@ -600,7 +599,7 @@ impl Shard {
         match result {
             CommitResult::Done { .. } => {
                 if let Some(session) = self.cx.plane.session(id) {
-                    session.inbound.remove(&packet_id);
+                    session.inbound_mut().release(packet_id);
                 }
                 if self.cx.plane.conn(conn).is_some_and(|c| c.is_online()) {
                     self.cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);

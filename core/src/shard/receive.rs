@@ -214,7 +214,8 @@ impl Shard {
         }
         conn.begin_auth();
         let session = conn.session();
-        let client_id = self.cx.plane.session(session).map_or_else(|| Box::from(""), |s| s.client_id.clone());
+        let client_id =
+            self.cx.plane.session(session).map_or_else(|| Box::from(""), |s| Box::<str>::from(s.client_id()));
         let data = auth.props.auth_data().map(Bytes::copy_from_slice);
         let op = self.cx.begin(Op::Auth { conn: id });
         let question = AuthQuestion::Step { client_id, method, data };
@@ -272,16 +273,17 @@ impl Shard {
     fn claim_anew(&mut self, id: ConnId, claims: Claims) {
         let Some(session_id) = self.cx.plane.conn(id).map(|c| c.session()) else { return };
         let Some(session) = self.cx.plane.session(session_id) else { return };
-        // The address and the listener belong to the connection, not to the credential.
-        let claims =
-            Claims { source: session.claims.source, ..claims }.with_listener(session.claims.listener());
-        if session.claims == claims {
+        if !session.renew_claims(claims) {
             return;
         }
-        session.claims = claims;
-        let (tenant, user) = (session.mount.tenant(), session.principal.clone());
-        let (client_id, claims) = (session.client_id.clone(), session.claims.clone());
-        let rights = permissions::rights_of(&self.cx, tenant, user.as_deref(), &client_id, &claims);
+        let Some(session) = self.cx.plane.sessions.get(session_id.idx, session_id.generation) else { return };
+        let rights = permissions::rights_of(
+            &self.cx,
+            session.tenant(),
+            session.principal(),
+            session.client_id(),
+            session.claims(),
+        );
         permissions::give_rights(&mut self.cx, session_id, rights);
     }
 

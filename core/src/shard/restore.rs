@@ -8,13 +8,13 @@ use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
 use crate::pending::ops::Op;
 use crate::planted::{Planted, is_planted};
-use crate::session::feed::Source;
+use crate::session::feed::{Feed, Source};
 use crate::session::outflow::{Inflight, Stage};
 use crate::session::record::{
     CursorRecord, FilterRecord, SessionRecord, decode_watermark, inbound_tail, parse_inbound_tail,
 };
 use crate::session::retained_summary::{Summary, summaries};
-use crate::session::{Away, ClientKey, Session, Subscription};
+use crate::session::{ClientKey, Session, Subscription};
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommittedRecord, Durability, Expect, Restored, Write};
@@ -226,7 +226,7 @@ impl Shard {
         let cursor = parts.cursor.filter(|c| c.owner == uid).unwrap_or_default();
         let id = self.rebuild(tenant, client_id, record, revision, watermark, &cursor);
         if let Some(session) = self.cx.plane.session(id) {
-            session.inbound = parts.inbound.into_iter().map(|(id, _)| id).collect();
+            parts.inbound.into_iter().for_each(|(packet_id, _)| session.inbound_mut().accept(packet_id));
         }
         for (filter, record, revision) in parts.filters {
             let (number, revision) =
@@ -262,7 +262,7 @@ impl Shard {
         let id = self.put_together(tenant, name, parts, watermark.as_ref(), &mut orphans, &mut changes);
         self.cx.announce(tenant, changes);
         if let Some(session) = id.and_then(|id| self.cx.plane.session(id)) {
-            let (filters, persistent) = (session.subscriptions.len() as u64, session.persistent);
+            let (filters, persistent) = (session.subscriptions().len() as u64, session.is_persistent());
             self.quotas.charge(&mut self.cx, tenant, Row::PersistentSessions, u64::from(persistent));
             self.quotas.charge(&mut self.cx, tenant, Row::Subscriptions, filters);
         }
@@ -287,17 +287,9 @@ impl Shard {
         let now = self.cx.plane.now;
         let rights =
             permissions::rights_of(&self.cx, tenant, record.principal.as_deref(), &client_id, &record.claims);
-        let mut session = Session::new(Mount::new(tenant), record.uid, client_id, record.principal);
-        session.rights = rights;
-        session.claims = record.claims;
-        session.persistent = record.persistent;
-        session.expiry_secs = record.expiry_secs;
-        session.epoch = record.epoch;
-        session.stored.revision = Some(revision);
-        session.will = record.will.map(Box::new);
-        session.moved = record.moved;
         let was_online = record.away_since.is_none();
-        session.away = Some(Away::restored(record.away_since.unwrap_or(now.wall), now));
+        let mut session = Session::restored(Mount::new(tenant), client_id, record, revision, now);
+        session.set_permissions(rights);
         let mut base = cursor.base.clone();
         if let (true, Some((run, watermark))) = (was_online, watermark)
             && cursor.live == *run
@@ -310,16 +302,15 @@ impl Shard {
         if is_planted(Planted::DuplicateOnResume) {
             cursor.inflight.iter().for_each(|e| base.lower(e.pos.0, Seq(e.pos.1.0.saturating_sub(1))));
         }
-        session.feed.behind = true;
-        session.feed.read_pos = base;
+        *session.feed_mut() = Feed::reading_from(base);
         for entry in &cursor.inflight {
             let (packet_id, serial) = (entry.packet_id, 0);
             let mut source = if entry.apart { Source::Live } else { Source::Log };
             if let Some(name) = &entry.name {
                 source = Source::Retained { replay: 0 };
-                session.replays.get_or_insert_default().names.insert(packet_id, name.clone());
+                session.replays_mut().add_missing_body(packet_id, name.clone());
             }
-            session.out.inflight.push_back(Inflight {
+            session.window_mut().push(Inflight {
                 packet_id,
                 serial,
                 message: None,
@@ -333,10 +324,8 @@ impl Shard {
                 needs: 0,
             });
         }
-        if cursor.replays_upto > 0 {
-            session.replays.get_or_insert_default().last = cursor.replays_upto;
-        }
-        session.out.resume_ids();
+        session.replays_mut().resume_numbers(cursor.replays_upto);
+        session.window_mut().resume_ids();
         self.add_session(session)
     }
 
@@ -350,8 +339,8 @@ impl Shard {
         revision: Position,
     ) {
         let Some(session) = self.cx.plane.session(id) else { return };
-        let Some(subscription) = session.subscriptions.get(filter).cloned() else { return };
-        session.restore_replay(filter, number, cursor, revision, &subscription);
+        let Some(subscription) = session.subscriptions().get(filter).cloned() else { return };
+        session.replays_mut().restore(filter, number, cursor, revision, &subscription);
     }
 
     fn restore_filter(
@@ -363,23 +352,12 @@ impl Shard {
     ) {
         let me = self.cx.me;
         let Some(session) = self.cx.plane.session(id) else { return };
-        let (tenant_id, persistent, uid) = (session.mount.tenant(), session.persistent, session.uid);
+        let (tenant_id, persistent, uid) = (session.tenant(), session.is_persistent(), session.uid());
         let options: SubOptions = record.options;
         let start = record.start.clone();
-        let subscription = Subscription {
-            options,
-            id: record.id,
-            start: record.start,
-            own_from: record.own_from,
-            group: None,
-            serial: 0,
-            confirmed: true,
-            leaving: false,
-            doubtful: false,
-        };
+        let subscription = Subscription::restored(record);
         let durable = subscription.is_durable();
-        session.note_start(&subscription);
-        session.subscriptions.insert(filter.clone(), subscription);
+        session.subscribe(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
         let Some(tenant) = self.cx.tenant(tenant_id) else { return };
         tenant.counters.subscriptions += 1;
@@ -418,13 +396,13 @@ impl Shard {
     pub(crate) fn after_restart(&mut self, id: SessionId) {
         let awaited = self.awaits_moved(id);
         let Some(session) = self.cx.plane.session(id) else { return };
-        if (!session.persistent || session.expiry_secs == 0) && !awaited {
+        if !session.outlives_connection() && !awaited {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
             return;
         }
         // The expiry times in its backlog are unknown.
-        let tenant = session.mount.tenant();
+        let tenant = session.tenant();
         self.expiry.schedule(tenant, self.cx.plane.now.wall);
         self.arm_away(id);
         self.expiry_due_soon(id);

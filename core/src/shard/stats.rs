@@ -72,9 +72,9 @@ impl Shard {
         let online = |c: &&Conn| c.tenant() == id && c.is_online();
         let clients = self.cx.plane.conns.iter().filter_map(Option::as_deref).filter(|c| !c.is_connector());
         usage.connections = clients.filter(online).count() as u64;
-        for (_, _, session) in self.cx.plane.sessions.iter().filter(|(_, _, s)| s.mount.tenant() == id) {
-            usage.persistent_sessions += u64::from(session.persistent);
-            usage.subscriptions += session.subscriptions.len() as u64;
+        for (_, _, session) in self.cx.plane.sessions.iter().filter(|(_, _, s)| s.tenant() == id) {
+            usage.persistent_sessions += u64::from(session.is_persistent());
+            usage.subscriptions += session.subscriptions().len() as u64;
         }
         usage.shared_groups = self.groups.count(id) as u64;
         for (_, retained) in tenant.retained.iter().filter(|(topic, _)| !topic.starts_with("$SYS")) {
@@ -157,16 +157,16 @@ impl Shard {
     pub fn places_wanted(&self) -> BTreeSet<(Place, bool)> {
         let mut places = BTreeSet::new();
         for (_, _, session) in self.cx.plane.sessions.iter() {
-            let conn = session.conn.and_then(|id| self.cx.plane.conns.get(id.idx as usize)?.as_deref());
+            let conn = session.conn().and_then(|id| self.cx.plane.conns.get(id.idx as usize)?.as_deref());
             let online = conn.is_some_and(|conn| conn.is_online());
-            for (filter, subscription) in &session.subscriptions {
+            for (filter, subscription) in session.subscriptions() {
                 let Ok(Some(shared)) = topic::split_share(filter) else { continue };
-                let reads = session.may_share(shared.filter, subscription.options.qos);
+                let reads = session.may_share(shared.filter, subscription.options().qos);
                 let place = Place {
-                    tenant: session.mount.tenant(),
+                    tenant: session.tenant(),
                     group: Box::from(shared.group),
                     filter: Box::from(shared.filter),
-                    session: session.uid,
+                    session: session.uid(),
                 };
                 places.insert((place, online && reads));
             }

@@ -73,11 +73,10 @@ impl Shard {
         match (kind, reason.is_error()) {
             (GateKind::Subscribe, false) => {
                 for Stored { filter, index, .. } in stored {
-                    let present =
-                        self.cx.plane.session(session).and_then(|s| s.subscriptions.get_mut(&filter));
+                    let present = self.cx.plane.session(session).and_then(|s| s.subscription_mut(&filter));
                     let Some(subscription) = present else { continue };
-                    subscription.confirmed = true;
-                    let qos = subscription.options.qos;
+                    subscription.confirm();
+                    let qos = subscription.options().qos;
                     if let Ok(Some(shared)) = topic::split_share(&filter) {
                         let token = self.groups.request_join(&mut self.cx, session, shared, qos, None);
                         self.wait_for_join(gate_id, token, &filter, index);
@@ -90,7 +89,7 @@ impl Shard {
                     gate.codes[stored.index] = reason.0;
                 }
                 if let Some(session) = self.cx.plane.session(session) {
-                    scans.iter().for_each(|scan| session.end_replay(scan.replay));
+                    scans.iter().for_each(|scan| session.replays_mut().end(scan.replay));
                 }
                 self.take_back(session, stored, result);
             }
@@ -126,15 +125,17 @@ impl Shard {
     fn take_back(&mut self, session: SessionId, failed: Vec<Stored>, result: &CommitResult) {
         let mut owed = Vec::new();
         for Stored { filter, serial, new, .. } in failed {
-            let present = self.cx.plane.session(session).and_then(|s| s.subscriptions.get_mut(&filter));
+            let present = self.cx.plane.session(session).and_then(|s| s.subscription_mut(&filter));
             // Gone, or it was there before.
             let Some(present) = present.filter(|_| new) else { continue };
-            present.doubtful |= *result == CommitResult::Unknown;
-            if present.serial != serial || present.confirmed {
+            if *result == CommitResult::Unknown {
+                present.mark_doubtful();
+            }
+            if present.serial() != serial || present.is_confirmed() {
                 // A later SUBSCRIBE has made it anew, or an earlier one was answered meanwhile.
                 continue;
             }
-            let doubtful = present.doubtful;
+            let doubtful = present.is_doubtful();
             self.drop_subscription(session, &filter);
             if doubtful {
                 owed.push(filter);
@@ -151,8 +152,8 @@ impl Shard {
         let mut owed = Vec::new();
         for Stored { filter, serial, .. } in failed {
             let Some(state) = self.cx.plane.session(session) else { return };
-            if let Some(subscription) = state.subscriptions.get_mut(filter).filter(|s| s.serial == *serial) {
-                subscription.leaving = false;
+            if let Some(subscription) = state.subscription_mut(filter).filter(|s| s.serial() == *serial) {
+                subscription.cancel_leaving();
                 if *result == CommitResult::Unknown {
                     owed.push(filter.clone());
                 }
@@ -212,9 +213,9 @@ impl Shard {
         if let Some(filter) = filter {
             let uid = self.cx.plane.uid_of(member);
             let member_ref = crate::peer::MemberRef { shard: self.cx.me, session: member, uid };
-            match self.cx.plane.session(member).and_then(|s| s.subscriptions.get_mut(&filter)) {
+            match self.cx.plane.session(member).and_then(|s| s.subscription_mut(&filter)) {
                 Some(subscription) if ok => {
-                    subscription.group = Some(group);
+                    subscription.join_group(group);
                     // It may have come online since it asked.
                     sharing::report_presence_for(&mut self.cx, member, &filter);
                 }

@@ -3,7 +3,8 @@
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
 use crate::conn::protocol_error;
-use crate::delivery::{offline, permissions, sharing};
+use crate::delivery::permissions::{self, Requester};
+use crate::delivery::{offline, sharing};
 use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::peer::{InterestChange, MemberRef, PeerMsg};
@@ -100,7 +101,7 @@ impl Shard {
     /// Starts what a pass has to wait for.
     fn close_pass(&mut self, session: SessionId, pass: Pass) {
         let Pass { mut gate, writes, changes } = pass;
-        let Some(tenant) = self.cx.plane.session(session).map(|s| s.mount.tenant()) else { return };
+        let Some(tenant) = self.cx.plane.session(session).map(|s| s.tenant()) else { return };
         let announced = self.cx.announce(tenant, changes);
         gate.pending = u32::from(!writes.is_empty())
             + announced.map_or(0, |_| u32::from(self.cx.shards) - 1)
@@ -157,65 +158,41 @@ impl Shard {
         let head = self.cx.plane.head.clone();
         let Some(session) = self.cx.plane.session(id) else { return Reason::UNSPECIFIED_ERROR };
         let verdict = session
-            .rights
-            .as_ref()
+            .permissions()
             .map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)));
         if !verdict.allowed {
             self.deny_filter(id, raw, verdict, pass);
             return Reason::NOT_AUTHORIZED;
         }
-        let existing = session.subscriptions.get(raw).cloned();
-        if existing.is_none() && session.subscriptions.len() >= max_filters {
+        let existing = session.subscriptions().get(raw).cloned();
+        if existing.is_none() && session.subscriptions().len() >= max_filters {
             return Reason::QUOTA_EXCEEDED;
         }
-        let has = session.subscriptions.len() as u64;
+        let has = session.subscriptions().len() as u64;
         if let Some(tenant) = limited.filter(|_| existing.is_none())
             && !self.quotas.take_filter(&mut self.cx, conn, tenant, has)
         {
             return Reason::QUOTA_EXCEEDED;
         }
         let Some(session) = self.cx.plane.session(id) else { return Reason::UNSPECIFIED_ERROR };
-        // A filter that was there goes on where it is [MQTT-3.8.4-3]; a new one begins now.
-        let start =
-            existing.as_ref().filter(|e| e.is_durable()).map_or_else(|| head.clone(), |e| e.start.clone());
-        let own_from = match &existing {
-            Some(e) if e.options.no_local && !options.no_local => Some(Box::new(head.clone())),
-            Some(e) => e.own_from.clone(),
-            None => None,
-        };
-        let confirmed = existing.as_ref().is_some_and(|e| e.confirmed) || session.stored.revision.is_none();
-        let subscription = Subscription {
-            options,
-            id: sub_id,
-            start,
-            own_from,
-            group: existing.as_ref().and_then(|e| e.group),
-            serial,
-            confirmed,
-            leaving: false,
-            doubtful: existing.as_ref().is_some_and(|e| e.doubtful),
-        };
-        let (persistent, client_id) = (session.persistent, session.client_id.clone());
-        let (tenant, stored) = (session.mount.tenant(), session.stored.revision);
-        let read_from = |s: &Subscription| s.is_durable().then(|| s.start.clone());
-        if existing.as_ref().and_then(read_from) != read_from(&subscription) {
-            session.log_filters = None;
-        }
-        session.note_start(&subscription);
-        session.subscriptions.insert(Box::from(raw), subscription.clone());
+        let subscription =
+            Subscription::new(options, sub_id, serial, &head, existing.as_ref(), session.is_stored());
+        let (persistent, client_id) = (session.is_persistent(), Box::<str>::from(session.client_id()));
+        let (tenant, stored) = (session.tenant(), session.stored().revision());
+        session.subscribe(Box::from(raw), subscription.clone());
         let index = pass.gate.codes.len();
         // [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11]
         let wants_retained = shared.is_none()
             && match options.retain_handling {
                 0 => true,
-                1 => existing.as_ref().is_none_or(|e| e.leaving),
+                1 => existing.as_ref().is_none_or(|e| e.is_leaving()),
                 _ => false,
             };
         let kept = persistent && stored.is_some() && options.qos > QoS::AtMostOnce;
-        let remembered = wants_retained && kept && session.has_room_for_replay();
-        let replay = if remembered { session.owe_replay(raw) } else { 0 };
+        let remembered = wants_retained && kept && session.replays().has_room();
+        let replay = if remembered { session.replays_mut().begin(raw) } else { 0 };
         // Retained messages that are not wanted again leave those alone that are still on their way.
-        let named = if wants_retained { replay } else { session.replay_of(raw) };
+        let named = if wants_retained { replay } else { session.replays().latest_of(raw) };
         if let (true, Some(revision)) = (persistent, stored) {
             if pass.writes.is_empty() {
                 pass.writes.push(Write::Check {
@@ -224,7 +201,7 @@ impl Shard {
                 });
             }
             pass.writes.extend(filters::filter_put(&mut self.cx, id, raw, named));
-            let new = !confirmed;
+            let new = !subscription.is_confirmed();
             pass.gate.stored.push(Stored { filter: Box::from(raw), index, serial, new });
         }
         match shared {
@@ -253,8 +230,8 @@ impl Shard {
 
     /// A rule forbids a filter.
     fn deny_filter(&mut self, id: SessionId, raw: &str, verdict: Verdict, pass: &mut Pass) {
-        permissions::note_denied(&mut self.cx, id, Access::Subscribe, raw, verdict);
-        let Some(tenant) = self.cx.plane.session(id).map(|s| s.mount.tenant()) else { return };
+        permissions::note_denial(&mut self.cx, Requester::Session(id), Access::Subscribe, raw, verdict);
+        let Some(tenant) = self.cx.plane.session(id).map(|s| s.tenant()) else { return };
         if self.cx.plane.settings.explain_denials {
             let why = permissions::reason_of_denial(&self.cx, tenant, verdict);
             let why_all = &mut pass.gate.why;
@@ -276,14 +253,15 @@ impl Shard {
         pass: &mut Pass,
     ) {
         let Some(session) = self.cx.plane.session(id) else { return };
-        let (persistent, mount) = (session.persistent, session.mount);
+        let (persistent, mount) = (session.is_persistent(), session.mount());
         let was_durable = existing.is_some_and(Subscription::is_durable);
         self.cx.want(mount.tenant(), filter);
         let mounted = mount.mount(filter);
         let Some(tenant) = self.cx.of_topic(&mounted) else { return };
-        tenant
-            .index
-            .insert(mounted.local(), Sub::new(SubKey::session(id), subscription.options, subscription.id));
+        tenant.index.insert(
+            mounted.local(),
+            Sub::new(SubKey::session(id), subscription.options(), subscription.id()),
+        );
         if existing.is_none() {
             pass.changes.extend(tenant.add_live(filter));
         }
@@ -322,7 +300,8 @@ impl Shard {
                 codes.push(Reason::TOPIC_FILTER_INVALID.0);
                 continue;
             }
-            let known = self.cx.plane.session(session).is_some_and(|s| s.subscriptions.contains_key(filter));
+            let known =
+                self.cx.plane.session(session).is_some_and(|s| s.subscriptions().contains_key(filter));
             if !known {
                 codes.push(Reason::NO_SUBSCRIPTION_EXISTED.0);
                 continue;
@@ -371,17 +350,14 @@ impl Shard {
 
     /// Notes that an UNSUBSCRIBE of the filter is under way; returns which SUBSCRIBE it ends.
     fn mark_leaving(&mut self, id: SessionId, filter: &str) -> u64 {
-        let subscription = self.cx.plane.session(id).and_then(|s| s.subscriptions.get_mut(filter));
-        subscription.map_or(0, |s| {
-            s.leaving = true;
-            s.serial
-        })
+        let subscription = self.cx.plane.session(id).and_then(|s| s.subscription_mut(filter));
+        subscription.map_or(0, Subscription::begin_leaving)
     }
 
     /// An UNSUBSCRIBE is in effect, unless a later SUBSCRIBE has made the filter anew.
     pub(crate) fn leave_filter(&mut self, id: SessionId, filter: &str, serial: u64) {
-        let present = self.cx.plane.session(id).and_then(|s| s.subscriptions.get(filter));
-        if present.is_some_and(|s| s.serial == serial) {
+        let present = self.cx.plane.session(id).and_then(|s| s.subscriptions().get(filter));
+        if present.is_some_and(|s| s.serial() == serial) {
             self.drop_subscription(id, filter);
         }
     }
@@ -389,17 +365,15 @@ impl Shard {
     /// Takes a subscription out of session, index and interest.
     pub(crate) fn drop_subscription(&mut self, id: SessionId, filter: &str) {
         let me = self.cx.me;
-        if !self.cx.plane.session(id).is_some_and(|s| s.subscriptions.contains_key(filter)) {
+        if !self.cx.plane.session(id).is_some_and(|s| s.subscriptions().contains_key(filter)) {
             return;
         }
         // The session may be absent, when its SUBSCRIBE failed behind it.
         offline::unwatch_backlog(&mut self.cx, id);
         let Some(session) = self.cx.plane.session(id) else { return };
-        let Some(subscription) = session.subscriptions.remove(filter) else { return };
-        session.log_filters = None;
-        session.end_replays_of(filter, u64::MAX);
-        let (tenant_id, persistent) = (session.mount.tenant(), session.persistent);
-        let member = MemberRef { shard: me, session: id, uid: session.uid };
+        let Some(subscription) = session.unsubscribe(filter) else { return };
+        let (tenant_id, persistent) = (session.tenant(), session.is_persistent());
+        let member = MemberRef { shard: me, session: id, uid: session.uid() };
         let Some(tenant) = self.cx.tenant(tenant_id) else { return };
         tenant.counters.subscriptions -= 1;
         let mut changes = Vec::new();
@@ -413,7 +387,7 @@ impl Shard {
         self.cx.announce(tenant_id, changes);
         self.quotas.release(&mut self.cx, tenant_id, Row::Subscriptions, 1);
         self.scans.cancel_filter(id, filter);
-        if let Some(group) = subscription.group {
+        if let Some(group) = subscription.group() {
             sharing::return_queued_of(&mut self.cx, id, Some(group));
             sharing::keep_inflight(&mut self.cx, id, Some(group));
             self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
@@ -424,11 +398,11 @@ impl Shard {
     /// Forgets queued messages that no subscription matches any more.
     pub(crate) fn drop_unmatched(&mut self, id: SessionId) {
         let Some(session) = self.cx.plane.session(id) else { return };
-        let (tenant, uid) = (session.mount.tenant(), session.uid);
+        let (tenant, uid) = (session.tenant(), session.uid());
         // The index tells in the time of one publish, however many filters the session has.
         let Some(index) = self.cx.tenants.get(tenant.0 as usize).map(|t| &t.index) else { return };
         let lists = &mut self.cx.lists;
-        session.feed.pending.retain(|queued| {
+        session.retain_queued(|queued| {
             if matches!(queued.source, Source::Group { .. }) {
                 return true;
             }
@@ -438,8 +412,7 @@ impl Shard {
             let mut subs = lists.iter().filter_map(|list| index.get_in(*list, SubKey::session(id)));
             subs.any(|sub| !(own && sub.no_local()))
         });
-        session.feed.recount();
-        session.recount_replays();
+
         self.cx.plane.pump(id);
     }
 }

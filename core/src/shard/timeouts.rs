@@ -59,7 +59,7 @@ pub(crate) fn idle_due(cx: &mut Context, id: ConnId) -> Option<Reason> {
     let (session, ignores_responses) = (conn.session(), conn.ignores_responses());
     // A persistent session loses nothing by waiting, so its stalled socket is left to keep alive. The
     // exception is a socket that is no longer read, where keep alive would never fire.
-    let persistent = cx.plane.session(session).is_some_and(|s| s.persistent);
+    let persistent = cx.plane.session(session).is_some_and(|s| s.is_persistent());
     if stalled && (!persistent || ignores_responses) {
         cx.plane.counters.cuts[Cut::Stall as usize] += 1;
         return Some(Reason::QUOTA_EXCEEDED);

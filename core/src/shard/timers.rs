@@ -57,8 +57,8 @@ impl Shard {
 
     fn narrow_demand(&mut self) {
         let subscribed = self.cx.plane.sessions.iter().flat_map(|(_, _, session)| {
-            let own = session.subscriptions.keys().filter(|filter| !filter.starts_with("$share/"));
-            own.map(|filter| (session.mount.tenant(), &**filter))
+            let own = session.subscriptions().keys().filter(|filter| !filter.starts_with("$share/"));
+            own.map(|filter| (session.tenant(), &**filter))
         });
         self.cx.demand.narrow(
             self.cx.plane.now.mono,
@@ -144,8 +144,8 @@ impl Shard {
         let mut floors: Vec<Position> = self.cx.tenants.iter().map(|_| head.clone()).collect();
         for (_, _, session) in self.cx.plane.sessions.iter() {
             if session.needs_log()
-                && !session.subscriptions.is_empty()
-                && let Some(floor) = floors.get_mut(session.mount.tenant().0 as usize)
+                && !session.subscriptions().is_empty()
+                && let Some(floor) = floors.get_mut(session.tenant().0 as usize)
             {
                 floor.lower_to(&session.floor(&head));
             }

@@ -1,7 +1,7 @@
 //! Publishes wills when they are due, at most once each.
 
 use crate::authz::{Access, Request, Verdict};
-use crate::delivery::permissions;
+use crate::delivery::permissions::{self, Requester};
 use crate::ids::{SessionId, TenantId};
 use crate::message::QoS;
 use crate::pending::ops::Op;
@@ -27,21 +27,27 @@ impl Shard {
     pub(crate) fn fire_will(&mut self, id: SessionId, again: bool) -> Vec<Write> {
         let wall = self.cx.plane.now.wall;
         let Some(session) = self.cx.plane.session(id) else { return Vec::new() };
-        let Some(will) = session.will.take() else { return Vec::new() };
+        let Some(will) = session.take_will() else { return Vec::new() };
         if is_planted(Planted::WillTwice) {
-            session.will = Some(will.clone());
+            session.return_will(will.clone());
         }
-        let message = will.message(session.mount.tenant(), session.uid, wall);
-        let stored = session.stored.revision.is_some();
+        let message = will.message(session.tenant(), session.uid(), wall);
+        let stored = session.is_stored();
         // The permission may have been revoked since CONNECT.
         let request = Request::publish(message.topic(), message.qos, message.retain);
         let verdict = Verdict::before_rules(&request)
-            .or_else(|| session.rights.as_ref().map(|rights| rights.check(&request)))
+            .or_else(|| session.permissions().map(|rights| rights.check(&request)))
             .unwrap_or(Verdict::OPEN);
         if !verdict.allowed {
             let lost = Lost::message(&message, message.qos);
             self.cx.plane.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
-            permissions::note_denied(&mut self.cx, id, Access::Publish, message.topic(), verdict);
+            permissions::note_denial(
+                &mut self.cx,
+                Requester::Session(id),
+                Access::Publish,
+                message.topic(),
+                verdict,
+            );
             return Vec::new();
         }
         if self.is_over_match_budget(message.tenant, message.topic(), message.qos) {
@@ -65,17 +71,17 @@ impl Shard {
     /// Publishes a will if its delay has passed, and otherwise reschedules it.
     pub(crate) fn will_due(&mut self, id: SessionId) {
         let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
-        let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return };
-        let Some(will) = session.will.as_ref().filter(|_| session.conn.is_none()) else { return };
+        let Some(session) = self.cx.plane.session(id).filter(|s| s.away().is_some()) else { return };
+        let Some(will) = session.will().filter(|_| session.conn().is_none()) else { return };
         let left = session.absence_left(will.delay_secs, hold_secs, now);
-        if session.busy && session.stored.revision.is_some() || left > 0 {
+        if session.is_busy() && session.is_stored() || left > 0 {
             self.absences.set(id, Due::Will, now.mono.after_millis(left.max(20)));
             return;
         }
-        if session.stored.unsure {
+        if session.stored().is_unsure() {
             // Write the record alone first. Until its revision is known, a conflict on the will's commit is
             // ambiguous.
-            session.busy = true;
+            session.begin_record_write();
             let write = persistence::session_write(&mut self.cx, id);
             let class = self.cx.class();
             self.cx.commit(Op::Away { session: id, cursor: false }, alloc::vec![write], class);
@@ -86,13 +92,13 @@ impl Shard {
     }
 
     fn send_will(&mut self, id: SessionId, again: bool) {
-        let found = self.cx.plane.session(id).and_then(|s| Some((s.mount.tenant(), s.will.clone()?)));
+        let found = self.cx.plane.session(id).and_then(|s| Some((s.tenant(), Box::new(s.will()?.clone()))));
         let Some((tenant, will)) = found else { return };
         let mut writes = self.fire_will(id, again);
         let stored = !writes.is_empty();
         let Some(session) = self.cx.plane.session(id) else { return };
-        if session.stored.revision.is_some() {
-            session.busy = true;
+        if session.is_stored() {
+            session.begin_record_write();
             // One commit publishes the will and removes it from the record, so it is published once.
             writes.push(persistence::session_write(&mut self.cx, id));
         }
@@ -112,9 +118,9 @@ impl Shard {
     /// Whether an offline session has a will whose delay has passed.
     pub(crate) fn will_is_due(&mut self, id: SessionId) -> bool {
         let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
-        let Some(session) = self.cx.plane.session(id).filter(|s| s.away.is_some()) else { return false };
-        let Some(will) = &session.will else { return false };
-        session.conn.is_none() && session.absence_left(will.delay_secs, hold_secs, now) == 0
+        let Some(session) = self.cx.plane.session(id).filter(|s| s.away().is_some()) else { return false };
+        let Some(will) = session.will() else { return false };
+        session.conn().is_none() && session.absence_left(will.delay_secs, hold_secs, now) == 0
     }
 
     /// Handles the result of a will's commit. A refused commit is retried. One that timed out is retried only
@@ -133,7 +139,7 @@ impl Shard {
             self.doubt_session(id);
             return;
         }
-        let recorded = self.cx.plane.session(id).is_some_and(|s| s.stored.revision.is_some());
+        let recorded = self.cx.plane.session(id).is_some_and(|s| s.is_stored());
         let retry = match result {
             CommitResult::Done { .. } => None,
             CommitResult::Refused(Refusal::Conflict { .. }) => {
@@ -149,24 +155,27 @@ impl Shard {
             CommitResult::Unknown => recorded.then_some(true),
         };
         if let (Some(again), Some(session)) = (retry, self.cx.plane.session(id))
-            && session.waiting.is_none()
-            && session.conn.is_none()
+            && !session.has_waiting_connect()
+            && session.conn().is_none()
         {
-            session.will = Some(will);
+            session.return_will(will);
             // The next write may differ, for example if the permission has been revoked.
-            session.stored.unsure |= *result == CommitResult::Unknown;
+            if *result == CommitResult::Unknown {
+                session.stored_mut().mark_unsure();
+            }
             if again {
                 self.send_will(id, true);
                 return;
             }
-            session.busy = false;
+            self.cx.readmit.extend(session.end_record_write());
             let at = self.cx.plane.now.mono.after_millis(RETRY_MS);
             self.absences.set(id, Due::Will, at);
             return;
         }
         if !matches!(result, CommitResult::Done { .. }) {
             // The session may have ended by now.
-            let client_id = self.cx.plane.session(id).map(|s| s.client_id.clone()).unwrap_or_default();
+            let client_id =
+                self.cx.plane.session(id).map(|s| Box::<str>::from(s.client_id())).unwrap_or_default();
             let who = Party { tenant, role: Role::Publisher, name: &client_id };
             let lost = Lost::packet(&will.topic, will.qos, &will.payload);
             self.cx.plane.dropped(Drop::StoreRefused, &who, &lost);

@@ -279,8 +279,9 @@ impl Shard {
 
     fn move_away(&mut self, id: ConnId) {
         let session = self.cx.plane.conn(id).map(|c| c.session());
-        if let Some(session) = session.and_then(|s| self.cx.plane.session(s)).filter(|s| s.conn == Some(id)) {
-            session.moved = true;
+        if let Some(session) = session.and_then(|s| self.cx.plane.session(s)).filter(|s| s.conn() == Some(id))
+        {
+            session.redirect();
         }
         self.cx.plane.counters.moved += 1;
         let reference = self.moving.next_reference(&mut self.cx.effects);

@@ -32,7 +32,6 @@ use crate::store::position::{Position, Seq};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::vec::Vec;
 
 /// Number of watermarks kept per shard run. About one is written per second.
 const MARKS_KEPT: usize = 64;
@@ -200,7 +199,7 @@ impl Shard {
         let unstored = self
             .cx
             .session_of(&client)
-            .filter(|id| self.cx.plane.session(*id).is_some_and(|s| !s.busy && s.stored.revision.is_none()));
+            .filter(|id| self.cx.plane.session(*id).is_some_and(|s| !s.is_busy() && !s.is_stored()));
         let (Some(id), Some(cluster)) = (unstored, &mut self.cluster) else { return };
         match result.into_response() {
             Some(Response::Session { stored: true, .. }) => self.lose_session(id),
@@ -226,33 +225,34 @@ impl Shard {
                 None if ours && !brings => self.bring_later(client),
                 // As above, but the client has reconnected since. Adopt the revision, so that the record is
                 // deleted when this session ends.
-                Some(session) if ours && !session.busy && session.stored.revision.is_none() => {
-                    session.stored.revision = Some(seq);
+                Some(session) if ours && !session.is_busy() && !session.is_stored() => {
+                    session.stored_mut().assume_revision(Some(seq));
                 }
                 // Another node took the session over and ended it, and only the second write was seen.
                 Some(session)
                     if !ours
-                        && !session.busy
-                        && session.persistent
-                        && session.stored.revision.is_some_and(|revision| revision < seq) =>
+                        && !session.is_busy()
+                        && session.is_persistent()
+                        && session.stored().revision().is_some_and(|revision| revision < seq) =>
                 {
                     if let Some(id) = here {
                         self.lose_session(id);
                     }
                 }
                 // The record is deleted, so this session has nothing to remove when it ends.
-                Some(session) if !ours && !session.busy && !session.persistent => {
-                    session.stored.revision = session.stored.revision.filter(|revision| *revision > seq);
+                Some(session) if !ours && !session.is_busy() && !session.is_persistent() => {
+                    let newer = session.stored().revision().filter(|revision| *revision > seq);
+                    session.stored_mut().assume_revision(newer);
                 }
                 _ => {}
             }
             return;
         };
         // If a CONNECT is being stored, its result decides the ownership.
-        let connects = |s: &crate::session::Session| s.busy && s.conn.is_some();
+        let connects = |s: &crate::session::Session| s.is_busy() && s.conn().is_some();
         let known = here
             .and_then(|id| self.cx.plane.session(id))
-            .map(|s| (s.stored.revision, s.stored.since, connects(s)));
+            .map(|s| (s.stored().revision(), s.stored().since(), connects(s)));
         if known.is_some_and(|(revision, since, _)| revision.unwrap_or(since) > seq) {
             // The local session is newer than this record.
             return;
@@ -287,18 +287,9 @@ impl Shard {
     /// Drops a session that another node owns, without writing to the store or publishing its will.
     pub(crate) fn lose_session(&mut self, id: SessionId) {
         let Some(session) = self.cx.plane.session(id) else { return };
-        session.will = None;
-        session.stored.revision = None;
-        session.stored.unsure = false;
-        session.expiry_secs = 0;
-        session.busy = false;
-        let mut groups = Vec::new();
-        if session.persistent {
-            // The session continues on the other node and keeps its group memberships.
-            groups.extend(session.subscriptions.values_mut().filter_map(|s| s.group.take()));
-        }
-        let (persistent, uid, conn) = (session.persistent, session.uid, session.conn);
-        let client = (session.mount.tenant(), session.client_id.clone());
+        let groups = session.disown();
+        let (persistent, uid, conn) = (session.is_persistent(), session.uid(), session.conn());
+        let client = session.client_key();
         if let Some(conn) = conn {
             let hold = self.cx.plane.conn(conn).map(Conn::take_unprocessed);
             self.count_unprocessed(conn, id, &hold.unwrap_or_default());
@@ -354,7 +345,7 @@ impl Shard {
         if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.bringing.contains_key(&client))
         {
             let elsewhere = cluster.elsewhere.get(&client).map(|e| e.uid);
-            let here = self.cx.session_of(&client).and_then(|id| self.cx.plane.session(id)).map(|s| s.uid);
+            let here = self.cx.session_of(&client).and_then(|id| self.cx.plane.session(id)).map(|s| s.uid());
             self.groups.settle_orphans(&mut self.cx, &client, elsewhere.or(here));
         }
         true
@@ -368,9 +359,10 @@ impl Shard {
     /// Broadcasts that a client without a stored session is online here, so that other nodes drop their
     /// connection for it.
     pub(crate) fn claim_client(&mut self, id: SessionId) {
-        let Some(session) = self.cx.plane.session(id).filter(|s| s.stored.revision.is_none()) else { return };
-        let (tenant, client, at) = (session.mount.tenant(), session.client_id.clone(), session.stored.since);
-        let principal = session.principal.clone();
+        let Some(session) = self.cx.plane.session(id).filter(|s| !s.is_stored()) else { return };
+        let (tenant, client, at) =
+            (session.tenant(), Box::<str>::from(session.client_id()), session.stored().since());
+        let principal = session.principal().map(Box::from);
         // Other nodes may exist even if their leases are not visible yet.
         if self.cx.is_clustered() {
             self.cx.effects.push(Effect::Cast(Cast::Claim { tenant, client, principal, at }));
@@ -385,14 +377,14 @@ impl Shard {
             Cast::Claim { tenant, client, principal, at } => {
                 let Some(id) = self.cx.session_of(&(tenant, client)) else { return };
                 let Some(me) = self.cx.node() else { return };
-                let Some(session) = self.cx.plane.session(id).filter(|s| s.stored.revision.is_none()) else {
+                let Some(session) = self.cx.plane.session(id).filter(|s| !s.is_stored()) else {
                     return;
                 };
-                let online: Option<ConnId> = session.conn;
-                let is_older = (session.stored.since, me) < (at, from);
+                let online: Option<ConnId> = session.conn();
+                let is_older = (session.stored().since(), me) < (at, from);
                 // Only the user that owns a session may take it over (MQTT 5, 5.4.2). If the users differ,
                 // the later connection loses.
-                let is_taken_over = is_older == (session.principal == principal);
+                let is_taken_over = is_older == (session.principal() == principal.as_deref());
                 if is_taken_over {
                     self.lose_session(id);
                 } else if online.is_some() {

@@ -113,7 +113,7 @@ impl Shard {
             .as_ref()
             .is_some_and(|c| c.elsewhere.contains_key(&client) || c.bringing.contains_key(&client));
         let here = self.cx.session_of(&client).and_then(|id| self.cx.plane.session(id));
-        let is_kept = here.is_some_and(|s| s.persistent || s.busy || s.stored.revision.is_some());
+        let is_kept = here.is_some_and(|s| s.is_persistent() || s.is_busy() || s.is_stored());
         let caps = self.quotas.caps(&self.cx, tenant);
         let needs = |connect: &Connect<'_>| {
             connect.will.is_some()
@@ -133,7 +133,7 @@ impl Shard {
     /// Whether a client's session is on this shard and has a stored record.
     fn is_owned(&mut self, client: &ClientKey) -> bool {
         let here = self.cx.session_of(client).and_then(|id| self.cx.plane.session(id));
-        here.is_some_and(|s| s.stored.revision.is_some())
+        here.is_some_and(|s| s.is_stored())
     }
 
     fn choose(&mut self, id: ConnId, admission: &Admission) {
@@ -266,7 +266,7 @@ impl Shard {
     /// Resolves the conflict with a local session that was created during the read. Returns true if it yields
     /// to the stored one.
     fn makes_way(&mut self, client: &ClientKey, id: SessionId) -> bool {
-        let here = self.cx.plane.session(id).map(|s| (s.busy, s.stored.revision.is_some()));
+        let here = self.cx.plane.session(id).map(|s| (s.is_busy(), s.is_stored()));
         match here {
             // A CONNECT is being stored. The store will refuse either it or the claim, so retry afterwards.
             Some((true, _)) => {
@@ -367,7 +367,7 @@ impl Shard {
             cluster.elsewhere.remove(client);
         }
         let lives = cluster.elsewhere.get(client).map(|e| e.uid);
-        let here = id.and_then(|id| self.cx.plane.session(id)).map(|s| s.uid);
+        let here = id.and_then(|id| self.cx.plane.session(id)).map(|s| s.uid());
         self.groups.settle_orphans(&mut self.cx, client, here.or(lives));
         match wanted {
             Some((conn, admission)) if self.still_connecting(conn) => {
@@ -390,7 +390,7 @@ impl Shard {
 
     /// Treats a session as offline on this node if the connection for which it was loaded was refused.
     pub(crate) fn brought_for(&mut self, id: SessionId) {
-        if self.cx.plane.session(id).is_some_and(|s| s.conn.is_none() && !s.busy) {
+        if self.cx.plane.session(id).is_some_and(|s| s.conn().is_none() && !s.is_busy()) {
             self.after_restart(id);
         }
     }

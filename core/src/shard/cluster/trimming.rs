@@ -18,10 +18,12 @@ use alloc::vec::Vec;
 /// Reports what lagging readers without a stored cursor still need.
 pub(crate) fn report_low_water(cx: &mut Context, groups: &mut Groups, request: u64) {
     groups.refresh_cursors(cx);
-    let lagging =
-        cx.plane.sessions.iter().filter(|(_, _, session)| !session.persistent && session.feed.behind);
-    let sessions =
-        lagging.map(|(_, _, session)| ((session.mount.tenant(), ALL_TOPICS), &session.feed.read_pos));
+    let lagging = cx
+        .plane
+        .sessions
+        .iter()
+        .filter(|(_, _, session)| !session.is_persistent() && session.feed().is_behind());
+    let sessions = lagging.map(|(_, _, session)| ((session.tenant(), ALL_TOPICS), session.feed().read_pos()));
     let mut floors: BTreeMap<(TenantId, Box<str>), Position> = BTreeMap::new();
     for ((tenant, filter), floor) in sessions.chain(groups.unstored_floors()) {
         floors.entry((tenant, filter.into())).or_insert_with(|| floor.clone()).lower_to(floor);
@@ -40,11 +42,11 @@ pub(crate) fn skip_gap(cx: &mut Context, quotas: &Quotas, groups: &mut Groups, e
         .plane
         .sessions
         .iter()
-        .filter(|(_, _, session)| session.subscriptions.values().any(Subscription::is_durable));
+        .filter(|(_, _, session)| session.subscriptions().values().any(Subscription::is_durable));
     for id in readers.map(|(idx, generation, _)| SessionId { idx, generation }).collect::<Vec<_>>() {
         let Some(session) = cx.plane.session(id) else { continue };
-        session.feed.fall_behind(&head);
-        if !session.persistent {
+        session.feed_mut().fall_behind(&head);
+        if !session.is_persistent() {
             cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
         }
         pages::read_next(cx, quotas, id);

@@ -1,0 +1,657 @@
+//! [`Session`] and its transitions.
+
+use crate::authz::{Principal, Request};
+use crate::conn::disconnected::Disconnected;
+use crate::conn::handshake::Admission;
+use crate::identity::{Claims, ClientType};
+use crate::ids::{ConnId, NodeId, SessionUid, ShardIx, TenantId};
+use crate::message::QoS;
+use crate::peer::GroupRef;
+use crate::planted::{Planted, is_planted};
+use crate::session::backlog::Backlog;
+use crate::session::feed::{Feed, Queued};
+use crate::session::inbound::InboundIds;
+use crate::session::outflow::{Outflow, Stage};
+use crate::session::record::SessionRecord;
+use crate::session::replays::Replays;
+use crate::session::stored::Stored;
+use crate::session::will::Will;
+use crate::session::{Away, ClientKey, Subscription, client_type};
+use crate::settings::Settings;
+use crate::store::port::LogFilter;
+use crate::store::position::{Partition, Position, Seq};
+use crate::sys::drops::{Party, Role};
+use crate::tenant::mount::Mount;
+use crate::time::Now;
+use crate::topic;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// The server-side state of one client.
+///
+/// It never has both a connection and an offline period. Once persistent, it stays so. While its record is being written,
+/// no connection is attached to it; the latest CONNECT waits instead.
+#[derive(Debug)]
+pub(crate) struct Session {
+    conn: Option<ConnId>,
+    mount: Mount,
+    uid: SessionUid,
+    feed: Feed,
+    window: Outflow,
+    /// The session outlives its connection.
+    persistent: bool,
+    client_id: Box<str>,
+    /// The user that owns the session; `None` if anonymous.
+    principal: Option<Box<str>>,
+    /// Claims from the credential of its last connection.
+    claims: Claims,
+    /// Its permissions; `None` if everything is allowed.
+    permissions: Option<Box<Principal>>,
+    /// Session Expiry Interval in seconds; `u32::MAX` means never.
+    expiry_secs: u32,
+    /// Increases with each connection.
+    epoch: u64,
+    stored: Stored,
+    /// Keyed by the filter as the client sent it, including any `$share/…` prefix. Ordered for determinism.
+    subscriptions: BTreeMap<Box<str>, Subscription>,
+    inbound: InboundIds,
+    will: Option<Box<Will>>,
+    /// Set while the session is offline.
+    away: Option<Away>,
+    /// The client was redirected to another node, and its will is held back while it reconnects there.
+    redirected: bool,
+    /// Size of the offline backlog. Tracked only if a full backlog refuses new messages.
+    backlog: Option<Box<Backlog>>,
+    /// The bodies of in-flight messages are being reloaded after a restart.
+    reloading: bool,
+    /// Number of retained scans that are waiting for room in the queue.
+    scans: u32,
+    /// Unfinished retained replays.
+    replays: Replays,
+    /// A write of the session record is in flight, so its revision is unknown.
+    busy: bool,
+    /// A connection that was admitted while the session was `busy`.
+    waiting: Option<(ConnId, Box<Admission>)>,
+    /// Cached filters for log reads. Built on demand and cleared when the subscriptions change.
+    log_filters: Option<Arc<[LogFilter]>>,
+    /// Logged messages up to this position may predate one of the subscriptions.
+    newest_start: Position,
+    /// How the last connection ended. Not persisted.
+    last_disconnect: Option<Disconnected>,
+}
+
+crate::field::fields! {
+    Session {
+        conn, mount, uid, feed, window, persistent, client_id, principal, claims, permissions, expiry_secs, epoch, stored,
+        subscriptions, inbound, will, away, redirected, backlog, reloading, scans, replays, busy, waiting, log_filters,
+        newest_start, last_disconnect,
+    }
+}
+
+/// What an accepted CONNECT sets in its session.
+pub(crate) struct Login {
+    pub conn: ConnId,
+    /// See [`crate::conn::Conn::arrival`].
+    pub arrival: Seq,
+    /// The epoch of the session that this CONNECT resumes or replaces; 0 if there was none.
+    pub previous_epoch: u64,
+    pub expiry_secs: u32,
+    /// The size of the delivery window.
+    pub window: u16,
+    pub claims: Claims,
+    pub permissions: Option<Box<Principal>>,
+    pub will: Option<Box<Will>>,
+}
+
+/// Identity and the parts that keep their own invariants.
+impl Session {
+    pub const fn conn(&self) -> Option<ConnId> {
+        self.conn
+    }
+
+    pub const fn mount(&self) -> Mount {
+        self.mount
+    }
+
+    pub const fn uid(&self) -> SessionUid {
+        self.uid
+    }
+
+    pub const fn is_persistent(&self) -> bool {
+        self.persistent
+    }
+
+    pub const fn claims(&self) -> &Claims {
+        &self.claims
+    }
+
+    pub const fn expiry_secs(&self) -> u32 {
+        self.expiry_secs
+    }
+
+    pub const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    pub const fn away(&self) -> Option<Away> {
+        self.away
+    }
+
+    pub const fn last_disconnect(&self) -> Option<Disconnected> {
+        self.last_disconnect
+    }
+
+    pub const fn feed(&self) -> &Feed {
+        &self.feed
+    }
+
+    pub const fn feed_mut(&mut self) -> &mut Feed {
+        &mut self.feed
+    }
+
+    pub const fn window(&self) -> &Outflow {
+        &self.window
+    }
+
+    pub const fn window_mut(&mut self) -> &mut Outflow {
+        &mut self.window
+    }
+
+    pub const fn stored(&self) -> &Stored {
+        &self.stored
+    }
+
+    pub const fn stored_mut(&mut self) -> &mut Stored {
+        &mut self.stored
+    }
+
+    pub const fn inbound(&self) -> &InboundIds {
+        &self.inbound
+    }
+
+    pub const fn inbound_mut(&mut self) -> &mut InboundIds {
+        &mut self.inbound
+    }
+
+    pub const fn replays(&self) -> &Replays {
+        &self.replays
+    }
+
+    pub const fn replays_mut(&mut self) -> &mut Replays {
+        &mut self.replays
+    }
+
+    /// The queue together with the window that its messages move to.
+    pub const fn feed_and_window_mut(&mut self) -> (&Feed, &mut Outflow) {
+        (&self.feed, &mut self.window)
+    }
+
+    pub const fn tenant(&self) -> TenantId {
+        self.mount.tenant()
+    }
+
+    pub fn client_id(&self) -> &str {
+        &self.client_id
+    }
+
+    pub fn client_key(&self) -> ClientKey {
+        (self.tenant(), self.client_id.clone())
+    }
+
+    pub fn principal(&self) -> Option<&str> {
+        self.principal.as_deref()
+    }
+
+    /// The type that the credential names, or else the type that the client ID implies.
+    pub fn client_type(&self, settings: &Settings) -> ClientType {
+        client_type(&self.claims, &self.client_id, &settings.application_clients)
+    }
+}
+
+/// Creation, and the stored record.
+impl Session {
+    /// A session without a connection or a record.
+    pub fn new(mount: Mount, uid: SessionUid, client_id: Box<str>, principal: Option<Box<str>>) -> Session {
+        Session {
+            conn: None,
+            mount,
+            uid,
+            feed: Feed::default(),
+            window: Outflow::default(),
+            persistent: false,
+            client_id,
+            principal,
+            claims: Claims::default(),
+            permissions: None,
+            expiry_secs: 0,
+            epoch: 0,
+            stored: Stored::default(),
+            subscriptions: BTreeMap::new(),
+            inbound: InboundIds::default(),
+            will: None,
+            away: None,
+            redirected: false,
+            backlog: None,
+            reloading: false,
+            scans: 0,
+            replays: Replays::default(),
+            busy: false,
+            waiting: None,
+            log_filters: None,
+            newest_start: Position::start(),
+            last_disconnect: None,
+        }
+    }
+
+    /// An offline session from its record. If its client was connected, the offline period starts `now`.
+    pub fn restored(
+        mount: Mount,
+        client_id: Box<str>,
+        record: SessionRecord,
+        revision: Seq,
+        now: Now,
+    ) -> Session {
+        let mut session = Session {
+            claims: record.claims,
+            persistent: record.persistent,
+            expiry_secs: record.expiry_secs,
+            epoch: record.epoch,
+            will: record.will.map(Box::new),
+            redirected: record.moved,
+            away: Some(Away::restored(record.away_since.unwrap_or(now.wall), now)),
+            ..Session::new(mount, record.uid, client_id, record.principal)
+        };
+        session.stored.confirm_revision(Some(revision));
+        session
+    }
+
+    /// The record that names this shard and node as the owner.
+    pub fn to_record(&self, owner: ShardIx, node: NodeId) -> SessionRecord {
+        SessionRecord {
+            uid: self.uid,
+            epoch: self.epoch,
+            owner: owner.0,
+            node,
+            persistent: self.persistent,
+            expiry_secs: self.expiry_secs,
+            away_since: self.away.map(|away| away.since),
+            moved: self.redirected,
+            principal: self.principal.clone(),
+            claims: self.claims.clone(),
+            will: self.will.as_deref().cloned(),
+            kind: 0,
+        }
+    }
+
+    /// Whether the session has a record, as far as this shard knows.
+    pub const fn is_stored(&self) -> bool {
+        self.stored.revision().is_some()
+    }
+
+    /// Whether a CONNECT has to write the record.
+    pub const fn needs_record(&self) -> bool {
+        self.persistent || self.will.is_some() || self.is_stored()
+    }
+
+    /// Whether a write of the record is in flight.
+    pub const fn is_busy(&self) -> bool {
+        self.busy
+    }
+
+    pub const fn begin_record_write(&mut self) {
+        self.busy = true;
+    }
+
+    /// Returns the CONNECT that has waited for the write.
+    #[must_use]
+    pub const fn end_record_write(&mut self) -> Option<(ConnId, Box<Admission>)> {
+        self.busy = false;
+        self.waiting.take()
+    }
+
+    /// Makes a CONNECT wait for the write in flight. Only the latest waits, so this returns the one that it displaces.
+    #[must_use]
+    pub fn wait_for_record(&mut self, conn: ConnId, admission: Box<Admission>) -> Option<ConnId> {
+        debug_assert!(self.busy);
+        self.waiting.replace((conn, admission)).map(|(displaced, _)| displaced)
+    }
+
+    pub const fn has_waiting_connect(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    pub const fn take_waiting_connect(&mut self) -> Option<(ConnId, Box<Admission>)> {
+        self.waiting.take()
+    }
+
+    /// Gives the session up to another node: it will end without a write or a will. A persistent session continues there
+    /// and keeps its group memberships, which are returned.
+    pub fn disown(&mut self) -> Vec<GroupRef> {
+        (self.will, self.expiry_secs, self.busy) = (None, 0, false);
+        self.stored.confirm_revision(None);
+        let kept = self.subscriptions.values_mut().filter(|_| self.persistent);
+        kept.filter_map(Subscription::forget_group).collect()
+    }
+}
+
+/// Connecting and disconnecting.
+impl Session {
+    /// Whether `principal` may take the session over (MQTT 5, 5.4.2). An imported session without an owner gets this one.
+    pub fn claim_for(&mut self, principal: Option<&str>) -> bool {
+        if self.claims.is_unowned() {
+            self.principal = principal.map(Box::from);
+        }
+        self.principal() == principal
+    }
+
+    /// Gives the session to a connection whose CONNACK has yet to be sent. Returns the previous will, which is never sent
+    /// if its delay is still running [MQTT-3.1.3-9].
+    pub fn attach(&mut self, login: Login) -> Option<Box<Will>> {
+        debug_assert!(self.conn.is_none() && !self.busy, "the previous connection and its write have ended");
+        (self.conn, self.away, self.redirected) = (Some(login.conn), None, false);
+        self.epoch = self.epoch.max(login.previous_epoch) + 1;
+        self.expiry_secs = login.expiry_secs;
+        self.persistent |= login.expiry_secs > 0;
+        (self.claims, self.permissions) = (login.claims, login.permissions);
+        self.window.set_size(login.window);
+        self.stored.connected_at(login.arrival);
+        core::mem::replace(&mut self.will, login.will)
+    }
+
+    /// Separates the session from its connection, if it has one, and starts the offline period unless that is running.
+    pub fn detach(&mut self, now: Now) {
+        self.conn = None;
+        self.away.get_or_insert(Away::begin(now));
+    }
+
+    /// Prepares the deliveries of a detached session for a later connection. Returns the number of QoS 0 messages that are
+    /// lost. `head` is the log position offered to all sessions.
+    pub fn suspend_deliveries(&mut self, head: &Position) -> u64 {
+        debug_assert!(self.conn.is_none());
+        self.replays.park();
+        self.window.mark_all_unsent();
+        self.feed.cancel_read();
+        (self.reloading, self.scans) = (false, 0);
+        self.feed.rewind(head)
+    }
+
+    /// Rolls back a CONNECT that could not be stored. `will` is the one from before it.
+    pub fn cancel_connect(&mut self, will: Option<Box<Will>>, now: Now) {
+        self.detach(now);
+        self.will = will;
+    }
+
+    pub const fn record_disconnect(&mut self, how: Disconnected) {
+        self.last_disconnect = Some(how);
+    }
+
+    /// Lowers or raises the Session Expiry Interval. An interval of 0 cannot be raised.
+    pub fn set_expiry(&mut self, secs: u32) {
+        debug_assert!(self.expiry_secs > 0 || secs == 0);
+        self.expiry_secs = secs;
+    }
+
+    /// Whether the session remains after its connection has ended.
+    pub const fn outlives_connection(&self) -> bool {
+        self.persistent && self.expiry_secs > 0
+    }
+
+    /// Records that the client is being sent to another node.
+    pub fn redirect(&mut self) {
+        debug_assert!(self.conn.is_some());
+        self.redirected = true;
+    }
+}
+
+/// The will.
+impl Session {
+    pub fn will(&self) -> Option<&Will> {
+        self.will.as_deref()
+    }
+
+    /// Removes the will, to publish or discard it.
+    pub const fn take_will(&mut self) -> Option<Box<Will>> {
+        self.will.take()
+    }
+
+    /// Puts back a will that was not published.
+    pub fn return_will(&mut self, will: Box<Will>) {
+        self.will = Some(will);
+    }
+}
+
+/// Permissions.
+impl Session {
+    /// `None` if everything is allowed.
+    pub fn permissions(&self) -> Option<&Principal> {
+        self.permissions.as_deref()
+    }
+
+    pub fn set_permissions(&mut self, permissions: Option<Box<Principal>>) {
+        self.permissions = permissions;
+    }
+
+    /// Applies the claims of a new credential, and returns true if they differ. The address and the listener belong to the
+    /// connection, so they stay.
+    pub fn renew_claims(&mut self, claims: Claims) -> bool {
+        let claims = Claims { source: self.claims.source, ..claims }.with_listener(self.claims.listener());
+        let changed = self.claims != claims;
+        if changed {
+            self.claims = claims;
+        }
+        changed
+    }
+
+    #[inline]
+    pub fn may_receive(&self, topic: &str) -> bool {
+        self.permissions().is_none_or(|p| p.check(&Request::receive(topic)).allowed)
+    }
+
+    /// Removes the queued messages that the client may no longer receive, and passes each to `denied`. Returns true if
+    /// there were any.
+    pub fn remove_denied(&mut self, mut denied: impl FnMut(&Party<'_>, &Queued)) -> bool {
+        let Some(permissions) = self.permissions.as_deref().filter(|p| !p.reads_everything()) else {
+            return false;
+        };
+        let receiver = Party { tenant: self.tenant(), role: Role::Receiver, name: &self.client_id };
+        let removed = self.feed.retain(|queued| {
+            let allowed = permissions.check(&Request::receive(queued.message.topic())).allowed;
+            if !allowed {
+                denied(&receiver, queued);
+            }
+            allowed
+        });
+        if removed > 0 {
+            self.replays.recount(&self.feed);
+        }
+        removed > 0
+    }
+}
+
+/// Subscriptions.
+impl Session {
+    pub const fn subscriptions(&self) -> &BTreeMap<Box<str>, Subscription> {
+        &self.subscriptions
+    }
+
+    pub fn subscription_mut(&mut self, filter: &str) -> Option<&mut Subscription> {
+        self.subscriptions.get_mut(filter)
+    }
+
+    /// Adds or replaces the subscription to `filter`.
+    pub fn subscribe(&mut self, filter: Box<str>, subscription: Subscription) {
+        if self.subscriptions.get(&filter).and_then(Subscription::durable_start)
+            != subscription.durable_start()
+        {
+            self.log_filters = None;
+        }
+        self.newest_start.raise_to(subscription.start());
+        if let Some(own_from) = subscription.own_from() {
+            self.newest_start.raise_to(own_from);
+        }
+        self.subscriptions.insert(filter, subscription);
+    }
+
+    /// Removes a subscription and ends its retained replays.
+    pub fn unsubscribe(&mut self, filter: &str) -> Option<Subscription> {
+        let subscription = self.subscriptions.remove(filter)?;
+        self.log_filters = None;
+        self.replays.end_of_filter(filter, u64::MAX);
+        Some(subscription)
+    }
+
+    /// The durable subscriptions, excluding shared ones.
+    pub fn durable_subscriptions(&self) -> impl Iterator<Item = (&Box<str>, &Subscription)> {
+        self.subscriptions
+            .iter()
+            .filter(|(filter, s)| s.is_durable() && matches!(topic::split_share(filter), Ok(None)))
+    }
+
+    /// Whether the logged message at `pos` may predate one of the subscriptions.
+    pub fn may_predate_subscription(&self, (partition, seq): (Partition, Seq)) -> bool {
+        self.newest_start.covers(partition, seq)
+    }
+
+    /// The filters for a log read.
+    pub fn log_filters(&mut self) -> Arc<[LogFilter]> {
+        if let Some(filters) = &self.log_filters {
+            return Arc::clone(filters);
+        }
+        let start = |s: &Subscription| {
+            if is_planted(Planted::FilterStartIgnored) { Position::start() } else { s.start().clone() }
+        };
+        let filters = self
+            .durable_subscriptions()
+            .map(|(filter, s)| LogFilter { filter: filter.clone(), start: start(s) })
+            .collect();
+        Arc::clone(self.log_filters.insert(filters))
+    }
+
+    /// Whether the filters have changed since the last call of [`Session::log_filters`].
+    pub const fn have_log_filters_changed(&self) -> bool {
+        self.log_filters.is_none()
+    }
+}
+
+/// Deliveries.
+impl Session {
+    /// Records that the stored cursor of a persistent session is out of date. Returns true if the session has to be added
+    /// to the next flush.
+    pub const fn mark_cursor_moved(&mut self) -> bool {
+        self.persistent && self.stored.mark_moved()
+    }
+
+    /// Makes the QoS 2 exchange at `index` of the window wait for a cursor write before its PUBREL. Returns true if that
+    /// write has to be requested.
+    pub fn begin_release(&mut self, index: usize) -> bool {
+        if let Some(entry) = self.window.get_mut(index) {
+            (entry.stage, entry.needs) = (Stage::Releasing, self.stored.version() + 1);
+        }
+        self.stored.want_cursor()
+    }
+
+    /// Keeps only the queued messages that `keep` selects, and updates the progress of the retained replays.
+    pub fn retain_queued(&mut self, keep: impl FnMut(&Queued) -> bool) {
+        self.feed.retain(keep);
+        self.replays.recount(&self.feed);
+    }
+
+    /// Whether anything waits for room in the window or in the socket buffer.
+    pub fn has_more_to_send(&self) -> bool {
+        !self.feed.pending().is_empty() || self.feed.is_behind() || self.has_scans()
+    }
+
+    /// Whether the bodies of in-flight messages are being reloaded. Nothing is sent meanwhile.
+    pub const fn is_reloading(&self) -> bool {
+        self.reloading
+    }
+
+    pub const fn set_reloading(&mut self, reloading: bool) {
+        self.reloading = reloading;
+    }
+
+    pub const fn has_scans(&self) -> bool {
+        self.scans > 0
+    }
+
+    pub const fn set_scan_count(&mut self, scans: u32) {
+        self.scans = scans;
+    }
+
+    /// The measured backlog, if it is being tracked.
+    pub fn backlog_mut(&mut self) -> Option<&mut Backlog> {
+        self.backlog.as_deref_mut()
+    }
+
+    pub const fn tracks_backlog(&self) -> bool {
+        self.backlog.is_some()
+    }
+
+    pub fn track_backlog(&mut self) {
+        debug_assert!(self.persistent && self.conn.is_none() && self.backlog.is_none());
+        self.backlog = Some(Box::default());
+    }
+
+    pub fn untrack_backlog(&mut self) {
+        let backlog = self.backlog.take();
+        debug_assert!(
+            backlog.is_none_or(|backlog| !backlog.is_full()),
+            "the other shards still count it as full"
+        );
+    }
+
+    /// Whether the session has expired but has not been removed yet [MQTT-4.1.0-2]. This happens after a node
+    /// failure, because the other nodes wait before they take over its sessions.
+    pub fn is_over(&self, now: Now) -> bool {
+        let left = |away: Away| away.left_of(self.expiry_secs, now);
+        self.conn.is_none() && self.expiry_secs != u32::MAX && self.away.is_some_and(|away| left(away) == 0)
+    }
+
+    /// Identifies the client as a receiver in the drop statistics.
+    pub fn receiver(&self) -> Party<'_> {
+        Party { tenant: self.mount.tenant(), role: Role::Receiver, name: &self.client_id }
+    }
+
+    /// The low-water mark: the session needs nothing from the log up to this position.
+    pub fn floor(&self, head: &Position) -> Position {
+        let mut floor = self.feed.floor(head);
+        for inflight in self.window.inflight() {
+            if let Some((partition, seq)) = inflight.pos {
+                floor.lower(partition, Seq(seq.0.saturating_sub(1)));
+            }
+        }
+        floor
+    }
+
+    /// Whether an older retained value of `topic` has yet to be sent. A newer one must not overtake it.
+    pub fn has_unsent_retained(&self, topic: &str) -> bool {
+        self.feed.pending().iter().any(|q| q.message.retain && q.message.topic() == topic)
+            || self.window.is_reserving(topic)
+    }
+
+    /// Whether the session's low-water mark restricts trimming of the log.
+    pub fn needs_log(&self) -> bool {
+        self.persistent || self.feed.is_behind()
+    }
+
+    /// Whether the client was redirected to another node and its will is still held back, for at most `hold_secs`.
+    pub fn awaits_moved(&self, hold_secs: u32, now: Now) -> bool {
+        let away = self.away.filter(|_| self.redirected && self.will.is_some() && self.conn.is_none());
+        away.is_some_and(|away| away.left_of(hold_secs, now) > 0)
+    }
+
+    /// Milliseconds until the session has been offline for `secs` seconds. A redirected client with a will
+    /// gets at least `hold_secs`.
+    pub fn absence_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
+        let secs = if self.redirected && self.will.is_some() { secs.max(hold_secs) } else { secs };
+        self.away.map_or(0, |away| away.left_of(secs, now))
+    }
+
+    /// Whether the session may receive through a shared subscription. `filter` excludes the `$share/…`
+    /// prefix.
+    pub(crate) fn may_share(&self, filter: &str, qos: QoS) -> bool {
+        self.permissions.as_deref().is_none_or(|r| r.check(&Request::subscribe(filter, qos)).allowed)
+    }
+}

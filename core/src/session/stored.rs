@@ -1,0 +1,247 @@
+//! What a session knows about its stored record, cursor and filters.
+
+use crate::invariant::DebugExpect;
+use crate::store::port::{CommitResult, Refusal};
+use crate::store::position::Seq;
+use crate::time::Mono;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// The state of a session's stored record and cursor. At most one cursor write is in flight.
+#[derive(Debug, Default)]
+pub(crate) struct Stored {
+    /// Revision of the session record, on which other writes are conditional. `None` if nothing is stored.
+    revision: Option<Seq>,
+    /// In a cluster, the position of the session's last CONNECT in the store's order.
+    since: Seq,
+    /// A write of the record timed out, so the actual revision may be newer than `revision`.
+    unsure: bool,
+    /// Number of cursor writes issued. A packet that needs durable state waits for the next one.
+    version: u64,
+    /// The latest `version` that is known to be stored.
+    reached: u64,
+    /// A packet is waiting for the next cursor write.
+    wanted: bool,
+    /// A cursor write is in flight.
+    writing: bool,
+    /// The cursor has moved since the last write, so the next flush writes it.
+    moved: bool,
+    /// The session went offline, and the store has not yet confirmed the cursor written at that time.
+    leaving: bool,
+    /// The expiry sweep advanced the cursor after it was last written.
+    swept: bool,
+    /// When a failed write is retried.
+    retry_at: Option<Mono>,
+    /// Filters whose stored state is unknown and has to be rewritten.
+    uncertain: Option<Box<UncertainFilters>>,
+}
+
+/// Filters whose records may differ from the session's subscriptions, because a write of them timed out.
+#[derive(Debug, Default)]
+struct UncertainFilters {
+    /// Each filter, with whether it became uncertain again while it was being rewritten.
+    filters: BTreeMap<Box<str>, bool>,
+    /// A commit that rewrites them is in flight.
+    writing: bool,
+}
+
+crate::field::fields! {
+    Stored { revision, since, unsure, version, reached, wanted, writing, moved, leaving, swept, retry_at, uncertain }
+    UncertainFilters { filters, writing }
+}
+
+/// The session record.
+impl Stored {
+    pub const fn revision(&self) -> Option<Seq> {
+        self.revision
+    }
+
+    pub const fn since(&self) -> Seq {
+        self.since
+    }
+
+    pub const fn is_unsure(&self) -> bool {
+        self.unsure
+    }
+
+    pub(super) fn connected_at(&mut self, at: Seq) {
+        self.since = self.since.max(at);
+    }
+
+    /// Sets the revision that the record is known to have; `None` if there is no record that this node may write.
+    pub const fn confirm_revision(&mut self, revision: Option<Seq>) {
+        (self.revision, self.unsure) = (revision, false);
+    }
+
+    /// Sets the revision without ruling out a later write that timed out.
+    pub const fn assume_revision(&mut self, revision: Option<Seq>) {
+        self.revision = revision;
+    }
+
+    /// Updates the known revision after a write of the record. A write that timed out may have changed the revision. The
+    /// next write then conflicts, and the conflict reports the current revision, which is safe to adopt because a single
+    /// node has no other writer. Returns true if a revision was adopted.
+    pub fn adopt_revision(&mut self, result: &CommitResult) -> bool {
+        match result {
+            CommitResult::Refused(Refusal::Conflict { current, .. }) if self.unsure => {
+                self.confirm_revision(*current);
+                true
+            }
+            CommitResult::Unknown => {
+                self.unsure = true;
+                false
+            }
+            CommitResult::Done { .. } | CommitResult::Refused(_) => false,
+        }
+    }
+
+    /// Records that a write of the record timed out.
+    pub const fn mark_unsure(&mut self) {
+        self.unsure = true;
+    }
+}
+
+/// The cursor.
+impl Stored {
+    pub const fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub const fn reached(&self) -> u64 {
+        self.reached
+    }
+
+    pub const fn is_cursor_wanted(&self) -> bool {
+        self.wanted
+    }
+
+    pub const fn has_moved(&self) -> bool {
+        self.moved
+    }
+
+    pub const fn is_leaving(&self) -> bool {
+        self.leaving
+    }
+
+    /// Records that the stored cursor is out of date. Returns true if the session has to be added to the next flush.
+    pub const fn mark_moved(&mut self) -> bool {
+        !core::mem::replace(&mut self.moved, true)
+    }
+
+    /// Records that no flush needs to write the cursor.
+    pub const fn clear_moved(&mut self) {
+        self.moved = false;
+    }
+
+    /// Records that a packet waits for the next cursor write. Returns true if none did before.
+    pub const fn want_cursor(&mut self) -> bool {
+        !core::mem::replace(&mut self.wanted, true)
+    }
+
+    /// Whether no cursor write is in flight or waiting for its retry.
+    pub const fn may_write_cursor(&self) -> bool {
+        !self.writing && self.retry_at.is_none()
+    }
+
+    /// Starts a cursor write and returns its version. Without a record, nothing is written and the version counts at once.
+    pub fn begin_cursor_write(&mut self) -> u64 {
+        debug_assert!(self.may_write_cursor());
+        (self.wanted, self.writing) = (false, self.revision.is_some());
+        self.version += 1;
+        self.version
+    }
+
+    pub fn end_cursor_write(&mut self, version: u64, stored: bool) {
+        debug_assert!(self.writing && version == self.version, "at most one cursor write is in flight");
+        self.writing = false;
+        if stored {
+            self.reached = self.reached.max(version);
+        }
+    }
+
+    /// Blocks cursor writes after a failure until [`Stored::take_retry`].
+    pub const fn retry_cursor_at(&mut self, at: Mono) {
+        (self.wanted, self.retry_at) = (true, Some(at));
+    }
+
+    /// Returns true if a failed cursor write has to be repeated now.
+    pub const fn take_retry(&mut self) -> bool {
+        self.retry_at.take().is_some() && self.wanted
+    }
+
+    /// Records that the cursor of a session that went offline is being written.
+    pub const fn begin_leaving(&mut self) {
+        (self.leaving, self.moved) = (true, true);
+    }
+
+    /// Records the result of that write. After a failure, the next flush repeats it.
+    pub fn end_leaving(&mut self, result: &CommitResult) {
+        match result {
+            CommitResult::Done { .. } => self.leaving = false,
+            CommitResult::Refused(Refusal::Conflict { .. }) => self.leaving &= self.unsure,
+            CommitResult::Refused(_) | CommitResult::Unknown => {}
+        }
+    }
+
+    /// Records that the cursor advanced while the session was offline.
+    pub const fn mark_swept(&mut self) {
+        self.swept = true;
+    }
+
+    pub fn take_swept(&mut self) -> bool {
+        core::mem::take(&mut self.swept)
+    }
+}
+
+/// Filters whose stored state is unknown.
+impl Stored {
+    pub fn uncertain_filters(&self) -> impl Iterator<Item = &Box<str>> {
+        self.uncertain.iter().flat_map(|uncertain| uncertain.filters.keys())
+    }
+
+    pub fn mark_uncertain(&mut self, filters: Vec<Box<str>>) {
+        let uncertain = self.uncertain.get_or_insert_default();
+        let writing = uncertain.writing;
+        for filter in filters {
+            uncertain.filters.entry(filter).and_modify(|again| *again = writing).or_insert(false);
+        }
+    }
+
+    pub fn is_rewriting(&self) -> bool {
+        self.uncertain.as_ref().is_some_and(|uncertain| uncertain.writing)
+    }
+
+    /// Removes filters that need no rewrite.
+    pub fn forget_uncertain(&mut self, filters: &[Box<str>]) {
+        if let Some(uncertain) = &mut self.uncertain {
+            uncertain.filters.retain(|filter, _| !filters.contains(filter));
+        }
+    }
+
+    pub fn begin_rewrite(&mut self) {
+        let Some(uncertain) = self.uncertain.as_mut().debug_expect("only uncertain filters are rewritten")
+        else {
+            return;
+        };
+        debug_assert!(!uncertain.writing);
+        uncertain.writing = true;
+    }
+
+    /// Ends a rewrite. The `stored` filters are certain now, unless they became uncertain again meanwhile.
+    pub fn end_rewrite(&mut self, stored: &[Box<str>]) {
+        let Some(uncertain) =
+            self.uncertain.as_mut().debug_expect("filters stay uncertain during their rewrite")
+        else {
+            return;
+        };
+        uncertain.writing = false;
+        uncertain.filters.retain(|filter, again| core::mem::take(again) || !stored.contains(filter));
+    }
+
+    /// Whether uncertain filters remain and no rewrite is in flight. Frees their table if none remains.
+    pub fn needs_rewrite(&mut self) -> bool {
+        self.uncertain.take_if(|uncertain| uncertain.filters.is_empty() && !uncertain.writing);
+        self.uncertain.is_some() && !self.is_rewriting()
+    }
+}

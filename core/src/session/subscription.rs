@@ -1,0 +1,164 @@
+//! One subscription of a session.
+
+use crate::codec::SubOptions;
+use crate::ids::SessionUid;
+use crate::message::QoS;
+use crate::peer::GroupRef;
+use crate::session::record::FilterRecord;
+use crate::store::position::Position;
+use alloc::boxed::Box;
+
+/// One subscription of a session. Its options and start are fixed; a SUBSCRIBE that changes them replaces it.
+#[derive(Clone, Debug)]
+pub(crate) struct Subscription {
+    options: SubOptions,
+    /// Subscription Identifier; 0 = none.
+    id: u32,
+    /// Log position at which the subscription starts. Messages up to here predate it.
+    start: Position,
+    /// Log position at which No Local was turned off. The client's own messages up to here are still
+    /// excluded.
+    own_from: Option<Box<Position>>,
+    /// Set for a `$share` filter once the group's leader has responded.
+    group: Option<GroupRef>,
+    /// Identifies the SUBSCRIBE that last changed it, so that a late failure of an earlier one is ignored.
+    serial: u64,
+    /// It has been granted at least once, so a failed change does not remove it.
+    confirmed: bool,
+    /// The commit of an UNSUBSCRIBE for it is in flight.
+    leaving: bool,
+    /// A write of it timed out, so the store may hold it even though it was not granted.
+    doubtful: bool,
+}
+
+crate::field::fields! {
+    Subscription { options, id, start, own_from, group, serial, confirmed, leaving, doubtful }
+}
+
+impl Subscription {
+    /// A subscription from a SUBSCRIBE at log position `head`. It continues where the `existing` one for the same filter is
+    /// [MQTT-3.8.4-3]. Unless the session is `stored`, it is confirmed at once.
+    pub fn new(
+        options: SubOptions,
+        id: u32,
+        serial: u64,
+        head: &Position,
+        existing: Option<&Subscription>,
+        stored: bool,
+    ) -> Subscription {
+        let start = existing.and_then(Subscription::durable_start).unwrap_or(head).clone();
+        let own_from = match existing {
+            Some(e) if e.options.no_local && !options.no_local => Some(Box::new(head.clone())),
+            Some(e) => e.own_from.clone(),
+            None => None,
+        };
+        Subscription {
+            options,
+            id,
+            start,
+            own_from,
+            group: existing.and_then(|e| e.group),
+            serial,
+            confirmed: !stored || existing.is_some_and(|e| e.confirmed),
+            leaving: false,
+            doubtful: existing.is_some_and(|e| e.doubtful),
+        }
+    }
+
+    pub fn restored(record: FilterRecord) -> Subscription {
+        let FilterRecord { options, id, start, own_from, .. } = record;
+        Subscription {
+            options,
+            id,
+            start,
+            own_from,
+            group: None,
+            serial: 0,
+            confirmed: true,
+            leaving: false,
+            doubtful: false,
+        }
+    }
+
+    /// See [`FilterRecord`] for the arguments.
+    pub fn to_record(&self, owner: SessionUid, replay: u64, written: Option<Position>) -> FilterRecord {
+        let (start, own_from) = (self.start.clone(), self.own_from.clone());
+        FilterRecord { owner, options: self.options, id: self.id, start, replay, own_from, written }
+    }
+
+    pub const fn options(&self) -> SubOptions {
+        self.options
+    }
+
+    pub const fn id(&self) -> u32 {
+        self.id
+    }
+
+    pub const fn start(&self) -> &Position {
+        &self.start
+    }
+
+    pub const fn group(&self) -> Option<GroupRef> {
+        self.group
+    }
+
+    pub const fn serial(&self) -> u64 {
+        self.serial
+    }
+
+    pub const fn is_confirmed(&self) -> bool {
+        self.confirmed
+    }
+
+    pub const fn is_leaving(&self) -> bool {
+        self.leaving
+    }
+
+    pub const fn is_doubtful(&self) -> bool {
+        self.doubtful
+    }
+
+    pub fn own_from(&self) -> Option<&Position> {
+        self.own_from.as_deref()
+    }
+
+    /// Whether its messages are queued while the session is offline.
+    pub fn is_durable(&self) -> bool {
+        self.options.qos > QoS::AtMostOnce
+    }
+
+    /// The position after which log reads include its messages; `None` if it is not durable.
+    pub fn durable_start(&self) -> Option<&Position> {
+        self.is_durable().then_some(&self.start)
+    }
+
+    /// Records that it has been stored.
+    pub const fn confirm(&mut self) {
+        self.confirmed = true;
+    }
+
+    /// Records that the store may hold it although no write was confirmed.
+    pub const fn mark_doubtful(&mut self) {
+        self.doubtful = true;
+    }
+
+    pub const fn join_group(&mut self, group: GroupRef) {
+        self.group = Some(group);
+    }
+
+    /// Forgets the group's location, without telling its leader.
+    pub const fn forget_group(&mut self) -> Option<GroupRef> {
+        self.group.take()
+    }
+
+    /// Records that an UNSUBSCRIBE is being stored. Returns the serial number of the SUBSCRIBE that it ends.
+    pub const fn begin_leaving(&mut self) -> u64 {
+        self.leaving = true;
+        self.serial
+    }
+
+    /// Records that the UNSUBSCRIBE failed.
+    pub const fn cancel_leaving(&mut self) {
+        self.leaving = false;
+    }
+}
