@@ -132,7 +132,7 @@ pub(crate) fn list_subscriptions(
     max: u32,
 ) -> Answer {
     let Some(id) = cx.client(tenant, client) else { return Answer::Missing };
-    let Some(session) = cx.plane.session(id) else { return Answer::Missing };
+    let Some(session) = cx.plane.live_session(id) else { return Answer::Missing };
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let mut rest = session.subscriptions().range::<str, _>((from, Bound::Unbounded));
     let page = rest.by_ref().take(max as usize);

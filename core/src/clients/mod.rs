@@ -8,6 +8,7 @@ use crate::clients::rates::DeliveryRates;
 use crate::codec::Packet;
 use crate::conn::Conn;
 use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::GroupRef;
 use crate::session::Session;
@@ -61,6 +62,7 @@ pub(crate) struct Plane {
 }
 
 impl Plane {
+    /// `None` once the socket has closed, which is normal for a handle from a timer, a response or a queue.
     #[inline]
     pub fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
         match self.conns.get_mut(id.idx as usize) {
@@ -69,9 +71,46 @@ impl Plane {
         }
     }
 
+    /// `None` once the session has ended, which is normal for a handle from a timer, a response or a queue.
     #[inline]
     pub fn session(&mut self, id: SessionId) -> Option<&mut Session> {
         self.sessions.get_mut(id.idx, id.generation)
+    }
+
+    /// A connection that must exist: it was found earlier in this step, or a session is attached to it.
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub fn live_conn(&mut self, id: ConnId) -> Option<&mut Conn> {
+        self.conn(id).debug_expect("the connection exists")
+    }
+
+    /// A session that must exist: it was found earlier in this step, or its connection is online.
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub fn live_session(&mut self, id: SessionId) -> Option<&mut Session> {
+        self.session(id).debug_expect("the session exists")
+    }
+
+    /// Checks that connections and sessions refer to each other. Takes linear time.
+    #[cfg(debug_assertions)]
+    pub fn check_invariants(&self) {
+        for conn in self.conns.iter().flatten() {
+            assert!(!conn.is_closing() || conn.unprocessed().is_empty(), "a closing connection holds input");
+            let session = self.sessions.get(conn.session().idx, conn.session().generation);
+            let attached = session.is_some_and(|session| session.conn() == Some(conn.id()));
+            assert!(attached || !conn.is_online(), "an online connection has no session");
+        }
+        for (idx, generation, session) in self.sessions.iter() {
+            assert_ne!(
+                session.conn().is_some(),
+                session.away().is_some(),
+                "a session is either attached or offline"
+            );
+            assert!(session.is_busy() || !session.has_waiting_connect(), "a CONNECT waits for no write");
+            let Some(id) = session.conn() else { continue };
+            let conn =
+                self.conns[id.idx as usize].as_ref().filter(|conn| conn.id() == id && !conn.is_closing());
+            let conn = conn.expect("a session's connection is open");
+            assert_eq!((conn.session(), conn.tenant()), (SessionId { idx, generation }, session.tenant()));
+        }
     }
 
     /// Marks the connection as having output to write.

@@ -6,6 +6,7 @@ use crate::conn::alias::AliasOut;
 use crate::conn::outbuf::SHARE_FROM;
 use crate::conn::{Conn, message_id};
 use crate::ids::{ConnId, SessionId, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::{Message, MessageParts, QoS};
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::{Queued, Source};
@@ -43,6 +44,7 @@ impl Plane {
     /// Offers a matched message to a session.
     #[inline]
     pub fn offer(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
+        // A session can end between the steps of a large fan-out.
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
         if session.tenant() != item.parts.tenant {
             // Impossible, because indexes are per tenant. If it happens anyway, nothing may be sent.
@@ -175,12 +177,17 @@ impl Plane {
     #[inline]
     fn offer_qos0(&mut self, id: SessionId, item: &mut Outgoing<'_>, grant: &Grant) {
         let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
-        let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
+        let Some(session) =
+            self.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
+        else {
+            return;
+        };
         let Some(conn_id) = session.conn() else {
             self.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
             return;
         };
-        let Some(Some(conn)) = self.conns.get_mut(conn_id.idx as usize) else { return };
+        let conn = self.conns.get_mut(conn_id.idx as usize).and_then(Option::as_mut);
+        let Some(conn) = conn.debug_expect("a session's connection exists") else { return };
         // Logged QoS 0 messages are read from the log in order. This one is not logged, because no offline
         // subscriber may receive more, and it would overtake those that the session has yet to read. For a
         // clean session, only the same topic counts: nothing has to be logged for it, and it would lose
@@ -312,7 +319,9 @@ impl Plane {
                 }
                 Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
             }
-            let Some(queued) = session.feed_mut().pop() else { return };
+            let Some(queued) = session.feed_mut().pop().debug_expect("the message was just sent") else {
+                return;
+            };
             let stage = if reserve { Stage::Reserving } else { Stage::Sent };
             // One write covers all entries that are in `Reserving` when it is issued.
             if reserve && session.stored_mut().want_cursor() {
@@ -351,8 +360,14 @@ impl Plane {
     /// Removes the first queued message without adding it to the window. `drop` is the reason if it was not
     /// sent.
     fn finish_front(&mut self, id: SessionId, drop: Option<Drop>) {
-        let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
-        let Some(queued) = session.feed_mut().pop() else { return };
+        let Some(session) =
+            self.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
+        else {
+            return;
+        };
+        let Some(queued) = session.feed_mut().pop().debug_expect("the caller has seen the message") else {
+            return;
+        };
         if let Some(reason) = drop {
             let lost = Lost::message(&queued.message, queued.qos);
             self.drops.note((&mut self.counters, self.now), reason, &session.receiver(), &lost);
@@ -371,14 +386,27 @@ impl Plane {
 
     /// Sends or resends an in-flight message.
     pub fn send_inflight(&mut self, id: SessionId, index: usize, dup: bool) {
-        let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
-        let Some(conn) =
-            session.conn().and_then(|c| self.conns.get_mut(c.idx as usize)).and_then(Option::as_mut)
+        let Some(session) =
+            self.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
         else {
             return;
         };
-        let Some(entry) = session.window().inflight().get(index) else { return };
-        let Some(message) = entry.message.clone() else { return };
+        let Some(conn) = session
+            .conn()
+            .and_then(|c| self.conns.get_mut(c.idx as usize))
+            .and_then(Option::as_mut)
+            .debug_expect("only an attached session sends")
+        else {
+            return;
+        };
+        let Some(entry) =
+            session.window().inflight().get(index).debug_expect("the caller has found the entry")
+        else {
+            return;
+        };
+        let Some(message) = entry.message.clone().debug_expect("only an entry with a body is sent") else {
+            return;
+        };
         let parts = message.parts();
         let head = Head {
             dup,

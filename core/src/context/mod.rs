@@ -15,6 +15,7 @@ use crate::conn::handshake::Admission;
 use crate::effect::{Effect, LogEvent};
 use crate::field::{put_none, take_new};
 use crate::ids::{ConnId, NodeId, ShardIx, TenantId};
+use crate::invariant::DebugExpect;
 use crate::peer::PeerMsg;
 use crate::peer::batch::{BATCHED_MAX, RouteBatch};
 use crate::pending::ops::{Op, Ops};
@@ -304,7 +305,9 @@ impl Context {
             self.send(to, PeerMsg::Route { message });
             return;
         }
-        let Some(batch) = self.batches.get_mut(to.0 as usize) else { return };
+        let Some(batch) = self.batches.get_mut(to.0 as usize).debug_expect("every shard has a batch") else {
+            return;
+        };
         batch.push(&item.parts);
         if batch.is_full() {
             self.send_batch(to);

@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::ids::{SessionId, ShardIx, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::InterestChange;
 use crate::session::ClientKey;
@@ -51,6 +52,12 @@ impl Context {
     #[inline]
     pub(crate) fn tenant(&mut self, id: TenantId) -> Option<&mut TenantState> {
         self.tenants.get_mut(id.0 as usize)
+    }
+
+    /// The state of a tenant that must have one, because it has a session on this shard.
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub(crate) fn live_tenant(&mut self, id: TenantId) -> Option<&mut TenantState> {
+        self.tenant(id).debug_expect("a session's tenant has state")
     }
 
     /// Whether the node serves this tenant. Clients of other tenants are refused.

@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::delivery::pages;
 use crate::delivery::reads::{self, Page};
 use crate::ids::{SessionId, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::pending::ops::Op;
 use crate::persistence::Persistence;
@@ -100,7 +101,7 @@ impl ExpirySweep {
         }
         let Some(id) = self.next(&cx.plane.sessions, &cx.plane.head) else { return };
         let epoch = cx.plane.session(id).map_or(0, |session| session.epoch());
-        let Some(read) = pages::log_read(cx, id) else { return };
+        let Some(read) = pages::log_read(cx, id).debug_expect("the session exists") else { return };
 
         cx.read(Op::Expire { session: id, epoch }, if whole_page { read.page() } else { read.first() });
     }
@@ -136,7 +137,7 @@ impl ExpirySweep {
         page: &Page,
     ) -> bool {
         let (now, clustered) = (cx.plane.now.wall, cx.is_clustered());
-        let Some(after) = cx.plane.session(id).map(|s| s.feed().read_pos().get(EMBEDDED)) else {
+        let Some(after) = cx.plane.live_session(id).map(|s| s.feed().read_pos().get(EMBEDDED)) else {
             return false;
         };
         // Trimmed and damaged messages are counted when the client returns.
@@ -160,7 +161,7 @@ impl ExpirySweep {
         for entry in &page.entries[expired..] {
             upto.lower(entry.seq.partition(), Seq(entry.seq.0 - 1));
         }
-        let Some(session) = cx.plane.session(id) else { return false };
+        let Some(session) = cx.plane.live_session(id) else { return false };
         session.feed_mut().skip_to(&upto);
         // A single node trims its log by this position, so the stored cursor has to follow.
         if expired > 0 || upto.get(EMBEDDED) > after && !clustered {

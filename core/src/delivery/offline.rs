@@ -10,6 +10,7 @@ use crate::codec::SubOptions;
 use crate::context::Context;
 use crate::delivery::{pages, reads};
 use crate::ids::{OpId, SessionId, SessionUid, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
@@ -42,7 +43,7 @@ pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
     if !refuses_new(cx) {
         return;
     }
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     if !session.is_persistent() || session.conn().is_some() || session.tracks_backlog() {
         return;
     }
@@ -52,7 +53,7 @@ pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
     }
     session.track_backlog();
     let tenant = session.tenant();
-    let Some(tenant) = cx.tenant(tenant) else { return };
+    let Some(tenant) = cx.live_tenant(tenant) else { return };
     for (filter, options) in filters {
         tenant.away.insert(&filter, Sub::new(SubKey::session(id), options, 0));
     }
@@ -66,10 +67,10 @@ pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
         return;
     }
     announce_full(cx, id, false);
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     session.untrack_backlog();
     let (tenant, filters) = (session.tenant(), kept_filters(session));
-    let Some(tenant) = cx.tenant(tenant) else { return };
+    let Some(tenant) = cx.live_tenant(tenant) else { return };
     for (filter, _) in filters {
         tenant.away.remove(&filter, SubKey::session(id));
     }
@@ -96,7 +97,7 @@ fn measure_backlog(cx: &mut Context, id: SessionId) {
     if cx.plane.session(id).and_then(Session::backlog_mut).is_none_or(|b| b.is_measuring()) {
         return;
     }
-    let Some(read) = pages::log_read(cx, id) else { return };
+    let Some(read) = pages::log_read(cx, id).debug_expect("the session exists") else { return };
     let read = read.bound(u64::MAX, u64::MAX);
     let op = cx.read(Op::Backlog { session: id }, read);
     if let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) {
@@ -180,8 +181,10 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
 
 /// Notifies all shards that a session has become full or has room again.
 fn announce_full(cx: &mut Context, id: SessionId, full: bool) {
-    let Some(session) = cx.plane.session(id) else { return };
-    let Some(backlog) = session.backlog_mut() else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(backlog) = session.backlog_mut().debug_expect("only a tracked backlog is announced") else {
+        return;
+    };
     if !backlog.set_full(full) {
         return;
     }

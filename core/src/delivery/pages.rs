@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::delivery::reads::{self, Page, Reader};
 use crate::delivery::{permissions, qos};
 use crate::ids::{OpId, SessionId, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
@@ -39,7 +40,7 @@ const MATCH_ONE_BY_ONE: usize = 32;
 /// Resumes delivery to a session that came online: reloads missing bodies, resends in-flight messages, then
 /// reads the log.
 pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     session.window_mut().inherit();
     let retained = session.replays().missing_bodies();
     if !retained.is_empty() {
@@ -60,7 +61,7 @@ pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         session.set_reloading(true);
         let mut seqs = missing;
         seqs.sort_unstable();
-        let (Some(reader), Some(session)) = (log_read(cx, id), cx.plane.session(id)) else { return };
+        let (Some(reader), Some(session)) = (log_read(cx, id), cx.plane.live_session(id)) else { return };
         let read = reader.at(seqs, session.subscriptions().keys().map(|filter| &**filter));
         let op = cx.read(Op::Revive { session: id }, read);
         if let Some(session) = cx.plane.session(id) {
@@ -79,7 +80,7 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
         return;
     }
     let retry_at = cx.plane.now.mono.after_millis(RETRY_MS);
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     let ReadResult::Page(page) = result else {
         // `reviving` stays set, so the retry starts the reload again.
         cx.at(retry_at, Timer::Retry(id));
@@ -121,7 +122,7 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let head = cx.plane.head.clone();
     let limits = quotas.offline_limits(cx, id);
     let least = quotas.unchecked_messages(cx, id);
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     // Not `distance_to`: this has to be an upper bound even for packs.
     let behind = head
         .iter()
@@ -130,7 +131,7 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     if limits.when_full == WhenFull::RefuseNew || !session.feed().is_behind() || behind <= least {
         return;
     }
-    let Some(read) = log_read(cx, id) else { return };
+    let Some(read) = log_read(cx, id).debug_expect("the session exists") else { return };
     let read = read.bound(limits.max_messages, limits.max_bytes);
     let op = cx.read(Op::Bound { session: id }, read);
     if let Some(session) = cx.plane.session(id) {
@@ -188,7 +189,7 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     if !cx.plane.is_attached(id) {
         return;
     }
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     if session.is_reloading() && !session.feed().is_reading() {
         resume_flow(cx, quotas, id);
         return;
@@ -196,7 +197,7 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     if !session.feed().wants_page(max_messages, max_bytes) {
         return;
     }
-    let Some(read) = log_read(cx, id) else { return };
+    let Some(read) = log_read(cx, id).debug_expect("the session exists") else { return };
     let op = cx.read(Op::Page { session: id }, read.page());
     if let Some(session) = cx.plane.session(id) {
         session.feed_mut().begin_read(op);
@@ -222,7 +223,7 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
         cx.plane.enqueue(id, queued);
     });
     let head = cx.plane.head.clone();
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     session.feed_mut().catch_up(&head);
     cx.plane.pump(id);
     read_next(cx, quotas, id);
@@ -236,7 +237,7 @@ pub(crate) fn take_page(
     mut take: impl FnMut(&mut Context, Queued),
 ) {
     cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     let after = session.feed().read_pos().get(EMBEDDED);
     if page.first.0 > after.0 + 1 && session.is_persistent() && !cx.is_clustered() {
         // The gap was trimmed by age or by the tenant's byte limit. In a cluster, gaps can also be other
@@ -244,13 +245,13 @@ pub(crate) fn take_page(
         cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
     }
     for lost in page.lost {
-        let Some(session) = cx.plane.session(id) else { return };
+        let Some(session) = cx.plane.live_session(id) else { return };
         if !session.window().inflight().iter().any(|e| e.is_copy_of((EMBEDDED, lost))) {
             cx.plane.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(1, None));
         }
     }
     for entry in page.entries {
-        let Some(session) = cx.plane.session(id) else { return };
+        let Some(session) = cx.plane.live_session(id) else { return };
         let pos = entry.seq.located();
         let comes_as_overflow = !entry.spilled && session.feed().overflows(pos);
         let careless = is_planted(Planted::DuplicateOnResume);

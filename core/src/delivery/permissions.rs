@@ -55,7 +55,7 @@ pub(crate) fn refresh_rights(cx: &mut Context, former: &Rules) {
 
 /// Applies new permissions to a session.
 pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Principal>>) {
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     session.set_permissions(rights);
     let shares = session.subscriptions().values().any(|s| s.group().is_some());
     let online = session.conn().is_some();
@@ -75,7 +75,11 @@ pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Pr
 
 /// Removes the queued messages that the client may no longer receive.
 fn withhold(cx: &mut Context, id: SessionId) {
-    let Some(session) = cx.plane.sessions.get_mut(id.idx, id.generation) else { return };
+    let Some(session) =
+        cx.plane.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
+    else {
+        return;
+    };
     let mut settled = Vec::new();
     let removed = session.remove_denied(|receiver, queued| {
         if let Source::Group { group, delivery } = queued.source {

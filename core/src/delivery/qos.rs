@@ -5,6 +5,7 @@ use crate::codec::{AckKind, Reason, Violation};
 use crate::conn::protocol_error;
 use crate::context::Context;
 use crate::ids::{ConnId, SessionId};
+use crate::invariant::DebugExpect;
 use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::persistence;
@@ -29,7 +30,7 @@ const fn wrong_type(entry: &Inflight) -> Result<(), Violation> {
 /// Handles a PUBACK. An unknown packet ID is ignored, because the PUBACK may be a late one after a session
 /// resumed.
 pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
-    let Some(session) = cx.plane.session(id) else { return Ok(()) };
+    let Some(session) = cx.plane.live_session(id) else { return Ok(()) };
     let Some(index) = session.window().find(packet_id) else { return Ok(()) };
     let entry = &session.window().inflight()[index];
     if entry.qos != QoS::AtLeastOnce {
@@ -49,7 +50,7 @@ pub(crate) fn pubrec(
     packet_id: u16,
     reason: Reason,
 ) -> Result<(), Violation> {
-    let Some(session) = cx.plane.session(id) else { return Ok(()) };
+    let Some(session) = cx.plane.live_session(id) else { return Ok(()) };
     let persistent = session.is_persistent();
     let Some(index) = session.window().find(packet_id) else {
         // The exchange has ended on this side, and PUBREL lets the client end it too (MQTT 5, 3.6.2.1). A
@@ -59,7 +60,9 @@ pub(crate) fn pubrec(
         }
         return Ok(());
     };
-    let Some(entry) = session.window_mut().get_mut(index) else { return Ok(()) };
+    let Some(entry) = session.window_mut().get_mut(index).debug_expect("the entry was just found") else {
+        return Ok(());
+    };
     if entry.qos != QoS::ExactlyOnce {
         return wrong_type(entry);
     }
@@ -89,7 +92,7 @@ pub(crate) fn pubrec(
 
 /// Handles a PUBCOMP. An unknown packet ID is ignored.
 pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
-    let Some(session) = cx.plane.session(id) else { return Ok(()) };
+    let Some(session) = cx.plane.live_session(id) else { return Ok(()) };
     let Some(index) = session.window().find(packet_id) else { return Ok(()) };
     let entry = &session.window().inflight()[index];
     match entry.stage {
@@ -102,13 +105,11 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
 
 /// Completes an in-flight message and frees its slot in the window.
 fn finish(cx: &mut Context, id: SessionId, index: usize) {
-    let Some(session) = cx.plane.session(id) else { return };
-    debug_assert!(index < session.window().inflight().len());
     forget_inflight(cx, id, index);
     if cx.plane.session(id).is_some_and(|s| s.window().unsent()) {
         resend(cx, id);
     }
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     if session.has_more_to_send() {
         cx.plane.pump(id);
     }
@@ -118,7 +119,7 @@ fn finish(cx: &mut Context, id: SessionId, index: usize) {
 /// [MQTT-4.6.0-1]. Stops at the client's Receive Maximum and continues as acknowledgements arrive.
 pub(super) fn resend(cx: &mut Context, id: SessionId) {
     let mut index = 0;
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     let mut under_way = session.window_mut().begin_resend();
     while let Some(session) = cx.plane.sessions.get_mut(id.idx, id.generation) {
         let Some(conn) = session.conn() else { return };
@@ -148,7 +149,9 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 continue;
             }
         }
-        let Some(entry) = session.window_mut().get_mut(index) else { return };
+        let Some(entry) = session.window_mut().get_mut(index).debug_expect("the entry was just found") else {
+            return;
+        };
         if barred {
             // The match below then ends the exchange as for a missing body.
             entry.message = None;
@@ -201,8 +204,11 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
 
 /// Removes a message from the window, and reports that to the cursor flush and to the message's group.
 fn forget_inflight(cx: &mut Context, id: SessionId, index: usize) {
-    let Some(session) = cx.plane.session(id) else { return };
-    let Some(entry) = session.window_mut().remove(index) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(entry) = session.window_mut().remove(index).debug_expect("the caller has found the entry")
+    else {
+        return;
+    };
     if session.mark_cursor_moved() {
         cx.plane.followups.push(Followup::Moved(id));
     }
@@ -213,7 +219,7 @@ fn forget_inflight(cx: &mut Context, id: SessionId, index: usize) {
 
 /// Handles a PUBREL. The packet ID can be reused once its release is stored [MQTT-4.3.3-11].
 pub(crate) fn pubrel(cx: &mut Context, conn: ConnId, id: SessionId, packet_id: u16) {
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     if !session.inbound().is_accepted(packet_id) {
         cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
         return;

@@ -35,7 +35,7 @@ pub(crate) fn deliver(
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
         return;
     }
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     let subscription = session.subscriptions().values().find(|s| s.group() == Some(group));
     let mut sub_ids = SmallVec::new();
     if let Some(sub_id) = subscription.map(|s| s.id()).filter(|i| *i != 0) {

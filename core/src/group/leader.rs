@@ -6,6 +6,7 @@ use crate::group::deliveries::Deliveries;
 use crate::group::first_cursor::{HeldJoin, Start};
 use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, rejoin};
 use crate::ids::{SessionUid, ShardIx, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::QoS;
 use crate::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
 use crate::pending::timer::Timer;
@@ -125,7 +126,7 @@ impl Groups {
             rejoin::arm_joins(cx);
         }
         let now = cx.plane.now.mono;
-        let Some(group) = self.get(id) else { return };
+        let Some(group) = self.live(id) else { return };
         if group.start.holds(join.member, join.token) {
             return;
         }
@@ -147,7 +148,7 @@ impl Groups {
         // Who was in it before a restart is in it again.
         let room = stored
             || has < max && (is_member || !quotas.over(join.tenant, Row::GroupMembers, has as u64 + 1));
-        let Some(group) = self.get(id) else { return };
+        let Some(group) = self.live(id) else { return };
         let ok = match group.members.iter_mut().find(|m| m.at.uid == join.member.uid) {
             // From where the session was before.
             Some(present) if present.since > member.since => true,
@@ -314,7 +315,9 @@ impl Groups {
     pub(super) fn end(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32), record: bool) {
         self.release_joins(cx, id);
         let mut changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
-        let Some(group) = self.slab.remove(id.0, id.1) else { return };
+        let Some(group) = self.slab.remove(id.0, id.1).debug_expect("the caller has found the group") else {
+            return;
+        };
         let Group { tenant, name, filter, .. } = group;
         let full_name = (tenant, name, filter);
         self.by_name.remove(&full_name);
@@ -465,7 +468,7 @@ impl Groups {
             let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
             let Some(first) = group.feed.pending().front() else { break };
             if first.message.is_expired(wall) {
-                let Some(next) = group.feed.pop() else { break };
+                let Some(next) = group.feed.pop().debug_expect("the message was just seen") else { break };
                 let lost = Lost::message(&next.message, next.qos);
                 cx.plane.dropped(Drop::Expired, &group.party(), &lost);
                 if group.stores_cursor {
@@ -475,7 +478,7 @@ impl Groups {
                 continue;
             }
             let Some(chosen) = group.choose(strategy, first, random) else { return };
-            let Some(next) = group.feed.pop() else { break };
+            let Some(next) = group.feed.pop().debug_expect("the message was just seen") else { break };
             group.turn = chosen;
             let delivery = group.next_delivery;
             group.next_delivery += 1;

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::delivery::reads::{self, Reader};
 use crate::group::{Group, Groups};
 use crate::ids::{OpId, SessionUid, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::pending::ops::Op;
 use crate::session::feed::{Queued, Source};
@@ -45,7 +46,7 @@ impl Groups {
     /// Makes all groups read the messages that will not be announced.
     pub(crate) fn read_missed(&mut self, cx: &mut Context) {
         for id in self.by_name.values().copied().collect::<Vec<_>>() {
-            let Some(group) = self.get(id) else { continue };
+            let Some(group) = self.live(id) else { continue };
             group.feed.fall_behind(&cx.plane.head);
             cx.plane.dropped(
                 Drop::LogTrimmed,
@@ -141,7 +142,7 @@ impl Groups {
     }
 
     pub(super) fn spill(&mut self, cx: &mut Context, id: (u32, u32), message: Arc<Message>) {
-        let Some(group) = self.get(id) else { return };
+        let Some(group) = self.live(id) else { return };
         let uid = group.uid;
         cx.plane.counters.spilled += 1;
         let append =
@@ -168,7 +169,7 @@ impl Groups {
             self.slab.iter().filter(|(_, _, g)| g.moved).map(|(i, g, _)| (i, g)).collect();
         for id in ids {
             self.read_next(cx, id);
-            let Some(group) = self.get(id) else { continue };
+            let Some(group) = self.live(id) else { continue };
             group.moved = false;
             // Joins may still wait for the cursor after their members have left.
             if group.stores_cursor || group.start.is_awaited() {
@@ -178,7 +179,7 @@ impl Groups {
     }
 
     pub(super) fn write_cursor(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let Some(group) = self.get(id) else { return };
+        let Some(group) = self.live(id) else { return };
         let inflight = group
             .outstanding
             .values()
@@ -203,13 +204,13 @@ impl Groups {
             self.flush_led(cx, id, record);
             return;
         }
-        let Some(key) = self.key(cx, id) else { return };
+        let Some(key) = self.key(cx, id).debug_expect("the group exists") else { return };
         let put = Write::Put { key, value: record.encode(), expect: Expect::Any };
         cx.commit(Op::GroupCursor { idx: id.0, generation: id.1 }, alloc::vec![put], Durability::Stored);
     }
 
     fn flush_led(&mut self, cx: &mut Context, id: (u32, u32), record: CursorRecord) {
-        let Some(group) = self.get(id) else { return };
+        let Some(group) = self.live(id) else { return };
         let name = (group.tenant, group.name.clone(), group.filter.clone());
         match self.led_cursor(cx, &name, record) {
             Some(put) => {

@@ -13,6 +13,7 @@ mod rejoin;
 
 use crate::context::Context;
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::QoS;
 use crate::peer::{GroupJoin, GroupName, MemberRef, PeerMsg};
 use crate::session::feed::{Feed, Queued};
@@ -156,7 +157,11 @@ impl Group {
             self.outstanding.iter().filter(|(_, o)| which(o)).map(|(number, _)| number).collect();
         self.moved |= self.stores_cursor && !of.is_empty();
         for number in of.into_iter().rev() {
-            let Some(outstanding) = self.outstanding.remove(number) else { continue };
+            let Some(outstanding) =
+                self.outstanding.remove(number).debug_expect("the delivery was just listed")
+            else {
+                continue;
+            };
             let member = self.members.iter_mut().find(|m| m.at.uid == outstanding.to.uid);
             let holds = member.is_some_and(|member| {
                 member.held = member.held.saturating_sub(1);
@@ -280,8 +285,15 @@ impl Groups {
         self.orphans.forget_tenant(tenant);
     }
 
+    /// `None` once the group has ended, which is normal for a handle from a timer, a response or a member.
     fn get(&mut self, id: (u32, u32)) -> Option<&mut Group> {
         self.slab.get_mut(id.0, id.1)
+    }
+
+    /// A group that must exist, because it was found earlier in this step.
+    #[cfg_attr(debug_assertions, track_caller)]
+    fn live(&mut self, id: (u32, u32)) -> Option<&mut Group> {
+        self.get(id).debug_expect("the group exists")
     }
 
     /// Lowers the floors of tenants by what their durable or lagging groups still need.

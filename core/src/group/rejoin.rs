@@ -59,7 +59,7 @@ impl Groups {
         let groups = self.slab.iter().filter(|(_, _, group)| concerns(group));
         let found: Vec<(u32, u32)> = groups.map(|(idx, generation, _)| (idx, generation)).collect();
         for id in &found {
-            let Some(group) = self.get(*id) else { continue };
+            let Some(group) = self.live(*id) else { continue };
             group.take_back(gone);
             for member in group.members.iter_mut().filter(|m| gone(&m.at)) {
                 member.window = 0;
@@ -247,7 +247,7 @@ impl Groups {
         let attached = cx.plane.is_attached(id);
         let (holds, since) = (sharing::held_of_groups(cx, id), sharing::revision_of(cx, id));
         let window = sharing::window_of(cx, id);
-        let Some(session) = cx.plane.session(id) else { return token };
+        let Some(session) = cx.plane.live_session(id) else { return token };
         let tenant = session.tenant();
         // A member that may read nothing under the filter gets no deliveries, because it would drop them.
         let takes = attached && session.may_share(shared.filter, qos);

@@ -50,7 +50,7 @@ pub(crate) fn amend(cx: &mut Context, id: SessionId) {
             None => forget.push(filter),
         }
     }
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     session.stored_mut().forget_uncertain(&forget);
     if writes.is_empty() {
         amend_later(cx, id);

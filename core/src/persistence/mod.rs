@@ -273,7 +273,7 @@ impl Persistence {
 fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
     let head = cx.plane.head.clone();
     let run = cx.hash_seed | 1;
-    let Some(session) = cx.plane.session(id) else { return Vec::new() };
+    let Some(session) = cx.plane.live_session(id) else { return Vec::new() };
     let Some(revision) = session.stored().revision() else { return Vec::new() };
     session.stored_mut().clear_moved();
 
@@ -333,7 +333,7 @@ fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
         // The revision may be changing. Pending state is written once the session is attached again.
         return;
     }
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     if !session.stored().may_write_cursor() {
         return;
     }
@@ -366,7 +366,7 @@ pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
 
 /// After a reconnect, stores the cursor if packets are waiting for a write that was never issued or never completed.
 pub(crate) fn store_pending(cx: &mut Context, id: SessionId) {
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     let waits = |e: &Inflight| matches!(e.stage, Stage::Reserving | Stage::Releasing);
     if session.stored().is_cursor_wanted() || session.window().inflight().iter().any(waits) {
         session.stored_mut().want_cursor();
@@ -446,7 +446,7 @@ pub(crate) fn commit_for(cx: &mut Context, session: SessionId, op: Op, mut write
 pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
     let (owner, node) = (cx.me, cx.node().unwrap_or_default());
     let absent = if cx.is_clustered() { Expect::Absent } else { Expect::Any };
-    let Some(session) = cx.plane.session(id) else {
+    let Some(session) = cx.plane.live_session(id) else {
         return Write::Check { key: Key::new(Space::Session, "-", &[]), expect: Expect::Any };
     };
     let record = session.to_record(owner, node);

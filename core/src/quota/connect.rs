@@ -36,7 +36,7 @@ impl Quotas {
     ) -> Room {
         let tenant = admission.identity.tenant;
         let makes = self.caps(cx, tenant).expiry(connect, admission, &cx.plane.settings) > 0;
-        let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
+        let Some(conn) = cx.plane.live_conn(id) else { return Room::Asked };
         let first = conn.quota_mut().begin_check();
         if first && let Err(reason) = self.check_will(tenant, connect) {
             return Room::Refused(reason);
@@ -55,7 +55,7 @@ impl Quotas {
         // A connection that waited may already hold a slot. The displaced connection then releases its own.
         let inherits = !has_place
             && succeeds.and_then(|loser| cx.plane.conn(loser)).is_some_and(|c| c.quota().has_slot());
-        let Some(conn) = cx.plane.conn(id) else { return Room::Asked };
+        let Some(conn) = cx.plane.live_conn(id) else { return Room::Asked };
         let moved = conn.quota().is_moved();
         let mut wants = Wants::default();
         // Clients must not be able to keep their tenant's connectors from starting or resuming.
@@ -105,7 +105,7 @@ impl Quotas {
 
     /// Releases all quota that a connection holds.
     pub(crate) fn release_conn(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId) {
-        let Some(conn) = cx.plane.conn(id) else { return };
+        let Some(conn) = cx.plane.live_conn(id) else { return };
         let Released { slot, session_slot: session, filters, retain } = conn.quota_mut().release();
         if let Some(state) = cx.tenant(tenant) {
             let usage = &mut state.usage;

@@ -12,6 +12,7 @@ pub use crate::peer::quota::Used;
 use crate::context::Context;
 use crate::effect::Effect;
 use crate::ids::{NodeId, TenantId};
+use crate::invariant::DebugExpect;
 use crate::peer::cast::Cast;
 use crate::pending::timer::Timer;
 use crate::quota::accounting::{COUNTED, LEASED};
@@ -72,7 +73,10 @@ impl Quotas {
     /// Broadcasts this node's usage, and adjusts its rates to what the other nodes leave.
     pub(crate) fn report_due(&mut self, cx: &mut Context) {
         let now = cx.plane.now.mono;
-        let Some(membership) = &cx.membership else { return };
+        let Some(membership) = cx.membership.as_ref().debug_expect("only a cluster node reports its usage")
+        else {
+            return;
+        };
         let nodes = (membership.nodes().len() as u64).max(1);
         let mut told = Vec::new();
         for number in 0..cx.tenants.len() as u32 {

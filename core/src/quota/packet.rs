@@ -57,7 +57,7 @@ impl Quotas {
         session: SessionId,
         frame: &codec::Frame<'_>,
     ) -> bool {
-        let Some(conn) = cx.plane.conn(id) else { return false };
+        let Some(conn) = cx.plane.live_conn(id) else { return false };
         let tenant = conn.tenant();
         let kind = frame.first >> 4;
         if kind == PacketType::Publish as u8 {
@@ -188,13 +188,13 @@ impl Quotas {
         if self.limit(tenant, Row::Subscriptions).is_none() || !cx.is_spread(tenant) {
             return false;
         }
-        let Some(conn) = cx.plane.conn(id) else { return false };
+        let Some(conn) = cx.plane.live_conn(id) else { return false };
         let version = conn.version();
         if conn.quota().has_filter_grant() {
             return false;
         }
         let Ok(Packet::Subscribe(packet)) = codec::decode(frame, version) else { return false };
-        let Some(state) = cx.plane.session(session) else { return false };
+        let Some(state) = cx.plane.live_session(session) else { return false };
         let new: BTreeSet<&str> = packet
             .filters
             .iter()
@@ -273,7 +273,7 @@ impl Quotas {
         publish: &Publish<'_>,
         topic: &str,
     ) -> Result<(), Violation> {
-        let Some(conn) = cx.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = cx.plane.live_conn(id) else { return Ok(()) };
         let (open, acks, v5) =
             (u64::from(conn.publishes().open()), conn.acks().len() as u64, conn.version() == Version::V5);
         let Some(quota) = self.quota(tenant) else { return Ok(()) };

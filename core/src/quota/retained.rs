@@ -4,6 +4,7 @@
 use crate::conn::quota::Answered;
 use crate::context::Context;
 use crate::ids::{ConnId, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::quota::QuotaMsg;
 use crate::quota::{Asking, Quotas};
@@ -73,8 +74,14 @@ impl Quotas {
         let Some(state) = cx.tenants.get_mut(tenant.0 as usize) else { return };
         let size = self.quota_ref(tenant).and_then(|q| q.retaining.get(topic)).map_or(0, |r| r.size);
         let (new, more) = state.adds(topic, size);
-        let Some(quota) = self.quota(tenant) else { return };
-        let Some(retaining) = quota.retaining.get_mut(topic) else { return };
+        let Some(quota) = self.quota(tenant).debug_expect("the caller has found the reservation") else {
+            return;
+        };
+        let Some(retaining) =
+            quota.retaining.get_mut(topic).debug_expect("the caller has found the reservation")
+        else {
+            return;
+        };
         let (new, more) = if retaining.count == 0 { (0, 0) } else { (new, more) };
         quota.retaining_total.0 = quota.retaining_total.0 + new - retaining.new;
         quota.retaining_total.1 = quota.retaining_total.1 + more - retaining.more;

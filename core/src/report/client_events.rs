@@ -5,6 +5,7 @@ use crate::codec::{Property, PropsBuf};
 use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::SessionId;
+use crate::invariant::DebugExpect;
 use crate::message::{Message, MessageParts, QoS};
 use crate::pending::ops::Op;
 use crate::store::port::{Append, Write};
@@ -50,7 +51,11 @@ impl ClientEvent {
 
 /// Appends an event about a session's client, if a connector of its tenant wants it.
 pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details: &[(&str, &str)]) {
-    let Some(session) = cx.plane.sessions.get(id.idx, id.generation) else { return };
+    let Some(session) =
+        cx.plane.sessions.get(id.idx, id.generation).debug_expect("the caller has found the session")
+    else {
+        return;
+    };
     let tenant = session.tenant();
     let wanted = cx.plane.settings.client_events.get(&tenant).is_some_and(|kinds| kinds & event.bit() != 0);
     if !wanted || session.client_id().starts_with(CONNECTOR_PREFIX) {

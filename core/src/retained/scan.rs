@@ -5,6 +5,7 @@ use crate::clients::Followup;
 use crate::context::Context;
 use crate::delivery::permissions;
 use crate::ids::{SessionId, ShardIx, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::peer::PeerMsg;
 use crate::pending::retained_page::{Entries, Page, Receiver};
@@ -231,7 +232,7 @@ impl Scans {
     /// A session is back: what its replays still owe.
     pub(crate) fn resume_replays(&mut self, cx: &mut Context, id: SessionId) {
         self.cancel(id);
-        let Some(session) = cx.plane.session(id) else { return };
+        let Some(session) = cx.plane.live_session(id) else { return };
         let mut due = Vec::new();
         for replay in session.replays().iter() {
             let (Some(fence), Some(s)) = (replay.fence.clone(), session.subscriptions().get(&replay.filter))
@@ -279,7 +280,10 @@ impl Scans {
             return;
         }
         let Some(token) = self.ready.pop_first() else { return };
-        let Some(session_id) = self.scans.get(&token).map(|s| s.session) else { return };
+        let Some(session_id) = self.scans.get(&token).map(|s| s.session).debug_expect("a ready scan exists")
+        else {
+            return;
+        };
         let settings = &cx.plane.settings;
         let (queue, bytes, high) = (settings.queue_messages, settings.queue_bytes, settings.out_high_water);
         let room = cx.plane.session(session_id).map(|s| {
@@ -294,14 +298,14 @@ impl Scans {
             }
         };
         let blocked = cx.plane.conn(conn).is_none_or(|c| c.out().len() >= high / 2);
-        let Some(scan) = self.scans.get_mut(&token) else { return };
+        let Some(scan) = self.scans.get_mut(&token).debug_expect("a ready scan exists") else { return };
         if room == 0 || blocked {
             // `pump` wakes it when there is room.
             cx.plane.counters.scans_parked += 1;
             self.parked.entry(session_id).or_default().insert(token);
             return;
         }
-        let Some(cursor) = scan.cursor.take() else { return };
+        let Some(cursor) = scan.cursor.take().debug_expect("a ready scan has its cursor") else { return };
         // The home shard must have seen every update that this shard has delivered.
         let fence = self.last_announced.unwrap_or((EMBEDDED, cx.plane.head.get(EMBEDDED)));
         self.racing.begin(token);
@@ -413,7 +417,10 @@ impl Scans {
         for _ in 0..cx.tenants.len() {
             let (number, cursor) = core::mem::take(&mut self.sweep);
             let number = if (number as usize) < cx.tenants.len() { number } else { 0 };
-            let Some(tenant) = cx.tenants.get_mut(number as usize) else { return };
+            let Some(tenant) = cx.tenants.get_mut(number as usize).debug_expect("the number is in range")
+            else {
+                return;
+            };
             if tenant.retained.is_empty() {
                 self.sweep = (number + 1, None);
                 continue;
@@ -440,7 +447,7 @@ impl Scans {
 
 /// All of a replay is queued.
 fn replay_scanned(cx: &mut Context, id: SessionId, number: u64) {
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.plane.live_session(id) else { return };
     if session.replays_mut().scan_finished(number) && session.mark_cursor_moved() {
         cx.plane.followups.push(Followup::Moved(id));
     }

@@ -5,6 +5,7 @@
 //! Replays are numbered. A filter's record holds the number of its replay, so one write stores both. The
 //! cursor holds the highest number that it knows and the progress of each unfinished replay.
 
+use crate::invariant::DebugExpect;
 use crate::session::Subscription;
 use crate::session::feed::{Feed, Source};
 use crate::session::record::{CursorRecord, StoredReplay};
@@ -69,7 +70,9 @@ impl Table {
     fn end(&mut self, number: u64) {
         let Some(replay) = self.all.remove(&number) else { return };
         self.filter_bytes -= replay.filter.len();
-        let Some(numbers) = self.of.get_mut(&replay.filter) else { return };
+        let Some(numbers) = self.of.get_mut(&replay.filter).debug_expect("every replay is indexed") else {
+            return;
+        };
         numbers.remove(&number);
         if numbers.is_empty() {
             self.of.remove(&replay.filter);

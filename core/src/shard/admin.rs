@@ -127,7 +127,7 @@ impl Shard {
 
     fn end_absent(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
         let Some(id) = self.cx.client(tenant, client) else { return Some(Answer::Missing) };
-        let Some(session) = self.cx.plane.session(id) else { return Some(Answer::Missing) };
+        let Some(session) = self.cx.plane.live_session(id) else { return Some(Answer::Missing) };
         if session.conn().is_some() || session.is_busy() {
             return Some(Answer::Busy);
         }

@@ -94,7 +94,7 @@ impl Shard {
 
     /// Marks the connection as closing and detaches it from its session.
     fn leave(&mut self, id: ConnId, session: SessionId, publish_will: bool, how: Disconnected) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return };
         let was_online = conn.is_online();
         let hold = conn.begin_close();
         self.count_unprocessed(id, session, &hold);
@@ -114,7 +114,8 @@ impl Shard {
 
     /// Counts the QoS 0 messages that still waited in a closed connection's buffer. The client resends the others.
     pub(crate) fn count_unprocessed(&mut self, id: ConnId, session: SessionId, hold: &[u8]) {
-        let Some((max, version)) = self.cx.plane.conn(id).map(|c| (c.max_packet_in(), c.version())) else {
+        let Some((max, version)) = self.cx.plane.live_conn(id).map(|c| (c.max_packet_in(), c.version()))
+        else {
             return;
         };
         each_qos_0(hold, max, version, |lost| {
@@ -152,7 +153,7 @@ impl Shard {
     /// Closes a connection whose stream has ended, once all its complete packets are processed and
     /// acknowledged.
     pub(crate) fn end_if_read(&mut self, id: ConnId) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return };
         if conn.is_finished() {
             self.shut(id, true);
         }

@@ -364,6 +364,8 @@ impl Shard {
             self.quotas.answer_early_requests(&mut self.cx);
         }
         for change in changes {
+            // The sender may know a tenant that this shard does not know yet.
+
             let Some(tenant) = self.cx.tenants.get_mut(change.tenant.0 as usize) else { continue };
             let Some(remote) = tenant.remote.get_mut(from.0 as usize) else { continue };
             tenant.remote_version += 1;

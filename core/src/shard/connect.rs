@@ -10,6 +10,7 @@ use crate::delivery::permissions::{self, Requester};
 use crate::effect::{Effect, LogEvent};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId, SessionUid};
+use crate::invariant::DebugExpect;
 use crate::pending::ops::{Connecting, Op};
 use crate::persistence;
 use crate::quota::connect::Room;
@@ -112,7 +113,7 @@ impl Shard {
         let mut discarded = None;
         let mut chosen = None;
         if let Some(old) = found {
-            let Some(session) = self.cx.plane.session(old) else { return };
+            let Some(session) = self.cx.plane.live_session(old) else { return };
             if !session.claim_for(user) {
                 self.refuse_admission(id, Reason::NOT_AUTHORIZED);
                 return;
@@ -128,7 +129,7 @@ impl Shard {
             if !self.has_room(id, &room) {
                 return;
             }
-            let Some(session) = self.cx.plane.session(old) else { return };
+            let Some(session) = self.cx.plane.live_session(old) else { return };
             if let Some(loser) = session.conn().filter(|_| !session.is_busy()) {
                 let replaying = session.has_scans();
                 self.cx.plane.counters.takeovers += 1;
@@ -195,7 +196,7 @@ impl Shard {
         };
         let quota = connect.props.receive_maximum().unwrap_or(u16::MAX).min(settings_quota).max(1);
         let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.plane.settings)));
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return };
         conn.bind(session_id);
         let login = Login {
             conn: id,
@@ -207,7 +208,7 @@ impl Shard {
             permissions: rights,
             will,
         };
-        let Some(session) = self.cx.plane.session(session_id) else { return };
+        let Some(session) = self.cx.plane.live_session(session_id) else { return };
         let persists = !session.is_persistent() && expiry > 0;
         let replaced = session.attach(login);
         let previous = if writes.is_empty() { replaced } else { fired };
@@ -258,6 +259,7 @@ impl Shard {
             self.connect_in_doubt(connecting, result);
             return;
         }
+        // Another node may have taken the session over during the write.
         let Some(session) = self.cx.plane.session(connecting.session) else { return };
         if session.stored_mut().adopt_revision(result) {
             let write = persistence::session_write(&mut self.cx, connecting.session);
@@ -332,7 +334,7 @@ impl Shard {
         self.cx.plane.write(id, |conn| {
             put_refusal(reason, props, conn.version(), conn.max_packet_out(), conn.out_mut().tail());
         });
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return };
         let (unprocessed, tenant) = (conn.begin_close(), conn.tenant());
         let ((client_id, source), user) = (conn.take_applicant(), conn.username().map(Box::from));
         let publisher = Party { tenant, role: Role::Publisher, name: &client_id };
@@ -352,7 +354,11 @@ impl Shard {
     fn go_online(&mut self, connecting: Connecting) {
         let Connecting { conn: id, session, present, admission, previous: _ } = connecting;
         self.cx.plane.counters.connects += 1;
-        let Ok(connect) = admission.packet() else { return };
+        let Some(connect) =
+            admission.packet().ok().debug_expect("the CONNECT was decoded when it was admitted")
+        else {
+            return;
+        };
         if !self.put_connack(id, session, present, &connect, &admission) {
             // The connection was never accepted, so its will is not published.
             self.shut(id, false);
@@ -390,7 +396,7 @@ impl Shard {
     ) -> bool {
         let expiry = self.cx.plane.session(session).map_or(0, |s| s.expiry_secs());
         let mut props = PropsBuf::new();
-        let Some(conn) = self.cx.plane.conn(id) else { return false };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return false };
         // Use the connection's values, because the limits may have changed since it was admitted.
         let (acks_max, max_packet, aliases) =
             (conn.publishes().receive_maximum(), conn.max_packet_in(), conn.aliases_in().max());

@@ -4,6 +4,7 @@
 use crate::delivery::offline;
 use crate::effect::Effect;
 use crate::ids::{ConnId, SessionUid, ShardIx};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::batch::RouteBatch;
 use crate::peer::cast::Cast;
@@ -195,7 +196,9 @@ impl Shard {
 
     /// Runs the first entry of the fan-out queue, within the budget.
     pub(crate) fn step_fanout(&mut self, budget: &mut u32) {
-        let Some(work) = self.work.pop_front() else { return };
+        let Some(work) = self.work.pop_front().debug_expect("the caller has checked the queue") else {
+            return;
+        };
         match work {
             Work::Offer { message } => {
                 *budget = budget.saturating_sub(1);

@@ -61,7 +61,7 @@ impl Shard {
         // Such a node can't hear what was acknowledged on others, however long it waits. It may also have stood still.
         let cut_off = self.cx.is_cut_off();
         let all_delivered = self.commits.announced == self.commits.delivered;
-        let Some(conn) = self.cx.plane.conn(id) else { return false };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return false };
         if conn.has_passed_fence() || (alone && all_delivered && !shared) {
             return self.is_fanned_out(id);
         }
@@ -85,7 +85,7 @@ impl Shard {
     /// With `preload`, the SUBSCRIBE also waits for their retained messages.
     fn want_filters(&mut self, id: ConnId, frame: &codec::Frame<'_>, preload: bool) {
         let Some((session, version, tenant)) =
-            self.cx.plane.conn(id).map(|conn| (conn.session(), conn.version(), conn.tenant()))
+            self.cx.plane.live_conn(id).map(|conn| (conn.session(), conn.version(), conn.tenant()))
         else {
             return;
         };
@@ -115,7 +115,7 @@ impl Shard {
 
     /// True if no message accepted earlier still waits for its fan-out. Otherwise the connection resumes later.
     pub(crate) fn is_fanned_out(&mut self, id: ConnId) -> bool {
-        let Some(conn) = self.cx.plane.conn(id) else { return false };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return false };
         let done = !conn.wait_for_fanouts(!self.work.is_empty());
         if !done {
             self.work.push_back(Work::Resume { conn: id });

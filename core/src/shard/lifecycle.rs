@@ -41,7 +41,7 @@ impl Shard {
     /// Activates a session's subscriptions and resends its unfinished deliveries once its connection is
     /// online.
     pub(crate) fn attach(&mut self, conn: ConnId, id: SessionId) {
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         let tenant = session.tenant();
         let subscriptions: Vec<(Box<str>, SubOptions, u32)> =
             session.subscriptions().iter().map(|(filter, s)| (filter.clone(), s.options(), s.id())).collect();
@@ -70,6 +70,7 @@ impl Shard {
             self.quotas.release_conn(&mut self.cx, conn, tenant);
         }
         let head = self.cx.plane.head.clone();
+        // A connection that is still waiting for its session has none.
         let Some(session) = self.cx.plane.session(id) else { return };
         if session.conn() != Some(conn) {
             return;
@@ -101,7 +102,7 @@ impl Shard {
     /// Ends a session that has lost its connection, or takes it offline if it has to remain.
     pub(crate) fn gone(&mut self, id: SessionId) {
         let awaited = self.awaits_moved(id);
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         if !session.outlives_connection() && !awaited {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
@@ -117,7 +118,7 @@ impl Shard {
     /// Schedules an offline session's expiry and will.
     pub(crate) fn arm_away(&mut self, id: SessionId) {
         let now = self.cx.plane.now.mono;
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         let expiry = session.expiry_secs();
         let will = session.will().map(|w| w.delay_secs);
         if expiry != u32::MAX {
@@ -133,7 +134,7 @@ impl Shard {
     /// Schedules a restored session's expiry after the rest of its interval instead of the whole interval.
     pub(crate) fn expiry_due_soon(&mut self, id: SessionId) {
         let now = self.cx.plane.now;
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         let Some(away) = session.away() else { return };
         if session.expiry_secs() != u32::MAX {
             let left = away.left_of(session.expiry_secs(), now);
@@ -194,6 +195,7 @@ impl Shard {
         sharing::return_unsent(&mut self.cx, id, Settled::Returned);
         sharing::keep_inflight(&mut self.cx, id, None);
         let me = self.cx.me;
+        // A clean session that is taken over by another node has already ended with its connection.
         let Some(mut session) = self.cx.plane.sessions.remove(id.idx, id.generation) else { return writes };
         self.absences.forget(id);
         self.cx.readmit.extend(session.take_waiting_connect());
@@ -254,7 +256,7 @@ impl Shard {
     /// Handles a CONNECT that was stored after its client had disconnected.
     pub(crate) fn left_while_connecting(&mut self, id: SessionId) {
         let now = self.cx.plane.now;
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         if session.conn().is_none() {
             session.detach(now);
             self.gone(id);
@@ -264,7 +266,7 @@ impl Shard {
     /// Rolls a session back after its CONNECT could not be stored.
     pub(crate) fn connect_failed(&mut self, id: SessionId, present: bool, previous: Option<Box<Will>>) {
         let now = self.cx.plane.now;
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         session.cancel_connect(previous, now);
         if present {
             self.arm_away(id);

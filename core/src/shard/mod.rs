@@ -213,6 +213,11 @@ impl Shard {
         self.cx.links.acknowledge(&mut self.cx.effects);
         self.cx.demand.take_changes(&mut out.interest);
         out.effects.append(&mut self.cx.effects);
+        // The check takes linear time, so a larger shard runs it only from a timer.
+        #[cfg(debug_assertions)]
+        if self.cx.plane.conns.len() + self.cx.plane.sessions.len() <= 64 {
+            self.cx.plane.check_invariants();
+        }
         out.drained = self.cx.draining && self.is_quiet();
         if self.has_work() { Step::More } else { Step::Idle { wake: self.next_timer() } }
     }

@@ -103,7 +103,7 @@ impl Shard {
     }
 
     fn resolve_alias(&mut self, id: ConnId, alias: u16, topic: &str) -> Result<String, Violation> {
-        let Some(conn) = self.cx.plane.conn(id) else { return Ok(String::new()) };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(String::new()) };
         let tenant = conn.tenant();
         let named = if topic.is_empty() {
             conn.aliases_in().get(alias).map(String::from)
@@ -154,7 +154,7 @@ impl Shard {
         }
         let wall = self.cx.plane.now.wall;
         let expiry = cap_expiry(publish.props.message_expiry(), &self.cx.plane.settings);
-        let Some(session) = self.cx.plane.session(session_id) else { return Ok(()) };
+        let Some(session) = self.cx.plane.live_session(session_id) else { return Ok(()) };
         let (mount, uid) = (session.mount(), session.uid());
         let known = publish.qos == QoS::ExactlyOnce && session.inbound().is_accepted(publish.packet_id);
         let unreleased = session.inbound().len();
@@ -182,7 +182,7 @@ impl Shard {
             }
         }
         let denied = self.route_now.as_ref().and_then(|c| c.denied);
-        let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(()) };
         let version = conn.version();
         let pending =
             publish.qos == QoS::ExactlyOnce && conn.acks().contains(AckKind::PubRec, publish.packet_id);
@@ -266,7 +266,7 @@ impl Shard {
     }
 
     fn decide_now(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return };
         if conn.acks().is_empty() {
             self.put_decided(id, kind, packet_id, state);
         } else {
@@ -428,7 +428,7 @@ impl Shard {
             }
         }
         let key = self.order_key(parts.topic, parts.qos);
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return };
         let number = kind.map(|kind| conn.acks_mut().push(kind, packet_id, AckState::Waiting));
         conn.publishes_mut().begin_append(key);
         persistence::commit_for(

@@ -7,6 +7,7 @@ use crate::delivery::{permissions, qos};
 use crate::effect::Effect;
 use crate::identity::Claims;
 use crate::ids::{ConnId, SessionId, TenantId};
+use crate::invariant::DebugExpect;
 use crate::pending::ops::Op;
 use crate::shard::Shard;
 use crate::tenant::limits::Row;
@@ -30,7 +31,7 @@ impl Shard {
             // whole read tripled the cost of 1 KiB messages.
             bytes = conn.complete_frame(bytes);
             self.process_held(id);
-            let Some(conn) = self.cx.plane.conn(id) else { return };
+            let Some(conn) = self.cx.plane.live_conn(id) else { return };
             if conn.is_closing() || bytes.is_empty() {
                 return;
             }
@@ -74,7 +75,7 @@ impl Shard {
 
     /// Pauses or resumes reading, depending on whether the connection is blocked.
     pub(crate) fn check_pause(&mut self, id: ConnId) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return };
         if conn.update_pause() {
             let paused = conn.is_paused();
             let limited = paused && conn.quota().limits_packets() && conn.is_held_by_receive_maximum();
@@ -95,7 +96,7 @@ impl Shard {
     fn process(&mut self, id: ConnId, buf: &[u8]) -> usize {
         let mut at = 0;
         loop {
-            let Some(conn) = self.cx.plane.conn(id) else { return buf.len() };
+            let Some(conn) = self.cx.plane.live_conn(id) else { return buf.len() };
             if conn.is_closing() {
                 return buf.len();
             }
@@ -202,7 +203,7 @@ impl Shard {
     /// Starts a re-authentication step (MQTT 5, 4.12.1). It must use the Authentication Method of the
     /// CONNECT.
     fn reauthenticate(&mut self, id: ConnId, auth: &codec::Auth<'_>) -> Result<(), Violation> {
-        let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(()) };
         let Some(method) = conn.auth_method().map(Box::<str>::from) else {
             return Err(protocol_error("AUTH without an authentication method in CONNECT", "MQTT-4.12.0-6"));
         };
@@ -229,7 +230,7 @@ impl Shard {
         if conn.end_auth() {
             self.cx.unhold(id);
         }
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return };
         let method = Box::<str>::from(conn.auth_method().unwrap_or_default());
         let (reason, data) = match answer {
             AuthAnswer::Continue { data } => (Reason::CONTINUE_AUTHENTICATION, Some(data)),
@@ -271,12 +272,21 @@ impl Shard {
 
     /// Applies the claims from a re-authentication, and updates the permissions if they changed.
     fn claim_anew(&mut self, id: ConnId, claims: Claims) {
-        let Some(session_id) = self.cx.plane.conn(id).map(|c| c.session()) else { return };
+        let Some(session_id) = self.cx.plane.live_conn(id).map(|c| c.session()) else { return };
+        // The connection may have closed during the check, and its session with it.
         let Some(session) = self.cx.plane.session(session_id) else { return };
         if !session.renew_claims(claims) {
             return;
         }
-        let Some(session) = self.cx.plane.sessions.get(session_id.idx, session_id.generation) else { return };
+        let Some(session) = self
+            .cx
+            .plane
+            .sessions
+            .get(session_id.idx, session_id.generation)
+            .debug_expect("the session was just found")
+        else {
+            return;
+        };
         let rights = permissions::rights_of(
             &self.cx,
             session.tenant(),

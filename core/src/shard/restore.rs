@@ -5,6 +5,7 @@ use crate::codec::SubOptions;
 use crate::delivery::{offline, permissions, sharing};
 use crate::effect::LogEvent;
 use crate::ids::{SessionId, SessionUid, TenantId};
+use crate::invariant::DebugExpect;
 use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
 use crate::pending::ops::Op;
 use crate::planted::{Planted, is_planted};
@@ -338,8 +339,12 @@ impl Shard {
         cursor: &CursorRecord,
         revision: Position,
     ) {
-        let Some(session) = self.cx.plane.session(id) else { return };
-        let Some(subscription) = session.subscriptions().get(filter).cloned() else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let Some(subscription) =
+            session.subscriptions().get(filter).cloned().debug_expect("the filter was just restored")
+        else {
+            return;
+        };
         session.replays_mut().restore(filter, number, cursor, revision, &subscription);
     }
 
@@ -351,7 +356,7 @@ impl Shard {
         changes: &mut Vec<InterestChange>,
     ) {
         let me = self.cx.me;
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         let (tenant_id, persistent, uid) = (session.tenant(), session.is_persistent(), session.uid());
         let options: SubOptions = record.options;
         let start = record.start.clone();
@@ -359,7 +364,7 @@ impl Shard {
         let durable = subscription.is_durable();
         session.subscribe(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
-        let Some(tenant) = self.cx.tenant(tenant_id) else { return };
+        let Some(tenant) = self.cx.live_tenant(tenant_id) else { return };
         tenant.counters.subscriptions += 1;
         match shared {
             None => {
@@ -395,7 +400,7 @@ impl Shard {
     /// delay and expiry count from the restart, because the client could not reconnect earlier.
     pub(crate) fn after_restart(&mut self, id: SessionId) {
         let awaited = self.awaits_moved(id);
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         if !session.outlives_connection() && !awaited {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);

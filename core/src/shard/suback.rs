@@ -4,6 +4,7 @@
 use crate::codec::{Packet, PropsBuf, Reason, SubAck, Version};
 use crate::delivery::{permissions, sharing};
 use crate::ids::{ConnId, SessionId};
+use crate::invariant::DebugExpect;
 use crate::peer::{GroupRef, PeerMsg};
 use crate::persistence::filters;
 use crate::retained::scan::ScanRequest;
@@ -65,7 +66,11 @@ impl Shard {
     }
 
     pub(crate) fn gate_stored(&mut self, gate_id: (u32, u32), result: &CommitResult) {
-        let Some(gate) = self.gates.get_mut(gate_id.0, gate_id.1) else { return };
+        let Some(gate) =
+            self.gates.get_mut(gate_id.0, gate_id.1).debug_expect("an acknowledgement waits for its commit")
+        else {
+            return;
+        };
         gate.pending -= 1;
         let (session, kind) = (gate.session, gate.kind);
         let stored = core::mem::take(&mut gate.stored);
@@ -164,7 +169,14 @@ impl Shard {
 
     /// 3.x has no way to say that an UNSUBSCRIBE failed, so its client gets no answer and is disconnected.
     fn refuse_unsubscribe(&mut self, gate_id: (u32, u32)) {
-        let Some(conn) = self.gates.get(gate_id.0, gate_id.1).map(|g| g.conn) else { return };
+        let Some(conn) = self
+            .gates
+            .get(gate_id.0, gate_id.1)
+            .map(|g| g.conn)
+            .debug_expect("the caller has found the acknowledgement")
+        else {
+            return;
+        };
         if self.cx.plane.conn(conn).is_some_and(|c| c.version() < Version::V5) {
             self.disconnect(conn, Reason::UNSPECIFIED_ERROR);
         }
@@ -239,7 +251,11 @@ impl Shard {
         if self.gates.get(gate_id.0, gate_id.1).is_none_or(|g| g.pending > 0) {
             return;
         }
-        let Some(gate) = self.gates.remove(gate_id.0, gate_id.1) else { return };
+        let Some(gate) =
+            self.gates.remove(gate_id.0, gate_id.1).debug_expect("the acknowledgement was just found")
+        else {
+            return;
+        };
         self.tokens.retain(|_, g| *g != gate_id);
         if let Some(conn) = self.cx.plane.conn(gate.conn) {
             conn.pipeline_mut().end_subscription();
@@ -258,7 +274,7 @@ impl Shard {
                 self.cx.plane.counters.filters_refused[refused as usize] += 1;
             }
         }
-        let Some(conn) = self.cx.plane.conn(gate.conn) else { return };
+        let Some(conn) = self.cx.plane.live_conn(gate.conn) else { return };
         if conn.version() < Version::V5 {
             // 3.x knows 0, 1, 2 and 0x80; 3.1 not even 0x80, but its clients read it as "not granted".
             for code in &mut codes {
@@ -270,7 +286,7 @@ impl Shard {
         } else {
             permissions::explanation(&mut self.cx, gate.conn, &gate.why)
         };
-        let Some(conn) = self.cx.plane.conn(gate.conn) else { return };
+        let Some(conn) = self.cx.plane.live_conn(gate.conn) else { return };
         let long = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };
         if Packet::SubAck(long).encoded_len(conn.version()) > conn.max_packet_out() as usize {
             // [MQTT-3.9.2-1]

@@ -6,6 +6,7 @@ use crate::conn::protocol_error;
 use crate::delivery::permissions::{self, Requester};
 use crate::delivery::{offline, sharing};
 use crate::ids::{ConnId, SessionId};
+use crate::invariant::DebugExpect;
 use crate::message::QoS;
 use crate::peer::{InterestChange, MemberRef, PeerMsg};
 use crate::pending::ops::Op;
@@ -55,7 +56,7 @@ impl Shard {
                 statement: "",
             });
         }
-        let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(()) };
         check_syntax(conn.version(), packet.filters.iter().map(|(filter, _)| filter))?;
         let (bridge, limited, tenant) = (conn.is_bridge(), conn.quota().limits_packets(), conn.tenant());
         let gate = Gate {
@@ -101,7 +102,7 @@ impl Shard {
     /// Starts what a pass has to wait for.
     fn close_pass(&mut self, session: SessionId, pass: Pass) {
         let Pass { mut gate, writes, changes } = pass;
-        let Some(tenant) = self.cx.plane.session(session).map(|s| s.tenant()) else { return };
+        let Some(tenant) = self.cx.plane.live_session(session).map(|s| s.tenant()) else { return };
         let announced = self.cx.announce(tenant, changes);
         gate.pending = u32::from(!writes.is_empty())
             + announced.map_or(0, |_| u32::from(self.cx.shards) - 1)
@@ -156,7 +157,7 @@ impl Shard {
         }
         let serial = self.cx.new_token();
         let head = self.cx.plane.head.clone();
-        let Some(session) = self.cx.plane.session(id) else { return Reason::UNSPECIFIED_ERROR };
+        let Some(session) = self.cx.plane.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
         let verdict = session
             .permissions()
             .map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)));
@@ -174,7 +175,7 @@ impl Shard {
         {
             return Reason::QUOTA_EXCEEDED;
         }
-        let Some(session) = self.cx.plane.session(id) else { return Reason::UNSPECIFIED_ERROR };
+        let Some(session) = self.cx.plane.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
         let subscription =
             Subscription::new(options, sub_id, serial, &head, existing.as_ref(), session.is_stored());
         let (persistent, client_id) = (session.is_persistent(), Box::<str>::from(session.client_id()));
@@ -231,7 +232,7 @@ impl Shard {
     /// A rule forbids a filter.
     fn deny_filter(&mut self, id: SessionId, raw: &str, verdict: Verdict, pass: &mut Pass) {
         permissions::note_denial(&mut self.cx, Requester::Session(id), Access::Subscribe, raw, verdict);
-        let Some(tenant) = self.cx.plane.session(id).map(|s| s.tenant()) else { return };
+        let Some(tenant) = self.cx.plane.live_session(id).map(|s| s.tenant()) else { return };
         if self.cx.plane.settings.explain_denials {
             let why = permissions::reason_of_denial(&self.cx, tenant, verdict);
             let why_all = &mut pass.gate.why;
@@ -252,7 +253,7 @@ impl Shard {
         existing: Option<&Subscription>,
         pass: &mut Pass,
     ) {
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         let (persistent, mount) = (session.is_persistent(), session.mount());
         let was_durable = existing.is_some_and(Subscription::is_durable);
         self.cx.want(mount.tenant(), filter);
@@ -279,7 +280,7 @@ impl Shard {
         session: SessionId,
         packet: &Unsubscribe<'_>,
     ) -> Result<(), Violation> {
-        let Some(conn) = self.cx.plane.conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(()) };
         check_syntax(conn.version(), packet.filters.iter())?;
         let mut codes = Vec::new();
         let mut writes = Vec::new();
@@ -370,11 +371,13 @@ impl Shard {
         }
         // The session may be absent, when its SUBSCRIBE failed behind it.
         offline::unwatch_backlog(&mut self.cx, id);
-        let Some(session) = self.cx.plane.session(id) else { return };
-        let Some(subscription) = session.unsubscribe(filter) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let Some(subscription) = session.unsubscribe(filter).debug_expect("the filter was just found") else {
+            return;
+        };
         let (tenant_id, persistent) = (session.tenant(), session.is_persistent());
         let member = MemberRef { shard: me, session: id, uid: session.uid() };
-        let Some(tenant) = self.cx.tenant(tenant_id) else { return };
+        let Some(tenant) = self.cx.live_tenant(tenant_id) else { return };
         tenant.counters.subscriptions -= 1;
         let mut changes = Vec::new();
         if matches!(topic::split_share(filter), Ok(None)) {

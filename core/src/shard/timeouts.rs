@@ -17,7 +17,7 @@ pub(super) fn arm_idle(cx: &mut Context, id: ConnId) {
     let Now { mono: now, wall } = cx.plane.now;
     let stall = cx.plane.settings.stall_ms * 1000;
     let partial = cx.plane.settings.packet_timeout_ms * 1000;
-    let Some(conn) = cx.plane.conn(id) else { return };
+    let Some(conn) = cx.plane.live_conn(id) else { return };
     let mut due = now.after_micros(LOOK_MICROS.min(stall.max(1000)).min(partial.max(1000)));
     if let Some(deadline) = conn.activity().keep_alive_deadline() {
         due = due.min(deadline);

@@ -86,6 +86,8 @@ impl Shard {
                 self.flush_cursors();
             }
             Timer::Floor => {
+                #[cfg(debug_assertions)]
+                self.cx.plane.check_invariants();
                 self.tell_floors();
                 self.narrow_demand();
                 self.review_directory();

@@ -96,7 +96,7 @@ impl Shard {
         let Some((tenant, will)) = found else { return };
         let mut writes = self.fire_will(id, again);
         let stored = !writes.is_empty();
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.plane.live_session(id) else { return };
         if session.is_stored() {
             session.begin_record_write();
             // One commit publishes the will and removes it from the record, so it is published once.

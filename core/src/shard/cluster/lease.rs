@@ -6,6 +6,7 @@ use crate::cluster::moving::{MOVE_MS, MoveOrder};
 use crate::cluster::node_key;
 use crate::codec::Reason;
 use crate::ids::{ConnId, NodeId, ShardIx};
+use crate::invariant::DebugExpect;
 use crate::peer::PeerMsg;
 use crate::peer::sequenced::Letter;
 use crate::pending::ops::Op;
@@ -90,7 +91,10 @@ impl Shard {
     /// Renews this node's lease and deletes the expired ones.
     pub(crate) fn lease_due(&mut self) {
         let now = self.cx.plane.now.mono;
-        let Some(membership) = &self.cx.membership else { return };
+        let Some(membership) = self.cx.membership.as_ref().debug_expect("only a cluster node has a lease")
+        else {
+            return;
+        };
         let (expired, period) = (membership.expired(now), membership.config().lease_ms * 1000);
         self.cx.at(now.after_micros(period / 4), Timer::Lease);
         self.renew_lease();
@@ -201,7 +205,10 @@ impl Shard {
         // A departure can end once the node owns no more sessions.
         let owners: alloc::collections::BTreeSet<NodeId> =
             cluster.elsewhere.values().map(|e| e.owner).chain(cluster.sweeps.owners()).collect();
-        let Some(membership) = &mut self.cx.membership else { return };
+        let Some(membership) = self.cx.membership.as_mut().debug_expect("the membership was just found")
+        else {
+            return;
+        };
         let (over, ask) = membership.review_departures(&owners, self.cx.shards - 1, now);
         if membership.first_grace_end().is_some() {
             self.cx.at(if busy { now.after_millis(TAKE_MS) } else { soon }, Timer::Inherit);

@@ -7,6 +7,7 @@ use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
 use crate::effect::LogEvent;
 use crate::ids::{ConnId, SessionId, TenantId};
+use crate::invariant::DebugExpect;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::session::ClientKey;
@@ -85,7 +86,10 @@ impl Shard {
         if let (Some(conn), Some(at)) = (self.cx.plane.conn(id), at) {
             conn.set_arrival(at);
         }
-        let Some(cluster) = &mut self.cluster else { return };
+        let Some(cluster) = self.cluster.as_mut().debug_expect("only a cluster node looks sessions up")
+        else {
+            return;
+        };
         if found.is_none() && self.cx.is_partitioned() {
             if !owned && admission.packet().is_ok_and(|connect| !connect.clean_start) {
                 return self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
@@ -150,7 +154,10 @@ impl Shard {
     /// Starts taking over a client's session. It is claimed only if it is orphaned or a connection is waiting
     /// for it.
     pub(crate) fn bring(&mut self, client: ClientKey, waiting: Option<(ConnId, Box<Admission>)>) {
-        let Some(cluster) = &mut self.cluster else { return };
+        let Some(cluster) = self.cluster.as_mut().debug_expect("only a cluster node takes sessions over")
+        else {
+            return;
+        };
         let bringing = cluster.bringing.entry(client.clone()).or_default();
         let begins = !bringing.asked;
         if let Some(waiting) = waiting
@@ -166,7 +173,10 @@ impl Shard {
 
     /// Like `bring`, after a short delay. Used when the session's stored state is uncertain.
     pub(crate) fn bring_later(&mut self, client: ClientKey) {
-        let Some(cluster) = &mut self.cluster else { return };
+        let Some(cluster) = self.cluster.as_mut().debug_expect("only a cluster node takes sessions over")
+        else {
+            return;
+        };
         cluster.bringing.entry(client).or_default();
         self.cx.arm_retry();
     }
@@ -197,7 +207,14 @@ impl Shard {
             self.bring_refused(&client, Reason::NOT_AUTHORIZED);
             return;
         }
-        let Some(bringing) = self.cluster.as_mut().and_then(|c| c.bringing.get_mut(&client)) else { return };
+        let Some(bringing) = self
+            .cluster
+            .as_mut()
+            .and_then(|c| c.bringing.get_mut(&client))
+            .debug_expect("the takeover has been registered")
+        else {
+            return;
+        };
         bringing.asked = true;
         let at_least = bringing.claimed.unwrap_or_default();
         let read = Read::Client { tenant: client.0, client: client.1.clone(), at_least };
@@ -210,6 +227,7 @@ impl Shard {
 
     /// Handles the result of reading a client's records.
     pub(crate) fn brought(&mut self, client: ClientKey, result: ReadResult) {
+        // The takeover is gone if its tenant was deleted during the read.
         let Some(bringing) = self.bringing(&client) else { return };
         bringing.asked = false;
         let claimed = bringing.claimed;
@@ -288,7 +306,7 @@ impl Shard {
     /// Rewrites the session record with this node as its owner.
     fn claim(&mut self, client: ClientKey, key: Key, value: &Bytes, revision: Seq) {
         let (wall, shard) = (self.cx.plane.now.wall, self.cx.me.0);
-        let Some(me) = self.cx.node() else { return };
+        let Some(me) = self.cx.node().debug_expect("only a cluster node takes sessions over") else { return };
         let Some(mut record) = SessionRecord::decode(value) else {
             self.cx.log(LogEvent::BadRecord { space: "session" });
             self.bring_refused(&client, Reason::IMPLEMENTATION_SPECIFIC_ERROR);
@@ -359,7 +377,10 @@ impl Shard {
 
     /// Finishes a takeover. `id` is the loaded session, or `None` if there was none to load.
     fn bring_ended(&mut self, client: &ClientKey, id: Option<SessionId>) {
-        let Some(cluster) = &mut self.cluster else { return };
+        let Some(cluster) = self.cluster.as_mut().debug_expect("only a cluster node takes sessions over")
+        else {
+            return;
+        };
         let bringing = cluster.bringing.remove(client);
         let moves = bringing.as_ref().is_some_and(|b| b.moves);
         let wanted = bringing.and_then(|b| b.waiting);
