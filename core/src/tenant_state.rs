@@ -3,9 +3,11 @@
 
 use crate::authz::Denials;
 use crate::ids::{SessionId, SessionUid, TenantId};
+use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::{InterestChange, InterestKind};
-use crate::session::Sub;
+use crate::session::{ClientKey, Sub};
+use crate::store::key::{Key, Space};
 use crate::store::position::{Partition, Seq};
 use crate::sys::tree::SysTree;
 use crate::sys::{TenantCounters, Usage};
@@ -14,6 +16,7 @@ use crate::topic::{Interest, RetainedIndex, Subscriber, TopicIndex};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::{Deref, DerefMut};
 
 use hashbrown::HashMap;
 
@@ -238,5 +241,68 @@ impl crate::topic::Subscriber for FullSession {
 
     fn key(&self) -> SessionUid {
         self.0
+    }
+}
+
+/// The state of every tenant that this shard has known, indexed by tenant ID. It never shrinks.
+#[derive(Debug, Default)]
+pub(crate) struct Tenants(Vec<TenantState>);
+
+crate::field::newtypes!(Tenants);
+
+impl Deref for Tenants {
+    type Target = [TenantState];
+
+    fn deref(&self) -> &[TenantState] {
+        &self.0
+    }
+}
+
+impl DerefMut for Tenants {
+    fn deref_mut(&mut self) -> &mut [TenantState] {
+        &mut self.0
+    }
+}
+
+impl Tenants {
+    /// Adds the tenant with the next ID.
+    pub fn push(&mut self, state: TenantState) {
+        self.0.push(state);
+    }
+
+    #[inline]
+    pub(crate) fn state_mut(&mut self, id: TenantId) -> Option<&mut TenantState> {
+        self.0.get_mut(id.0 as usize)
+    }
+
+    /// The state of a tenant that must have one, because it has a session on this shard.
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub(crate) fn live_mut(&mut self, id: TenantId) -> Option<&mut TenantState> {
+        self.state_mut(id).debug_expect("a session's tenant has state")
+    }
+
+    pub(crate) fn client(&self, tenant: TenantId, client: &str) -> Option<SessionId> {
+        self.0.get(tenant.0 as usize)?.clients.get(client).copied()
+    }
+
+    /// The session of a client on this shard.
+    pub(crate) fn session_of(&self, (tenant, client): &ClientKey) -> Option<SessionId> {
+        self.0.get(tenant.0 as usize)?.clients.get(client).copied()
+    }
+
+    /// The tenant's usage on this shard.
+    pub(crate) fn usage(&self, tenant: TenantId) -> Usage {
+        self.0.get(tenant.0 as usize).map_or_else(Usage::default, |t| {
+            let mut usage = t.usage.clone();
+            usage.subscriptions = t.counters.subscriptions;
+            (usage.retained_messages, usage.retained_bytes) = t.retained_usage();
+            usage
+        })
+    }
+
+    /// Builds a store key under a tenant's name.
+    pub(crate) fn key(&self, tenant: TenantId, space: Space, parts: &[&[u8]]) -> Key {
+        let name = self.0.get(tenant.0 as usize).map_or("", |t| &*t.name);
+        Key::new(space, name, parts)
     }
 }

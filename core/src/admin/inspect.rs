@@ -3,18 +3,19 @@
 use crate::admin::{LOOKED_AT, queue};
 use crate::ask::inspect::{GroupInfo, Inspected, Inspection, Totals};
 use crate::ask::{Answer, SubscriptionInfo};
+use crate::clients::Plane;
 use crate::context::Context;
 use crate::group::Groups;
 use crate::ids::TenantId;
 use crate::pending::ops::{Op, Then};
 use crate::persistence::Persistence;
+use crate::tenant_state::Tenants;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-fn totals(cx: &Context) -> Inspected {
-    let mut all: Vec<Totals> = cx
-        .tenants
+fn totals(plane: &Plane, tenants: &Tenants) -> Inspected {
+    let mut all: Vec<Totals> = tenants
         .iter()
         .map(|tenant| &tenant.counters)
         .map(|counters| Totals {
@@ -27,12 +28,12 @@ fn totals(cx: &Context) -> Inspected {
             ..Totals::default()
         })
         .collect();
-    for (tenant, dropped) in cx.plane.drops.sums() {
+    for (tenant, dropped) in plane.drops.sums() {
         if let Some(totals) = all.get_mut(tenant.0 as usize) {
             totals.dropped = dropped;
         }
     }
-    for (_, _, session) in cx.plane.sessions.iter() {
+    for (_, _, session) in plane.sessions.iter() {
         if let Some(totals) = all.get_mut(session.tenant().0 as usize) {
             totals.queued += (session.feed().pending().len() + session.window().inflight().len()) as u64;
         }
@@ -42,9 +43,9 @@ fn totals(cx: &Context) -> Inspected {
     )
 }
 
-fn subscriptions(cx: &Context, tenant: TenantId, from: u32, name: Option<&str>) -> Inspected {
+fn subscriptions(plane: &Plane, tenant: TenantId, from: u32, name: Option<&str>) -> Inspected {
     let (mut found, mut visited) = (Vec::new(), 0);
-    for (idx, _, session) in cx.plane.sessions.iter_from(from) {
+    for (idx, _, session) in plane.sessions.iter_from(from) {
         if visited >= LOOKED_AT {
             return Inspected::Subscriptions(found, Some(idx));
         }
@@ -80,9 +81,9 @@ pub(crate) fn run(
     inspection: Inspection,
 ) -> Option<Answer> {
     Some(Answer::Inspected(match inspection {
-        Inspection::Totals => totals(cx),
+        Inspection::Totals => totals(&cx.plane, &cx.tenants),
         Inspection::Subscriptions { tenant, from, topic } => {
-            subscriptions(cx, tenant, from, topic.as_deref())
+            subscriptions(&cx.plane, tenant, from, topic.as_deref())
         }
         Inspection::Groups { tenant } => Inspected::Groups(
             groups
@@ -105,15 +106,19 @@ pub(crate) fn run(
             else {
                 return Some(Answer::Inspected(Inspected::Count(0)));
             };
-            let read = group.reader(cx).bound(queue::ALL, u64::MAX);
+            let read = group.reader(&cx.plane).bound(queue::ALL, u64::MAX);
             cx.read(Op::Inspect { token, then: Then::Count }, read);
             return None;
         }
         Inspection::Queue { tenant, client } => {
-            return cx.client(tenant, &client).map_or(Some(Answer::Missing), |id| queue::peek(cx, token, id));
+            return cx
+                .tenants
+                .client(tenant, &client)
+                .map_or(Some(Answer::Missing), |id| queue::peek(cx, token, id));
         }
         Inspection::Purge { tenant, client } => {
             return cx
+                .tenants
                 .client(tenant, &client)
                 .map_or(Some(Answer::Missing), |id| queue::purge(cx, persistence, token, id));
         }

@@ -2,7 +2,7 @@
 
 use crate::ask::Answer;
 use crate::ask::inspect::Inspected;
-use crate::clients::Followup;
+use crate::clients::{Followup, Plane};
 use crate::context::Context;
 use crate::delivery::{offline, pages, reads};
 use crate::ids::{OpId, SessionId};
@@ -22,15 +22,15 @@ pub(super) const ALL: u64 = u32::MAX as u64;
 
 pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
     if !cx.plane.session(id)?.feed().is_behind() {
-        return shown(cx, id, &[]);
+        return shown(&mut cx.plane, id, &[]);
     }
-    let read = pages::log_read(cx, id)?.page();
+    let read = pages::log_read(&mut cx.plane, id)?.page();
     cx.read(Op::Inspect { token, then: Then::Peek(id) }, read);
     None
 }
 
-fn shown(cx: &mut Context, id: SessionId, logged: &[LogEntry]) -> Option<Answer> {
-    let (now, session) = (cx.plane.now.wall, cx.plane.session(id)?);
+fn shown(plane: &mut Plane, id: SessionId, logged: &[LogEntry]) -> Option<Answer> {
+    let (now, session) = (plane.now.wall, plane.session(id)?);
     let unread =
         logged.iter().filter(|entry| !session.feed().read_pos().covers(entry.seq.partition(), entry.seq));
     let unsent = session
@@ -74,7 +74,7 @@ fn purge_log(
 ) -> Option<Answer> {
     let session = cx.plane.session(id)?;
     if session.feed().is_behind() && !session.feed().read_pos().covers_all(&end) {
-        let read = pages::log_read(cx, id)?.page();
+        let read = pages::log_read(&mut cx.plane, id)?.page();
         // This replaces the session's own read, so nothing is delivered meanwhile.
         let op = cx.read(Op::Inspect { token, then: Then::Purge(id, end, count) }, read);
         cx.plane.session(id)?.feed_mut().begin_read(op);
@@ -108,13 +108,13 @@ pub(crate) fn finish(
         Then::Count => {
             reads::measured(result).map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)
         }
-        Then::Peek(id) => {
-            reads::page(result).map(|page| shown(cx, id, &page.entries).unwrap_or(Answer::Missing)).or(failed)
-        }
-        Then::Purge(id, end, count) if pages::take_read(cx, op, id) => {
+        Then::Peek(id) => reads::page(result)
+            .map(|page| shown(&mut cx.plane, id, &page.entries).unwrap_or(Answer::Missing))
+            .or(failed),
+        Then::Purge(id, end, count) if pages::take_read(&mut cx.plane, op, id) => {
             let answer = reads::page(result).map_or(failed, |page| {
                 let mut dropped = 0;
-                if !pages::subscribed_since(cx, id) {
+                if !pages::subscribed_since(&mut cx.plane, id) {
                     pages::take_page(cx, id, page, |_, _| dropped += 1);
                 }
                 cx.plane.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(dropped, None));

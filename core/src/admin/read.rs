@@ -2,6 +2,7 @@
 
 use crate::admin::{LOOKED_AT, NAMES_LOOKED_AT};
 use crate::ask::{Answer, ConnectionInfo, SessionFilter, SessionInfo, SubscriptionInfo};
+use crate::clients::Plane;
 use crate::context::Context;
 use crate::delivery::{pages, reads};
 use crate::effect::Effect;
@@ -14,6 +15,7 @@ use crate::session::Session;
 use crate::settings::WhenFull;
 use crate::store::partitioned::Measured;
 use crate::store::port::ReadResult;
+use crate::tenant_state::Tenants;
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -31,7 +33,7 @@ impl SessionFilter {
 }
 
 pub(crate) fn list_sessions(
-    cx: &mut Context,
+    plane: &mut Plane,
     tenant: TenantId,
     from: u32,
     max: u32,
@@ -39,7 +41,7 @@ pub(crate) fn list_sessions(
 ) -> Answer {
     let mut found = Vec::new();
     let mut next = None;
-    for (looked_at, (idx, generation, session)) in cx.plane.sessions.iter_from(from).enumerate() {
+    for (looked_at, (idx, generation, session)) in plane.sessions.iter_from(from).enumerate() {
         if found.len() >= max as usize || looked_at >= LOOKED_AT {
             next = Some(idx);
             break;
@@ -48,12 +50,12 @@ pub(crate) fn list_sessions(
             found.push(SessionId { idx, generation });
         }
     }
-    let sessions = found.into_iter().filter_map(|id| session_info(cx, id)).collect();
+    let sessions = found.into_iter().filter_map(|id| session_info(plane, id)).collect();
     Answer::Sessions { sessions, next }
 }
 
-pub(crate) fn one_session(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
-    let info = cx.client(tenant, client).and_then(|id| session_info(cx, id));
+pub(crate) fn one_session(plane: &mut Plane, tenants: &Tenants, tenant: TenantId, client: &str) -> Answer {
+    let info = tenants.client(tenant, client).and_then(|id| session_info(plane, id));
     info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)))
 }
 
@@ -65,12 +67,14 @@ pub(crate) fn count_backlog(
     tenant: TenantId,
     client: &str,
 ) -> Option<Answer> {
-    let behind =
-        cx.client(tenant, client).filter(|id| cx.plane.session(*id).is_some_and(|s| s.feed().is_behind()));
-    let Some((id, read)) = behind.and_then(|id| Some((id, pages::log_read(cx, id)?))) else {
-        return Some(one_session(cx, tenant, client));
+    let behind = cx
+        .tenants
+        .client(tenant, client)
+        .filter(|id| cx.plane.session(*id).is_some_and(|s| s.feed().is_behind()));
+    let Some((id, read)) = behind.and_then(|id| Some((id, pages::log_read(&mut cx.plane, id)?))) else {
+        return Some(one_session(&mut cx.plane, &cx.tenants, tenant, client));
     };
-    let limits = quotas.offline_limits(cx, id);
+    let limits = quotas.offline_limits(&cx.plane, id);
     let limited = limits.when_full == WhenFull::DropOldest && !cx.plane.is_attached(id);
     // Without any limit a cluster would read every message instead of counting.
     let (max_count, max_bytes) =
@@ -80,19 +84,25 @@ pub(crate) fn count_backlog(
 }
 
 /// If the store failed, `lag` remains the distance in the log, which is an upper bound.
-pub(crate) fn backlog_counted(cx: &mut Context, token: u64, id: SessionId, result: ReadResult) {
-    let mut info = session_info(cx, id);
+pub(crate) fn backlog_counted(
+    plane: &mut Plane,
+    effects: &mut Vec<Effect>,
+    token: u64,
+    id: SessionId,
+    result: ReadResult,
+) {
+    let mut info = session_info(plane, id);
     if let (Some(info), Some(Measured { kept, kept_bytes, .. })) = (&mut info, &reads::measured(result)) {
         info.lag = Some(*kept);
         info.queued = info.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
         info.queued_bytes = info.queued_bytes.saturating_add(*kept_bytes);
     }
     let answer = info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)));
-    cx.effects.push(Effect::Answer { token, answer });
+    effects.push(Effect::Answer { token, answer });
 }
 
-fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
-    let session = cx.plane.sessions.get(id.idx, id.generation)?;
+fn session_info(plane: &mut Plane, id: SessionId) -> Option<SessionInfo> {
+    let session = plane.sessions.get(id.idx, id.generation)?;
     let conn = session.conn();
     let mut info = SessionInfo {
         client: Box::<str>::from(session.client_id()),
@@ -100,7 +110,7 @@ fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
         connection: None,
         away_since: session.away().map(|away| away.since),
         persistent: session.is_persistent(),
-        client_type: session.client_type(&cx.plane.settings),
+        client_type: session.client_type(&plane.settings),
         expiry_secs: session.expiry_secs(),
         subscriptions: session.subscriptions().len() as u32,
         inflight: session.window().inflight().len() as u32,
@@ -108,12 +118,12 @@ fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
         inbound: session.inbound().accepted_count() as u32,
         queued: session.feed().pending().len() as u32,
         queued_bytes: session.feed().pending_bytes() as u64,
-        lag: session.feed().is_behind().then(|| session.feed().read_pos().distance_to(&cx.plane.head)),
+        lag: session.feed().is_behind().then(|| session.feed().read_pos().distance_to(&plane.head)),
         will: session.will().is_some(),
         epoch: session.epoch(),
         last_disconnect: session.last_disconnect(),
     };
-    info.connection = conn.and_then(|id| cx.plane.conn(id)).map(|conn| ConnectionInfo {
+    info.connection = conn.and_then(|id| plane.conn(id)).map(|conn| ConnectionInfo {
         id: conn.id(),
         version: conn.version(),
         keep_alive: conn.activity().keep_alive_secs(),
@@ -125,14 +135,15 @@ fn session_info(cx: &mut Context, id: SessionId) -> Option<SessionInfo> {
 }
 
 pub(crate) fn list_subscriptions(
-    cx: &mut Context,
+    plane: &mut Plane,
+    tenants: &Tenants,
     tenant: TenantId,
     client: &str,
     after: Option<&str>,
     max: u32,
 ) -> Answer {
-    let Some(id) = cx.client(tenant, client) else { return Answer::Missing };
-    let Some(session) = cx.plane.live_session(id) else { return Answer::Missing };
+    let Some(id) = tenants.client(tenant, client) else { return Answer::Missing };
+    let Some(session) = plane.live_session(id) else { return Answer::Missing };
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let mut rest = session.subscriptions().range::<str, _>((from, Bound::Unbounded));
     let page = rest.by_ref().take(max as usize);
@@ -151,7 +162,7 @@ pub(crate) fn list_retained(
     max: u32,
 ) -> Option<Answer> {
     let now = cx.plane.now.wall;
-    let Some(state) = cx.tenant(tenant) else { return Some(Answer::Missing) };
+    let Some(state) = cx.tenants.state_mut(tenant) else { return Some(Answer::Missing) };
     let (mut budget, mut entries) = (NAMES_LOOKED_AT, Entries::default());
     let step = state.retained.scan_with(&mut cursor, &mut budget, |topic, retained| {
         if retained.expires > now {

@@ -30,7 +30,7 @@ use crate::store::position::Position;
 use crate::sys::Counters;
 use crate::sys::drops::DropLedger;
 use crate::tenant::Tenancy;
-use crate::tenant_state::TenantState;
+use crate::tenant_state::Tenants;
 use crate::time::{Mono, Now};
 use crate::timer::Wheel;
 use crate::topic::ListId;
@@ -70,7 +70,7 @@ pub(crate) struct Context {
     pub hash_seed: u64,
     pub interest_seed: u64,
     pub plane: Plane,
-    pub tenants: Vec<TenantState>,
+    pub tenants: Tenants,
     pub tenancy: Tenancy,
     /// Counts changes of settings and rules, starting at 1.
     pub rules_version: u64,
@@ -133,7 +133,7 @@ impl Context {
                 rates: Vec::new(),
                 drops: DropLedger::new(hash_seed),
             },
-            tenants: Vec::new(),
+            tenants: Tenants::default(),
             tenancy: Tenancy::default(),
             rules_version: 1,
             membership: config.cluster.map(Membership::new),

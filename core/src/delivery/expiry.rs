@@ -101,7 +101,9 @@ impl ExpirySweep {
         }
         let Some(id) = self.next(&cx.plane.sessions, &cx.plane.head) else { return };
         let epoch = cx.plane.session(id).map_or(0, |session| session.epoch());
-        let Some(read) = pages::log_read(cx, id).debug_expect("the session exists") else { return };
+        let Some(read) = pages::log_read(&mut cx.plane, id).debug_expect("the session exists") else {
+            return;
+        };
 
         cx.read(Op::Expire { session: id, epoch }, if whole_page { read.page() } else { read.first() });
     }

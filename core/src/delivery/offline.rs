@@ -17,11 +17,11 @@ use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::session::{Session, Sub, SubKey, Target};
-use crate::settings::WhenFull;
+use crate::settings::{Settings, WhenFull};
 use crate::store::partitioned::Measured;
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
-use crate::tenant_state::FullSession;
+use crate::tenant_state::{FullSession, Tenants};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -34,13 +34,13 @@ fn kept_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {
     session.durable_subscriptions().map(|(filter, s)| (filter.clone(), s.options())).collect()
 }
 
-fn refuses_new(cx: &Context) -> bool {
-    cx.plane.settings.offline.when_full == WhenFull::RefuseNew
+fn refuses_new(settings: &Settings) -> bool {
+    settings.offline.when_full == WhenFull::RefuseNew
 }
 
 /// Starts counting an offline session's backlog, if full backlogs refuse new messages.
 pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
-    if !refuses_new(cx) {
+    if !refuses_new(&cx.plane.settings) {
         return;
     }
     let Some(session) = cx.plane.live_session(id) else { return };
@@ -53,7 +53,7 @@ pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
     }
     session.track_backlog();
     let tenant = session.tenant();
-    let Some(tenant) = cx.live_tenant(tenant) else { return };
+    let Some(tenant) = cx.tenants.live_mut(tenant) else { return };
     for (filter, options) in filters {
         tenant.away.insert(&filter, Sub::new(SubKey::session(id), options, 0));
     }
@@ -70,7 +70,7 @@ pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.live_session(id) else { return };
     session.untrack_backlog();
     let (tenant, filters) = (session.tenant(), kept_filters(session));
-    let Some(tenant) = cx.live_tenant(tenant) else { return };
+    let Some(tenant) = cx.tenants.live_mut(tenant) else { return };
     for (filter, _) in filters {
         tenant.away.remove(&filter, SubKey::session(id));
     }
@@ -78,7 +78,7 @@ pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
 
 /// Starts, stops or repeats the counting of backlogs after a change of settings.
 pub(crate) fn offline_limits_changed(cx: &mut Context) {
-    let refuses = refuses_new(cx);
+    let refuses = refuses_new(&cx.plane.settings);
     let ids: Vec<SessionId> =
         cx.plane.sessions.iter().map(|(idx, generation, _)| SessionId { idx, generation }).collect();
     for id in ids {
@@ -97,7 +97,7 @@ fn measure_backlog(cx: &mut Context, id: SessionId) {
     if cx.plane.session(id).and_then(Session::backlog_mut).is_none_or(|b| b.is_measuring()) {
         return;
     }
-    let Some(read) = pages::log_read(cx, id).debug_expect("the session exists") else { return };
+    let Some(read) = pages::log_read(&mut cx.plane, id).debug_expect("the session exists") else { return };
     let read = read.bound(u64::MAX, u64::MAX);
     let op = cx.read(Op::Backlog { session: id }, read);
     if let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) {
@@ -112,7 +112,7 @@ pub(crate) fn backlog_read(
     id: SessionId,
     result: ReadResult,
 ) {
-    let limits = quotas.offline_limits(cx, id);
+    let limits = quotas.offline_limits(&cx.plane, id);
     let again = cx.plane.now.mono.after_millis(LOOK_MS);
     let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) else { return };
     let measured = reads::measured(result);
@@ -125,9 +125,9 @@ pub(crate) fn backlog_read(
         let newly = full && !backlog.is_full();
         announce_full(cx, id, full);
         look_again = full;
-        quotas.observe_backlog(cx, id, kept, kept_bytes);
+        quotas.observe_backlog(&cx.plane, id, kept, kept_bytes);
         if newly {
-            quotas.offline_hit(cx, id, kept);
+            quotas.offline_hit(&cx.plane, id, kept);
         }
     }
     let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) else { return };
@@ -161,7 +161,7 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
     let mut counted = None;
     for sub in subs {
         let Target::Session(id) = sub.key.target() else { continue };
-        let limits = quotas.offline_limits(cx, id);
+        let limits = quotas.offline_limits(&cx.plane, id);
         let Some(session) = cx.plane.session(id) else { continue };
         let own = sub.no_local() && session.uid() == message.publisher;
         let Some(backlog) = session.backlog_mut() else { continue };
@@ -173,7 +173,7 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
         if !backlog.is_full() && backlog.is_over(&limits) {
             let messages = backlog.messages();
             announce_full(cx, id, true);
-            quotas.offline_hit(cx, id, messages);
+            quotas.offline_hit(&cx.plane, id, messages);
             measure_backlog(cx, id);
         }
     }
@@ -192,7 +192,7 @@ fn announce_full(cx: &mut Context, id: SessionId, full: bool) {
     let filters: Arc<[Box<str>]> = kept_filters(session).into_iter().map(|(filter, _)| filter).collect();
     let counters = &mut cx.plane.counters;
     counters.offline_full = if full { counters.offline_full + 1 } else { counters.offline_full - 1 };
-    session_full(cx, tenant, uid, &filters, full);
+    session_full(&mut cx.tenants, tenant, uid, &filters, full);
     for peer in cx.peers() {
         let filters = Arc::clone(&filters);
         cx.send(peer, PeerMsg::Full { tenant, session: uid, filters, full });
@@ -201,13 +201,13 @@ fn announce_full(cx: &mut Context, id: SessionId, full: bool) {
 
 /// Records that a session on any shard has become full or has room again.
 pub(crate) fn session_full(
-    cx: &mut Context,
+    tenants: &mut Tenants,
     tenant: TenantId,
     uid: SessionUid,
     filters: &[Box<str>],
     full: bool,
 ) {
-    let Some(tenant) = cx.tenant(tenant) else { return };
+    let Some(tenant) = tenants.state_mut(tenant) else { return };
     for filter in filters {
         if full {
             tenant.full.insert(filter, FullSession(uid));

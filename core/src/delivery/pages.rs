@@ -1,6 +1,6 @@
 //! Reads the log page by page for a session that has reconnected or fallen behind, until it is live again.
 
-use crate::clients::Followup;
+use crate::clients::{Followup, Plane};
 use crate::context::Context;
 use crate::delivery::reads::{self, Page, Reader};
 use crate::delivery::{permissions, qos};
@@ -61,7 +61,9 @@ pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         session.set_reloading(true);
         let mut seqs = missing;
         seqs.sort_unstable();
-        let (Some(reader), Some(session)) = (log_read(cx, id), cx.plane.live_session(id)) else { return };
+        let (Some(reader), Some(session)) = (log_read(&mut cx.plane, id), cx.plane.live_session(id)) else {
+            return;
+        };
         let read = reader.at(seqs, session.subscriptions().keys().map(|filter| &**filter));
         let op = cx.read(Op::Revive { session: id }, read);
         if let Some(session) = cx.plane.session(id) {
@@ -76,7 +78,7 @@ pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
 
 /// Handles the result of reloading the bodies of in-flight messages.
 pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: SessionId, result: ReadResult) {
-    if !take_read(cx, op, id) {
+    if !take_read(&mut cx.plane, op, id) {
         return;
     }
     let retry_at = cx.plane.now.mono.after_millis(RETRY_MS);
@@ -107,21 +109,21 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
 }
 
 /// Clears the session's pending read and returns true if that read is `op`.
-pub(crate) fn take_read(cx: &mut Context, op: OpId, id: SessionId) -> bool {
-    cx.plane.session(id).is_some_and(|session| session.feed_mut().end_read(op))
+pub(crate) fn take_read(plane: &mut Plane, op: OpId, id: SessionId) -> bool {
+    plane.session(id).is_some_and(|session| session.feed_mut().end_read(op))
 }
 
 /// Whether the session's filters have changed since it issued its read. The store may have run the read after
 /// the SUBACK, in which case the result skips messages that match the new subscription.
-pub(crate) fn subscribed_since(cx: &mut Context, id: SessionId) -> bool {
-    cx.plane.session(id).is_some_and(|s| s.have_log_filters_changed())
+pub(crate) fn subscribed_since(plane: &mut Plane, id: SessionId) -> bool {
+    plane.session(id).is_some_and(|s| s.have_log_filters_changed())
 }
 
 /// Applies the offline limits to the backlog, if the session is far enough behind to exceed them.
 fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let head = cx.plane.head.clone();
-    let limits = quotas.offline_limits(cx, id);
-    let least = quotas.unchecked_messages(cx, id);
+    let limits = quotas.offline_limits(&cx.plane, id);
+    let least = quotas.unchecked_messages(&cx.plane, id);
     let Some(session) = cx.plane.live_session(id) else { return };
     // Not `distance_to`: this has to be an upper bound even for packs.
     let behind = head
@@ -131,7 +133,7 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     if limits.when_full == WhenFull::RefuseNew || !session.feed().is_behind() || behind <= least {
         return;
     }
-    let Some(read) = log_read(cx, id).debug_expect("the session exists") else { return };
+    let Some(read) = log_read(&mut cx.plane, id).debug_expect("the session exists") else { return };
     let read = read.bound(limits.max_messages, limits.max_bytes);
     let op = cx.read(Op::Bound { session: id }, read);
     if let Some(session) = cx.plane.session(id) {
@@ -140,19 +142,19 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
 }
 
 pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: SessionId, result: ReadResult) {
-    if !take_read(cx, op, id) {
+    if !take_read(&mut cx.plane, op, id) {
         return;
     }
-    if subscribed_since(cx, id) {
+    if subscribed_since(&mut cx.plane, id) {
         check_bound(cx, quotas, id);
     } else if let Some(Measured { floor, dropped, kept, kept_bytes, .. }) = reads::measured(result)
         && let Some(session) = cx.plane.session(id)
     {
         session.feed_mut().skip_to(&floor);
         cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineLimit, &Lost::unseen(dropped, None));
-        quotas.observe_backlog(cx, id, kept, kept_bytes);
+        quotas.observe_backlog(&cx.plane, id, kept, kept_bytes);
         if dropped > 0 {
-            quotas.offline_hit(cx, id, kept);
+            quotas.offline_hit(&cx.plane, id, kept);
         }
     }
     // If the measurement failed, the whole backlog is kept: better to exceed the limit than to lose messages
@@ -160,11 +162,11 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     read_next(cx, quotas, id);
 }
 
-pub(crate) fn log_read(cx: &mut Context, id: SessionId) -> Option<Reader> {
-    let (now, partitioned) = (cx.plane.now.wall, cx.is_partitioned());
-    let settings = &cx.plane.settings;
+pub(crate) fn log_read(plane: &mut Plane, id: SessionId) -> Option<Reader> {
+    let (now, partitioned) = (plane.now.wall, plane.head.is_partitioned());
+    let settings = &plane.settings;
     let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);
-    let session = cx.plane.session(id)?;
+    let session = plane.session(id)?;
     let filters = session.log_filters();
     let room = max_messages.saturating_sub(session.feed().pending().len()).clamp(1, PAGE_MESSAGES);
     let bytes = max_bytes.saturating_sub(session.feed().pending_bytes()).clamp(1, PAGE_BYTES as usize);
@@ -197,7 +199,7 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     if !session.feed().wants_page(max_messages, max_bytes) {
         return;
     }
-    let Some(read) = log_read(cx, id).debug_expect("the session exists") else { return };
+    let Some(read) = log_read(&mut cx.plane, id).debug_expect("the session exists") else { return };
     let op = cx.read(Op::Page { session: id }, read.page());
     if let Some(session) = cx.plane.session(id) {
         session.feed_mut().begin_read(op);
@@ -206,7 +208,7 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
 
 /// Queues the messages of a page and requests the next one.
 pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: SessionId, result: ReadResult) {
-    if !take_read(cx, op, id) {
+    if !take_read(&mut cx.plane, op, id) {
         return;
     }
     let Some(page) = reads::page(result) else {
@@ -214,7 +216,7 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
         cx.at(retry_at, Timer::Retry(id));
         return;
     };
-    if subscribed_since(cx, id) {
+    if subscribed_since(&mut cx.plane, id) {
         read_next(cx, quotas, id);
         return;
     }
@@ -265,7 +267,7 @@ pub(crate) fn take_page(
             continue;
         }
         // The store only matches filters, so permissions are checked here.
-        if !permissions::may_receive(cx, id, &entry.message, qos) {
+        if !permissions::may_receive(&mut cx.plane, id, &entry.message, qos) {
             continue;
         }
         take(

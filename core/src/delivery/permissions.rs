@@ -3,7 +3,7 @@
 
 use crate::authz::denied::Attempt;
 use crate::authz::{Access, Denials, Policy, Principal, Verdict, Who};
-use crate::clients::Followup;
+use crate::clients::{Followup, Plane};
 use crate::codec::{Property, PropsBuf};
 use crate::context::Context;
 use crate::delivery::sharing;
@@ -14,21 +14,24 @@ use crate::message::{Message, QoS};
 use crate::session::feed::Source;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
+use crate::tenant::Tenancy;
 use crate::tenant::rules::Rules;
+use crate::tenant_state::Tenants;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 /// Resolves a client's permissions; `None` if everything is allowed.
 pub(crate) fn rights_of(
-    cx: &Context,
+    tenants: &Tenants,
+    tenancy: &Tenancy,
     tenant: TenantId,
     user: Option<&str>,
     client_id: &str,
     claims: &Claims,
 ) -> Option<Box<Principal>> {
-    let policy = cx.tenancy.rules.of_client(tenant, claims);
-    let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
+    let policy = tenancy.rules.of_client(tenant, claims);
+    let name = tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
     let principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
     (!principal.is_open()).then(|| Box::new(principal))
 }
@@ -43,7 +46,7 @@ pub(crate) fn refresh_rights(cx: &mut Context, former: &Rules) {
     let sessions = cx.plane.sessions.iter();
     for (idx, generation, session) in sessions.filter(|(_, _, s)| tenants.has(s.tenant())) {
         let (tenant, user) = (session.tenant(), session.principal());
-        let rights = rights_of(cx, tenant, user, session.client_id(), session.claims());
+        let rights = rights_of(&cx.tenants, &cx.tenancy, tenant, user, session.client_id(), session.claims());
         if rights.is_some() || session.permissions().is_some() {
             changed.push((SessionId { idx, generation }, rights));
         }
@@ -66,7 +69,7 @@ pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Pr
         drop(conn.take_route_cache());
     }
     if online {
-        withhold(cx, id);
+        withhold(&mut cx.plane, id);
     }
     if online && shares {
         sharing::report_presence(cx, id);
@@ -74,9 +77,9 @@ pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Pr
 }
 
 /// Removes the queued messages that the client may no longer receive.
-fn withhold(cx: &mut Context, id: SessionId) {
+fn withhold(plane: &mut Plane, id: SessionId) {
     let Some(session) =
-        cx.plane.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
+        plane.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
     else {
         return;
     };
@@ -86,7 +89,7 @@ fn withhold(cx: &mut Context, id: SessionId) {
             settled.push(Followup::Settled { group, delivery, session: id, done: true });
         }
         let lost = Lost::message(&queued.message, queued.qos);
-        cx.plane.drops.note((&mut cx.plane.counters, cx.plane.now), Drop::NotAuthorized, receiver, &lost);
+        plane.drops.note((&mut plane.counters, plane.now), Drop::NotAuthorized, receiver, &lost);
     });
     if !removed {
         return;
@@ -94,16 +97,16 @@ fn withhold(cx: &mut Context, id: SessionId) {
     if session.mark_cursor_moved() {
         settled.push(Followup::Moved(id));
     }
-    cx.plane.followups.append(&mut settled);
-    cx.plane.pump(id);
+    plane.followups.append(&mut settled);
+    plane.pump(id);
 }
 
 /// Whether a session may receive a message. If not, counts it as dropped at `qos`.
-pub(crate) fn may_receive(cx: &mut Context, session: SessionId, message: &Message, qos: QoS) -> bool {
-    let allowed = cx.plane.session(session).is_none_or(|s| s.may_receive(message.topic()));
+pub(crate) fn may_receive(plane: &mut Plane, session: SessionId, message: &Message, qos: QoS) -> bool {
+    let allowed = plane.session(session).is_none_or(|s| s.may_receive(message.topic()));
     if !allowed {
         let lost = Lost::message(message, qos);
-        cx.plane.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);
+        plane.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);
     }
     allowed
 }
@@ -148,16 +151,16 @@ pub(crate) fn note_denial(
 }
 
 /// Describes the rule behind a denial.
-pub(crate) fn reason_of_denial(cx: &Context, tenant: TenantId, verdict: Verdict) -> String {
-    cx.tenancy.rules.of(tenant).as_ref().unwrap_or(&Policy::default()).reason(verdict)
+pub(crate) fn reason_of_denial(tenancy: &Tenancy, tenant: TenantId, verdict: Verdict) -> String {
+    tenancy.rules.of(tenant).as_ref().unwrap_or(&Policy::default()).reason(verdict)
 }
 
 /// Properties with `why` as the Reason String, if denials may be explained and the client accepts problem
 /// information [MQTT-3.1.2-29].
-pub(crate) fn explanation(cx: &mut Context, id: ConnId, why: &str) -> PropsBuf {
+pub(crate) fn explanation(plane: &mut Plane, id: ConnId, why: &str) -> PropsBuf {
     let mut props = PropsBuf::new();
-    let wanted = cx.plane.settings.explain_denials
-        && cx.plane.conn(id).is_some_and(|c| c.version().is_v5() && c.wants_problem_info());
+    let wanted = plane.settings.explain_denials
+        && plane.conn(id).is_some_and(|c| c.version().is_v5() && c.wants_problem_info());
     if wanted && props.push(&Property::ReasonString(why)).is_err() {
         // Too long for a property, so omit it.
         return PropsBuf::new();

@@ -1,6 +1,6 @@
 //! QoS 1 and 2 flows: a client's acknowledgements of outbound messages, and its PUBREL for inbound ones.
 
-use crate::clients::Followup;
+use crate::clients::{Followup, Plane};
 use crate::codec::{AckKind, Reason, Violation};
 use crate::conn::protocol_error;
 use crate::context::Context;
@@ -105,7 +105,7 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
 
 /// Completes an in-flight message and frees its slot in the window.
 fn finish(cx: &mut Context, id: SessionId, index: usize) {
-    forget_inflight(cx, id, index);
+    forget_inflight(&mut cx.plane, id, index);
     if cx.plane.session(id).is_some_and(|s| s.window().unsent()) {
         resend(cx, id);
     }
@@ -145,7 +145,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 cx.plane.drops.note(counters, Drop::NotAuthorized, &who, &lost);
             }
             if entry.qos == QoS::AtLeastOnce {
-                forget_inflight(cx, id, index);
+                forget_inflight(&mut cx.plane, id, index);
                 continue;
             }
         }
@@ -203,17 +203,17 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
 }
 
 /// Removes a message from the window, and reports that to the cursor flush and to the message's group.
-fn forget_inflight(cx: &mut Context, id: SessionId, index: usize) {
-    let Some(session) = cx.plane.live_session(id) else { return };
+fn forget_inflight(plane: &mut Plane, id: SessionId, index: usize) {
+    let Some(session) = plane.live_session(id) else { return };
     let Some(entry) = session.window_mut().remove(index).debug_expect("the caller has found the entry")
     else {
         return;
     };
     if session.mark_cursor_moved() {
-        cx.plane.followups.push(Followup::Moved(id));
+        plane.followups.push(Followup::Moved(id));
     }
     if let Source::Group { group, delivery } = entry.source {
-        cx.plane.followups.push(Followup::Settled { group, delivery, session: id, done: true });
+        plane.followups.push(Followup::Settled { group, delivery, session: id, done: true });
     }
 }
 
@@ -231,7 +231,7 @@ pub(crate) fn pubrel(cx: &mut Context, conn: ConnId, id: SessionId, packet_id: u
     }
     let (tenant, client_id) = session.client_key();
     let tail = inbound_tail(session.uid(), packet_id);
-    let key = cx.key(tenant, Space::Inbound, &[client_id.as_bytes(), &tail]);
+    let key = cx.tenants.key(tenant, Space::Inbound, &[client_id.as_bytes(), &tail]);
     if let Some(conn) = cx.plane.conn(conn) {
         conn.pipeline_mut().begin_release();
     }

@@ -1,5 +1,6 @@
 //! The member side of shared subscriptions: accepts a leader's deliveries into a session and returns them.
 
+use crate::clients::Plane;
 use crate::context::Context;
 use crate::delivery::permissions;
 use crate::ids::{SessionId, SessionUid};
@@ -31,7 +32,7 @@ pub(crate) fn deliver(
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
         return;
     }
-    if !permissions::may_receive(cx, id, &message, qos) {
+    if !permissions::may_receive(&mut cx.plane, id, &message, qos) {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
         return;
     }
@@ -104,21 +105,21 @@ fn hand_back(cx: &mut Context, id: SessionId, outcome: Settled, which: impl Fn(&
 }
 
 /// How many of a group's messages a session may hold. The larger window of a clean session would let a slow member hoard them.
-pub(crate) fn window_of(cx: &mut Context, id: SessionId) -> u16 {
-    let Settings { max_inflight_out, max_inflight_clean, .. } = *cx.plane.settings;
-    let Some(session) = cx.plane.session(id) else { return 0 };
+pub(crate) fn window_of(plane: &mut Plane, id: SessionId) -> u16 {
+    let Settings { max_inflight_out, max_inflight_clean, .. } = *plane.settings;
+    let Some(session) = plane.session(id) else { return 0 };
     let widened = !session.is_persistent() && session.window().size() <= max_inflight_clean;
     session.window().size().min(if widened { max_inflight_out } else { u16::MAX })
 }
 
 /// The revision of a session's record.
-pub(crate) fn revision_of(cx: &mut Context, id: SessionId) -> Seq {
-    cx.plane.session(id).and_then(|s| s.stored().revision()).unwrap_or_default()
+pub(crate) fn revision_of(plane: &mut Plane, id: SessionId) -> Seq {
+    plane.session(id).and_then(|s| s.stored().revision()).unwrap_or_default()
 }
 
 /// The QoS 2 group messages that a session has started. They stay with the session, even if it moves.
-pub(crate) fn held_of_groups(cx: &mut Context, id: SessionId) -> Vec<(Partition, Seq)> {
-    let inflight = cx.plane.session(id).into_iter().flat_map(|s| s.window().inflight());
+pub(crate) fn held_of_groups(plane: &mut Plane, id: SessionId) -> Vec<(Partition, Seq)> {
+    let inflight = plane.session(id).into_iter().flat_map(|s| s.window().inflight());
     // After a restart, a group delivery is restored as a live copy.
     let of_group = |e: &&Inflight| matches!(e.source, Source::Group { .. } | Source::Live);
     inflight.filter(|e| e.qos == QoS::ExactlyOnce).filter(of_group).filter_map(|e| e.pos).collect()
@@ -179,7 +180,7 @@ fn report_window(cx: &mut Context, id: SessionId, filters: (Bound<&str>, Bound<&
     let me = cx.me;
     // A connection that is waiting for its CONNACK accepts no deliveries yet.
     let attached = cx.plane.is_attached(id);
-    let window = if attached { window_of(cx, id) } else { 0 };
+    let window = if attached { window_of(&mut cx.plane, id) } else { 0 };
     let Some(session) = cx.plane.session(id) else { return };
     let member = MemberRef { shard: me, session: id, uid: session.uid() };
     // A member that currently may read nothing under a group's filter must not take messages from members that may.

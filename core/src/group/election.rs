@@ -2,6 +2,7 @@
 //! leader works as on a single node ([`crate::group`]); members stay on their sessions' nodes. If the leader's node dies or
 //! another node overwrites the record, the members rejoin and the new leader resumes from the record's cursor.
 
+use crate::cluster::membership::Membership;
 use crate::context::Context;
 use crate::effect::LogEvent;
 use crate::group::{Groups, leader};
@@ -43,9 +44,9 @@ crate::field::fields! { Candidacy { joins, asked } }
 
 impl Groups {
     /// The shard that leads a group, if its node holds a lease.
-    fn live_leader(&self, cx: &Context, name: &GroupName) -> Option<(NodeId, ShardIx)> {
+    fn live_leader(&self, membership: Option<&Membership>, name: &GroupName) -> Option<(NodeId, ShardIx)> {
         let led = self.led.get(name)?;
-        cx.is_live(led.leader).then_some((led.leader, led.shard))
+        membership?.is_live(led.leader).then_some((led.leader, led.shard))
     }
 
     /// Handles a local session's join for a group that this shard does not lead: forwards it to the live leader, or starts
@@ -57,7 +58,8 @@ impl Groups {
         }
         let name = (join.tenant, join.group.clone(), join.filter.clone());
         let (me, own) = (cx.me, cx.node());
-        if let Some((node, shard)) = self.live_leader(cx, &name).filter(|at| Some(at.0) != own || at.1 != me)
+        if let Some((node, shard)) =
+            self.live_leader(cx.membership.as_ref(), &name).filter(|at| Some(at.0) != own || at.1 != me)
         {
             let to = cx.number_of(node, shard);
             cx.send(to, PeerMsg::GroupJoin(Box::new(join)));
@@ -78,7 +80,7 @@ impl Groups {
         let expect = known.map_or(Expect::Absent, |led| Expect::Revision(led.revision));
         let cursor = known.map(|led| led.cursor.clone()).unwrap_or_default();
         let value = GroupRecord { leader: cx.node().unwrap_or_default(), shard, cursor }.encode();
-        let key = cx.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
+        let key = cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
         let class = cx.class();
         cx.commit(Op::Lead { name }, alloc::vec![Write::Put { key, value, expect }], class);
     }
@@ -123,7 +125,7 @@ impl Groups {
             candidacy.asked = false;
         }
         // If another node won, join it now; otherwise its members would get the whole backlog.
-        if self.live_leader(cx, &name).is_some_and(|(node, _)| node != own) {
+        if self.live_leader(cx.membership.as_ref(), &name).is_some_and(|(node, _)| node != own) {
             for join in self.candidacies.remove(&name).map(|c| c.joins).unwrap_or_default() {
                 self.forward_or_elect(cx, join);
             }
@@ -152,7 +154,8 @@ impl Groups {
         name: &GroupName,
         cursor: CursorRecord,
     ) -> Option<Write> {
-        let (shard, key) = (cx.me, cx.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]));
+        let (shard, key) =
+            (cx.me, cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]));
         let leader = cx.node()?;
         let led = self.led.get_mut(name).filter(|led| !led.writing && led.leader == leader)?;
         led.writing = true;
@@ -178,7 +181,7 @@ impl Groups {
 
     /// Deletes a group's record after its last member has left.
     pub(super) fn resign(&mut self, cx: &mut Context, name: GroupName) {
-        let key = cx.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
+        let key = cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
         let Some(led) = self.led.get(&name) else { return };
         let expect = Expect::Revision(led.revision);
         let class = cx.class();
@@ -262,7 +265,7 @@ impl Groups {
     /// Drops the local state of a group that has a new leader, which its members then join. Probes the members, because some
     /// may have seen the change before this shard did and rejoined here.
     pub(crate) fn step_down(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32)) {
-        let at = leader::group_ref(cx, id);
+        let at = leader::group_ref(cx.me, id);
         let Some(group) = self.get(id) else { return };
         let members = core::mem::take(&mut group.members);
         self.discard_joins(id);
@@ -282,7 +285,7 @@ impl Groups {
         last_sign: &Position,
     ) {
         let numbers: Vec<ShardIx> = cx.links.numbers_of(node);
-        for id in self.suspend_members(cx, &numbers) {
+        for id in self.suspend_members(cx.plane.now.mono, &numbers) {
             // A persistent member's session is taken over by another node and rejoins from there.
             self.remove_members(cx, quotas, id, |m| !m.persistent && numbers.contains(&m.at.shard));
         }
@@ -337,9 +340,8 @@ impl Groups {
 }
 
 /// The deadline for members to arrive from former leaders, for a group taken over at `since`. `None` once all have arrived.
-pub(super) fn members_come_until(cx: &Context, since: Mono) -> Option<Mono> {
-    let membership = cx.membership.as_ref()?;
-    let (now, soon) = (cx.plane.now.mono, cx.plane.now.mono.after_millis(RETRY_MS));
+pub(super) fn members_come_until(membership: &Membership, since: Mono, now: Mono) -> Option<Mono> {
+    let soon = now.after_millis(RETRY_MS);
     let heard = since.after_millis(membership.config().grace_ms);
     // Sessions of dead nodes join only after another node has taken them over.
     let until = if membership.first_grace_end().is_none() { heard } else { heard.max(soon) };

@@ -19,6 +19,7 @@ use crate::store::port::{Durability, Expect, Write};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::tenant::limits::Row;
+use crate::tenant_state::Tenants;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -50,7 +51,7 @@ impl Groups {
                 quotas.request_group(cx, from, join);
                 return;
             }
-            if !quotas.acquire_local(cx, join.tenant, Row::SharedGroups) {
+            if !quotas.acquire_local(&cx.tenants, join.tenant, Row::SharedGroups) {
                 self.refuse_join(cx, from, &join);
                 return;
             }
@@ -59,7 +60,7 @@ impl Groups {
     }
 
     fn refuse_join(&mut self, cx: &mut Context, from: ShardIx, join: &GroupJoin) {
-        let group = group_ref(cx, (u32::MAX, u32::MAX));
+        let group = group_ref(cx.me, (u32::MAX, u32::MAX));
         let (token, member) = (join.token, join.member.session);
         cx.send(from, PeerMsg::Joined { token, member, group, ok: false });
         let name = (join.tenant, join.group.clone(), join.filter.clone());
@@ -108,7 +109,7 @@ impl Groups {
         let id = known.unwrap_or_else(|| self.create(cx, quotas, &join, taken_over));
         let mut changes = Vec::new();
         if known.is_none()
-            && let Some(tenant) = cx.tenant(join.tenant)
+            && let Some(tenant) = cx.tenants.state_mut(join.tenant)
         {
             let options = SubOptions {
                 qos: QoS::ExactlyOnce,
@@ -131,9 +132,10 @@ impl Groups {
             return;
         }
         let is_member = group.members.iter().any(|m| m.at.uid == join.member.uid);
-        let waits =
-            join.start.is_none() && needs_cursor(cx, join.persistent, join.qos) && !group.start.is_stored();
-        let waits = waits && !crate::planted::ClusterBug::GroupStartNotStored.is_injected();
+        let waits = join.start.is_none()
+            && needs_cursor(cx.is_clustered(), join.persistent, join.qos)
+            && !group.start.is_stored()
+            && !crate::planted::ClusterBug::GroupStartNotStored.is_injected();
         let member = Member {
             at: join.member,
             qos: join.qos,
@@ -164,7 +166,7 @@ impl Groups {
         };
         group.settle_doubts(join.member.uid);
         changes.extend(self.refresh_durable(cx, id));
-        let group = group_ref(cx, id);
+        let group = group_ref(cx.me, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
         let announced = cx.announce(join.tenant, changes);
         let waits = waits && ok && self.get(id).is_some_and(|group| group.stores_cursor);
@@ -226,7 +228,7 @@ impl Groups {
         };
         let id = self.slab.insert(group);
         self.by_name.insert(key, id);
-        if let Some(tenant) = cx.tenant(join.tenant) {
+        if let Some(tenant) = cx.tenants.state_mut(join.tenant) {
             tenant.usage.shared_groups += 1;
         }
         if taken_over || join.start.is_some() {
@@ -238,7 +240,8 @@ impl Groups {
     /// A group is durable while a persistent member wants QoS 1 or 2.
     fn refresh_durable(&mut self, cx: &mut Context, id: (u32, u32)) -> Option<crate::peer::InterestChange> {
         let group = self.get(id)?;
-        let stores_cursor = group.members.iter().any(|m| needs_cursor(cx, m.persistent, m.qos));
+        let stores_cursor =
+            group.members.iter().any(|m| needs_cursor(cx.is_clustered(), m.persistent, m.qos));
         if stores_cursor != group.stores_cursor {
             (group.stores_cursor, group.moved) = (stores_cursor, stores_cursor || group.start.is_awaited());
             if stores_cursor {
@@ -251,7 +254,7 @@ impl Groups {
         }
         group.durable = durable;
         let (tenant, filter) = (group.tenant, group.filter.clone());
-        let tenant = cx.tenant(tenant)?;
+        let tenant = cx.tenants.state_mut(tenant)?;
         if durable { tenant.add_durable(&filter) } else { tenant.remove_durable(&filter) }
     }
 
@@ -305,7 +308,9 @@ impl Groups {
     pub(crate) fn end_if_empty(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32)) {
         let Some(group) = self.get(id).filter(|g| g.members.is_empty()) else { return };
         let inherited = group.inherited;
-        match inherited.and_then(|since| election::members_come_until(cx, since)) {
+        match inherited
+            .and_then(|since| election::members_come_until(cx.membership.as_ref()?, since, cx.plane.now.mono))
+        {
             Some(at) => cx.at(at, Timer::EmptyGroup(id)),
             None => self.end(cx, quotas, id, true),
         }
@@ -322,7 +327,7 @@ impl Groups {
         let full_name = (tenant, name, filter);
         self.by_name.remove(&full_name);
         quotas.release(cx, tenant, Row::SharedGroups, 1);
-        if let Some(state) = cx.tenant(tenant) {
+        if let Some(state) = cx.tenants.state_mut(tenant) {
             state.usage.shared_groups = state.usage.shared_groups.saturating_sub(1);
             state.index.remove(&full_name.2, SubKey::group(id.0, id.1));
             changes.extend(state.remove_live(&full_name.2));
@@ -335,7 +340,7 @@ impl Groups {
             self.resign(cx, full_name);
             return;
         }
-        let key = cx.key(tenant, Space::Group, &[full_name.1.as_bytes(), full_name.2.as_bytes()]);
+        let key = cx.tenants.key(tenant, Space::Group, &[full_name.1.as_bytes(), full_name.2.as_bytes()]);
         let delete = Write::Delete { key, expect: Expect::Any };
         let op = crate::pending::ops::Op::GroupCursor { idx: id.0, generation: id.1 };
         cx.commit(op, alloc::vec![delete], Durability::Stored);
@@ -372,7 +377,7 @@ impl Groups {
     pub(crate) fn absence_due(&mut self, cx: &mut Context, id: (u32, u32), uid: u64) {
         let absence = cx.plane.settings.share_absence_ms * 1000;
         let now = cx.plane.now.mono;
-        let at = group_ref(cx, id);
+        let at = group_ref(cx.me, id);
         let Some(group) = self.get(id) else { return };
         let Some(member) = group.members.iter().find(|m| m.at.uid.0 == uid) else { return };
         let Some(since) = member.away_since else { return };
@@ -459,7 +464,7 @@ impl Groups {
 
     /// Hands out what waits to members with a free window.
     pub(super) fn assign(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let at = group_ref(cx, id);
+        let at = group_ref(cx.me, id);
         let strategy = cx.plane.settings.share_strategy;
         let wall = cx.plane.now.wall;
         loop {
@@ -546,19 +551,19 @@ impl Groups {
     }
 
     /// Name of a group's key.
-    pub(super) fn key(&mut self, cx: &Context, id: (u32, u32)) -> Option<crate::store::key::Key> {
+    pub(super) fn key(&mut self, tenants: &Tenants, id: (u32, u32)) -> Option<crate::store::key::Key> {
         let group = self.get(id)?;
         let (tenant, name, filter): (TenantId, Box<str>, Box<str>) =
             (group.tenant, group.name.clone(), group.filter.clone());
-        Some(cx.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]))
+        Some(tenants.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]))
     }
 }
 
 /// Whether a member can outlive the group's leader while it is owed messages. In a cluster, even a clean session can.
-fn needs_cursor(cx: &Context, persistent: bool, qos: QoS) -> bool {
-    qos > QoS::AtMostOnce && (persistent || cx.is_clustered())
+fn needs_cursor(clustered: bool, persistent: bool, qos: QoS) -> bool {
+    qos > QoS::AtMostOnce && (persistent || clustered)
 }
 
-pub(super) fn group_ref(cx: &Context, id: (u32, u32)) -> GroupRef {
-    GroupRef { leader: cx.me, idx: id.0, generation: id.1 }
+pub(super) fn group_ref(leader: ShardIx, id: (u32, u32)) -> GroupRef {
+    GroupRef { leader, idx: id.0, generation: id.1 }
 }

@@ -1,5 +1,6 @@
 //! A group and the log: reading on when it is behind, spilling what no member takes, its cursor.
 
+use crate::clients::Plane;
 use crate::context::Context;
 use crate::delivery::reads::{self, Reader};
 use crate::group::{Group, Groups};
@@ -22,10 +23,9 @@ use smallvec::SmallVec;
 const PAGE: usize = 256;
 
 impl Group {
-    pub(crate) fn reader(&self, cx: &Context) -> Reader {
-        let (feed, now) = (&self.feed, cx.plane.now.wall);
-        let (max_messages, max_bytes) =
-            (cx.plane.settings.queue_messages / 2, cx.plane.settings.queue_bytes / 2);
+    pub(crate) fn reader(&self, plane: &Plane) -> Reader {
+        let (feed, now) = (&self.feed, plane.now.wall);
+        let (max_messages, max_bytes) = (plane.settings.queue_messages / 2, plane.settings.queue_bytes / 2);
         // A group without persistent members owes nothing but what was spilled for it or offered since.
         let filters = [LogFilter { filter: self.filter.clone(), start: Position::start() }];
         let read = LogRead {
@@ -38,7 +38,7 @@ impl Group {
             max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
             now,
         };
-        Reader::new(read, feed.read_pos(), cx.is_partitioned(), false)
+        Reader::new(read, feed.read_pos(), plane.head.is_partitioned(), false)
     }
 }
 
@@ -88,7 +88,7 @@ impl Groups {
         if nobody || !group.feed.wants_page(max_messages, max_bytes) {
             return;
         }
-        let read = group.reader(cx).page();
+        let read = group.reader(&cx.plane).page();
         let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, read);
         if let Some(group) = self.get(id) {
             group.feed.begin_read(op);
@@ -204,7 +204,7 @@ impl Groups {
             self.flush_led(cx, id, record);
             return;
         }
-        let Some(key) = self.key(cx, id).debug_expect("the group exists") else { return };
+        let Some(key) = self.key(&cx.tenants, id).debug_expect("the group exists") else { return };
         let put = Write::Put { key, value: record.encode(), expect: Expect::Any };
         cx.commit(Op::GroupCursor { idx: id.0, generation: id.1 }, alloc::vec![put], Durability::Stored);
     }
@@ -249,7 +249,7 @@ impl Groups {
         let writes = restored
             .into_keys()
             .map(|(tenant, name, filter)| {
-                let key = cx.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]);
+                let key = cx.tenants.key(tenant, Space::Group, &[name.as_bytes(), filter.as_bytes()]);
                 Write::Delete { key, expect: Expect::Any }
             })
             .collect();

@@ -73,13 +73,13 @@ impl Groups {
     /// Marks a pending join as orphaned because its session is leaving this node.
     pub(crate) fn add_orphan(
         &mut self,
-        cx: &mut Context,
+        now: Mono,
         client: &ClientKey,
         uid: SessionUid,
         session: SessionId,
         token: u64,
     ) {
-        let left = cx.plane.now.mono;
+        let left = now;
         let orphans = &mut self.orphans;
         let orphan = Orphan { token, uid, session, group: None, left };
         orphans.of.entry(client.clone()).or_default().push(orphan);

@@ -11,6 +11,7 @@ use crate::peer::{GroupJoin, GroupName, GroupRef, MemberRef, PeerMsg};
 use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::store::position::Position;
+use crate::time::Mono;
 use crate::topic::{self, Shared};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -41,7 +42,7 @@ impl Groups {
     /// Like [`Groups::lease_lost`], for one remote shard. `shard` is the local number of the replaced link.
     pub(crate) fn link_reset(&mut self, cx: &mut Context, quotas: &Quotas, shard: ShardIx) {
         self.rejoin(cx, None, |m| m.group.leader == shard);
-        for id in self.suspend_members(cx, &[shard]) {
+        for id in self.suspend_members(cx.plane.now.mono, &[shard]) {
             self.assign(cx, id);
         }
         self.resend_joins(cx);
@@ -50,8 +51,7 @@ impl Groups {
 
     /// Suspends members whose shard numbers are no longer reachable. Their deliveries are reclaimed, and they receive
     /// nothing until they rejoin. Returns the affected groups.
-    pub(super) fn suspend_members(&mut self, cx: &mut Context, numbers: &[ShardIx]) -> Vec<(u32, u32)> {
-        let now = cx.plane.now.mono;
+    pub(super) fn suspend_members(&mut self, now: Mono, numbers: &[ShardIx]) -> Vec<(u32, u32)> {
         let gone = |at: &MemberRef| numbers.contains(&at.shard);
         let concerns = |group: &Group| {
             group.members.iter().any(|m| gone(&m.at)) || group.outstanding.values().any(|o| gone(&o.to))
@@ -75,7 +75,7 @@ impl Groups {
         let mut numbers = cx.links.numbers_of(node);
         // Some members may have rejoined already.
         numbers.retain(|number| cx.links.closed_at(*number).is_some());
-        for id in self.suspend_members(cx, &numbers) {
+        for id in self.suspend_members(cx.plane.now.mono, &numbers) {
             self.assign(cx, id);
         }
         self.probe_members(cx, quotas);
@@ -88,7 +88,7 @@ impl Groups {
         let cut = members.filter(|m| m.away_since.is_none() && cx.links.closed_at(m.at.shard).is_some());
         let numbers: Vec<ShardIx> = cut.map(|m| m.at.shard).collect();
         if !numbers.is_empty() {
-            for id in self.suspend_members(cx, &numbers) {
+            for id in self.suspend_members(cx.plane.now.mono, &numbers) {
                 self.assign(cx, id);
             }
         }
@@ -245,8 +245,9 @@ impl Groups {
         let token = cx.new_token();
         let me = cx.me;
         let attached = cx.plane.is_attached(id);
-        let (holds, since) = (sharing::held_of_groups(cx, id), sharing::revision_of(cx, id));
-        let window = sharing::window_of(cx, id);
+        let (holds, since) =
+            (sharing::held_of_groups(&mut cx.plane, id), sharing::revision_of(&mut cx.plane, id));
+        let window = sharing::window_of(&mut cx.plane, id);
         let Some(session) = cx.plane.live_session(id) else { return token };
         let tenant = session.tenant();
         // A member that may read nothing under the filter gets no deliveries, because it would drop them.

@@ -1,6 +1,7 @@
 //! Filters whose records may not be as the session has them, since a SUBSCRIBE or UNSUBSCRIBE failed in the store after it
 //! may have been applied. They are written behind it as they are now, until the store has them.
 
+use crate::clients::Plane;
 use crate::context::Context;
 use crate::ids::SessionId;
 use crate::pending::ops::Op;
@@ -8,6 +9,7 @@ use crate::pending::timer::Timer;
 use crate::persistence;
 use crate::store::key::Space;
 use crate::store::port::{CommitResult, Expect, Write};
+use crate::tenant_state::Tenants;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -38,9 +40,9 @@ pub(crate) fn amend(cx: &mut Context, id: SessionId) {
             }
             Some(_) => {
                 let replay = state.replays().latest_of(&filter);
-                filter_put(cx, id, &filter, replay)
+                filter_put(&mut cx.plane, &cx.tenants, id, &filter, replay)
             }
-            None => filter_delete(cx, id, &filter),
+            None => filter_delete(&mut cx.plane, &cx.tenants, id, &filter),
         };
         match write {
             Some(write) => {
@@ -76,22 +78,33 @@ fn amend_later(cx: &mut Context, id: SessionId) {
 }
 
 /// The write of a filter as it is now; `replay` = what its retained messages are sent as.
-pub(crate) fn filter_put(cx: &mut Context, id: SessionId, filter: &str, replay: u64) -> Option<Write> {
-    let written = cx.is_partitioned().then(|| cx.plane.head.clone());
-    let session = cx.plane.session(id)?;
+pub(crate) fn filter_put(
+    plane: &mut Plane,
+    tenants: &Tenants,
+    id: SessionId,
+    filter: &str,
+    replay: u64,
+) -> Option<Write> {
+    let written = plane.head.is_partitioned().then(|| plane.head.clone());
+    let session = plane.session(id)?;
     session.stored().revision()?;
     let subscription = session.subscriptions().get(filter)?;
     let record = subscription.to_record(session.uid(), replay, written);
     let (tenant, client_id) = session.client_key();
-    let key = cx.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
+    let key = tenants.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
     Some(Write::Put { key, value: record.encode(), expect: Expect::Any })
 }
 
 /// The delete of a stored filter.
-pub(crate) fn filter_delete(cx: &mut Context, id: SessionId, filter: &str) -> Option<Write> {
-    let session = cx.plane.session(id)?;
+pub(crate) fn filter_delete(
+    plane: &mut Plane,
+    tenants: &Tenants,
+    id: SessionId,
+    filter: &str,
+) -> Option<Write> {
+    let session = plane.session(id)?;
     session.stored().revision()?;
     let (tenant, client_id) = session.client_key();
-    let key = cx.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
+    let key = tenants.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
     Some(Write::Delete { key, expect: Expect::Any })
 }

@@ -313,9 +313,9 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
     let careless = is_planted(Planted::EpochUnchecked);
     let expect = if careless { Expect::Any } else { Expect::Revision(revision) };
     alloc::vec![
-        Write::Check { key: cx.key(tenant, Space::Session, &[client]), expect },
+        Write::Check { key: cx.tenants.key(tenant, Space::Session, &[client]), expect },
         Write::Put {
-            key: cx.key(tenant, Space::Cursor, &[client]),
+            key: cx.tenants.key(tenant, Space::Cursor, &[client]),
             value: record.encode(),
             expect: Expect::Any
         },
@@ -430,7 +430,7 @@ pub(crate) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
     }
     let Some(revision) = cx.plane.session(id).and_then(|s| s.stored().revision()) else { return };
     let Some((tenant, client)) = cx.client_of(id) else { return };
-    let key = cx.key(tenant, Space::Session, &[client.as_bytes()]);
+    let key = cx.tenants.key(tenant, Space::Session, &[client.as_bytes()]);
     if !writes.iter().any(|w| key_of(w) == Some(&key)) {
         writes.insert(0, Write::Check { key, expect: Expect::Revision(revision) });
     }
@@ -452,7 +452,7 @@ pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
     let record = session.to_record(owner, node);
     let expect = session.stored().revision().map_or(absent, Expect::Revision);
     let (tenant, client_id) = session.client_key();
-    let key = cx.key(tenant, Space::Session, &[client_id.as_bytes()]);
+    let key = cx.tenants.key(tenant, Space::Session, &[client_id.as_bytes()]);
     Write::Put { key, value: record.encode(), expect }
 }
 
@@ -470,8 +470,8 @@ mod tests {
     use crate::effect::Effect;
 
     /// The key spaces written since the last call.
-    fn written(cx: &mut Context) -> Vec<Space> {
-        let writes = cx.effects.drain(..).flat_map(|effect| match effect {
+    fn written(effects: &mut Vec<Effect>) -> Vec<Space> {
+        let writes = effects.drain(..).flat_map(|effect| match effect {
             Effect::Commit { writes, .. } => writes,
             _ => Vec::new(),
         });
@@ -495,9 +495,9 @@ mod tests {
             cx.plane.session(busy).unwrap().mark_cursor_moved();
             persistence.cursor_moved(&mut cx, busy);
             persistence.flush(&mut cx, |_| {});
-            assert_eq!(written(&mut cx), [Space::Cursor]);
+            assert_eq!(written(&mut cx.effects), [Space::Cursor]);
             assert_eq!(persistence.cursor_stored(&mut cx, busy, 1, true, &result), outcome);
-            assert_eq!(written(&mut cx), watermark.as_slice());
+            assert_eq!(written(&mut cx.effects), watermark.as_slice());
         }
     }
 }

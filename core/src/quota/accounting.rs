@@ -12,6 +12,7 @@ use crate::peer::quota::{Answer, Ask, QuotaMsg, Wants};
 use crate::quota::{Asking, Quotas, Unblocked, connect};
 use crate::rate::Rate;
 use crate::tenant::limits::Row;
+use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -62,7 +63,7 @@ impl Quotas {
     pub(crate) fn report_usage(&self, cx: &mut Context, tenant: TenantId) {
         let limited = COUNTED.into_iter().any(|row| self.limit(tenant, row).is_some());
         if limited && cx.is_spread(tenant) {
-            let usage = cx.usage(tenant);
+            let usage = cx.tenants.usage(tenant);
             let used = COUNTED.map(|row| usage.of(row).unwrap_or(0));
             super::send_home(cx, tenant, QuotaMsg::Use { tenant, used });
         }
@@ -122,7 +123,7 @@ impl Quotas {
                 return self.leased(cx, tenant, rate, tokens, over);
             }
             QuotaMsg::RetainAnswer { token, held, refused } => self.retain_answered(cx, token, held, refused),
-            QuotaMsg::RetainGive { tenant, topic } => self.unretain(cx, tenant, &topic),
+            QuotaMsg::RetainGive { tenant, topic } => self.unretain(&mut cx.tenants, tenant, &topic),
         }
         None
     }
@@ -157,9 +158,9 @@ impl Quotas {
 
     fn answer(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) {
         let answer = match msg {
-            QuotaMsg::Ask(ask) => QuotaMsg::Answer(self.decide(cx, from, ask)),
+            QuotaMsg::Ask(ask) => QuotaMsg::Answer(self.decide(cx.plane.now.mono, from, ask)),
             QuotaMsg::RetainAsk { tenant, token, topic, size } => {
-                let (held, refused) = self.hold_retained(cx, tenant, &topic, size);
+                let (held, refused) = self.hold_retained(&mut cx.tenants, tenant, &topic, size);
                 QuotaMsg::RetainAnswer { token, held, refused }
             }
             _ => return,
@@ -167,7 +168,7 @@ impl Quotas {
         cx.send(from, PeerMsg::Quota(Box::new(answer)));
     }
 
-    fn decide(&mut self, cx: &mut Context, from: ShardIx, ask: Ask) -> Answer {
+    fn decide(&mut self, now: Mono, from: ShardIx, ask: Ask) -> Answer {
         let Ask { tenant, token, era, wants, partial, moved } = ask;
         let mut answer = Answer { tenant, token, era, wants, granted: partial, refused: None };
         let rows: SmallVec<[Row; 3]> = answer.wants.rows().collect();
@@ -179,7 +180,7 @@ impl Quotas {
                     !quota.over(*row, held + 1)
                 }
                 (Some(_), None) => true,
-                (None, _) => self.take_connect(cx, tenant),
+                (None, _) => self.take_connect(now, tenant),
             };
             if !there {
                 answer.refused = Some(*row);
@@ -227,7 +228,7 @@ impl Quotas {
                         c.quota_mut().connect_answered();
                     }
                     if granted {
-                        connect::occupy(cx, conn, answer.tenant, &answer.wants);
+                        connect::occupy(&mut cx.plane, &mut cx.tenants, conn, answer.tenant, &answer.wants);
                     }
                     cx.readmit.push((conn, admission));
                 }

@@ -3,7 +3,6 @@
 
 use crate::codec::{Connect, Version};
 use crate::conn::handshake::Admission;
-use crate::context::Context;
 use crate::identity::ClientType;
 use crate::ids::TenantId;
 use crate::message::QoS;
@@ -30,8 +29,8 @@ pub(crate) struct Caps {
 }
 
 impl Quotas {
-    pub(crate) fn caps(&self, cx: &Context, tenant: TenantId) -> Caps {
-        let s: &Settings = &cx.plane.settings;
+    pub(crate) fn caps(&self, settings: &Settings, tenant: TenantId) -> Caps {
+        let s: &Settings = settings;
         let value = |row| self.limit(tenant, row).filter(|l| !l.observe).map(|l| l.value);
         let under = |row, own: u64| value(row).map_or(own, |v| v.min(own));
         let on = |row, own: bool| own && value(row) != Some(0);

@@ -1,5 +1,6 @@
 //! Checks a CONNECT against its tenant's limits, before the session is changed.
 
+use crate::clients::Plane;
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
 use crate::conn::quota::Released;
@@ -8,7 +9,10 @@ use crate::ids::{ConnId, TenantId};
 use crate::peer::quota::{Ask, QuotaMsg, Wants};
 use crate::quota::caps::{asked_expiry, keep_alive_over};
 use crate::quota::{Asking, Quotas};
+use crate::settings::Settings;
 use crate::tenant::limits::Row;
+use crate::tenant_state::Tenants;
+use crate::time::Mono;
 use crate::topic;
 use alloc::boxed::Box;
 
@@ -35,14 +39,14 @@ impl Quotas {
         persistent: bool,
     ) -> Room {
         let tenant = admission.identity.tenant;
-        let makes = self.caps(cx, tenant).expiry(connect, admission, &cx.plane.settings) > 0;
+        let makes = self.caps(&cx.plane.settings, tenant).expiry(connect, admission, &cx.plane.settings) > 0;
         let Some(conn) = cx.plane.live_conn(id) else { return Room::Asked };
         let first = conn.quota_mut().begin_check();
         if first && let Err(reason) = self.check_will(tenant, connect) {
             return Room::Refused(reason);
         }
         if first {
-            self.count_connect(cx, tenant, connect);
+            self.count_connect(&cx.plane.settings, tenant, connect);
         }
         if persistent
             && let Some(conn) = cx.plane.conn(id)
@@ -76,24 +80,25 @@ impl Quotas {
         }
         for row in wants.rows() {
             let there = match row {
-                Row::ConnectsPerSecond => self.take_connect(cx, tenant),
-                Row::Connections if moved => !self.over(tenant, row, cx.usage(tenant).connections + 1),
-                row => self.acquire_local(cx, tenant, row),
+                Row::ConnectsPerSecond => self.take_connect(cx.plane.now.mono, tenant),
+                Row::Connections if moved => {
+                    !self.over(tenant, row, cx.tenants.usage(tenant).connections + 1)
+                }
+                row => self.acquire_local(&cx.tenants, tenant, row),
             };
             if !there {
                 return Room::Refused(refusal_of(row));
             }
         }
-        occupy(cx, id, tenant, &wants);
+        occupy(&mut cx.plane, &mut cx.tenants, id, tenant, &wants);
         if let Some(loser) = succeeds.filter(|_| inherits) {
-            inherit(cx, loser, id);
+            inherit(&mut cx.plane, loser, id);
         }
         Room::There
     }
 
     /// Takes a token from the CONNECT rate. Returns false if the limit refuses it.
-    pub(super) fn take_connect(&mut self, cx: &mut Context, tenant: TenantId) -> bool {
-        let now = cx.plane.now.mono;
+    pub(super) fn take_connect(&mut self, now: Mono, tenant: TenantId) -> bool {
         let Some(quota) = self.quota(tenant) else { return true };
         let Some(rate) = &mut quota.connects else { return true };
         if rate.watch(1, now) {
@@ -107,7 +112,7 @@ impl Quotas {
     pub(crate) fn release_conn(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId) {
         let Some(conn) = cx.plane.live_conn(id) else { return };
         let Released { slot, session_slot: session, filters, retain } = conn.quota_mut().release();
-        if let Some(state) = cx.tenant(tenant) {
+        if let Some(state) = cx.tenants.state_mut(tenant) {
             let usage = &mut state.usage;
             usage.connections = usage.connections.saturating_sub(u64::from(slot));
             usage.persistent_sessions = usage.persistent_sessions.saturating_sub(u64::from(session));
@@ -122,7 +127,7 @@ impl Quotas {
 
     /// Releases the quota of a persistent session that has ended.
     pub(crate) fn release_session(&self, cx: &mut Context, tenant: TenantId) {
-        if let Some(state) = cx.tenant(tenant) {
+        if let Some(state) = cx.tenants.state_mut(tenant) {
             state.usage.persistent_sessions = state.usage.persistent_sessions.saturating_sub(1);
         }
         self.release(cx, tenant, Row::PersistentSessions, 1);
@@ -134,7 +139,7 @@ impl Quotas {
         if had {
             return;
         }
-        if let Some(state) = cx.tenant(tenant) {
+        if let Some(state) = cx.tenants.state_mut(tenant) {
             state.usage.persistent_sessions += 1;
         }
         self.charge(cx, tenant, Row::PersistentSessions, 1);
@@ -158,8 +163,8 @@ impl Quotas {
     }
 
     /// Counts limit hits for a session expiry or keep alive that is adjusted rather than refused.
-    fn count_connect(&mut self, cx: &mut Context, tenant: TenantId, connect: &Connect<'_>) {
-        let v3_expiry = cx.plane.settings.v3_session_expiry;
+    fn count_connect(&mut self, settings: &Settings, tenant: TenantId, connect: &Connect<'_>) {
+        let v3_expiry = settings.v3_session_expiry;
         let Some(quota) = self.quota(tenant) else { return };
         quota.over(Row::SessionExpiry, u64::from(asked_expiry(connect, v3_expiry)));
         for row in [Row::KeepAliveMin, Row::KeepAliveMax] {
@@ -173,24 +178,24 @@ impl Quotas {
 }
 
 /// Assigns the granted slots to the connection.
-pub(super) fn occupy(cx: &mut Context, id: ConnId, tenant: TenantId, wants: &Wants) {
+pub(super) fn occupy(plane: &mut Plane, tenants: &mut Tenants, id: ConnId, tenant: TenantId, wants: &Wants) {
     let (mut connections, mut sessions) = (0, 0);
-    if let Some(conn) = cx.plane.conn(id) {
+    if let Some(conn) = plane.conn(id) {
         connections = u64::from(wants.has(Row::Connections) && conn.quota_mut().occupy_slot());
         sessions = u64::from(wants.has(Row::PersistentSessions) && conn.quota_mut().reserve_session());
     }
-    if let Some(tenant) = cx.tenant(tenant) {
+    if let Some(tenant) = tenants.state_mut(tenant) {
         tenant.usage.connections += connections;
         tenant.usage.persistent_sessions += sessions;
     }
 }
 
 /// Transfers the slot of a displaced connection to its successor.
-fn inherit(cx: &mut Context, loser: ConnId, id: ConnId) {
-    if let Some(conn) = cx.plane.conn(loser) {
+fn inherit(plane: &mut Plane, loser: ConnId, id: ConnId) {
+    if let Some(conn) = plane.conn(loser) {
         conn.quota_mut().hand_over_slot();
     }
-    if let Some(conn) = cx.plane.conn(id) {
+    if let Some(conn) = plane.conn(id) {
         conn.quota_mut().occupy_slot();
     }
 }

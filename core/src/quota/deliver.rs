@@ -1,5 +1,6 @@
 //! Refills the delivery rates of [`crate::clients::rates`] and counts their limit hits.
 
+use crate::clients::Plane;
 use crate::context::Context;
 use crate::ids::TenantId;
 use crate::quota::Quotas;
@@ -32,7 +33,7 @@ impl Quotas {
 }
 
 /// Delivery limit hits not yet added to the tenant's counters.
-pub(super) fn delivery_hits(cx: &Context, tenant: TenantId) -> impl Iterator<Item = (Row, [u64; 2])> {
-    let own = cx.plane.rates.get(tenant.0 as usize).and_then(Option::as_ref);
+pub(super) fn delivery_hits(plane: &Plane, tenant: TenantId) -> impl Iterator<Item = (Row, [u64; 2])> {
+    let own = plane.rates.get(tenant.0 as usize).and_then(Option::as_ref);
     own.into_iter().flat_map(|own| own.hits())
 }

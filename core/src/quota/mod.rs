@@ -11,6 +11,7 @@ mod deliver;
 mod packet;
 pub(crate) mod retained;
 
+use crate::clients::Plane;
 use crate::codec::Reason;
 use crate::conn::handshake::Admission;
 use crate::context::Context;
@@ -22,6 +23,7 @@ use crate::quota::accounting::Ledger;
 use crate::rate::Rate;
 use crate::sys::Hits;
 use crate::tenant::limits::{Limit, Row, TenantLimits};
+use crate::tenant_state::Tenants;
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -233,8 +235,8 @@ impl Quotas {
     }
 
     /// Checks locally whether one more unit of a counted row is allowed. Returns false if the limit refuses it.
-    pub(crate) fn acquire_local(&mut self, cx: &Context, tenant: TenantId, row: Row) -> bool {
-        let used = cx.usage(tenant).of(row).unwrap_or(0);
+    pub(crate) fn acquire_local(&mut self, tenants: &Tenants, tenant: TenantId, row: Row) -> bool {
+        let used = tenants.usage(tenant).of(row).unwrap_or(0);
         let elsewhere = self.quota(tenant).map_or(0, |q| q.elsewhere(row));
         !self.over(tenant, row, used + elsewhere + 1)
     }
@@ -261,15 +263,20 @@ impl Quotas {
     }
 
     /// The limits, usage and limit hits of one tenant on this shard.
-    pub(crate) fn usage_of(&self, cx: &Context, id: crate::ids::TenantId) -> Option<crate::sys::TenantUsage> {
+    pub(crate) fn usage_of(
+        &self,
+        plane: &Plane,
+        tenants: &Tenants,
+        id: crate::ids::TenantId,
+    ) -> Option<crate::sys::TenantUsage> {
         let quota = self.tenants.get(id.0 as usize)?;
         let mut hits = quota.as_ref().map(|q| q.hits.clone()).unwrap_or_default();
-        for (row, [enforced, observed]) in deliver::delivery_hits(cx, id) {
+        for (row, [enforced, observed]) in deliver::delivery_hits(plane, id) {
             hits.enforced[row as usize] += enforced;
             hits.observed[row as usize] += observed;
         }
         let limits = quota.as_ref().map(|q| q.limits.clone()).unwrap_or_default();
-        Some(crate::sys::TenantUsage { limits, usage: cx.usage(id), hits })
+        Some(crate::sys::TenantUsage { limits, usage: tenants.usage(id), hits })
     }
 }
 
@@ -296,11 +303,12 @@ mod tests {
     fn an_observed_limit_counts_without_refusing() {
         for observe in [false, true] {
             let (mut quotas, mut cx) = limited(1, "connections", Limit { value: 1, observe });
-            assert!(quotas.acquire_local(&cx, TENANT, Row::Connections));
+            assert!(quotas.acquire_local(&cx.tenants, TENANT, Row::Connections));
             cx.tenants[0].usage.connections = 1;
-            assert_eq!(quotas.acquire_local(&cx, TENANT, Row::Connections), observe);
+            assert_eq!(quotas.acquire_local(&cx.tenants, TENANT, Row::Connections), observe);
             assert_eq!(
-                quotas.usage_of(&cx, TENANT).unwrap().hits.observed[Row::Connections as usize],
+                quotas.usage_of(&cx.plane, &cx.tenants, TENANT).unwrap().hits.observed
+                    [Row::Connections as usize],
                 u64::from(observe)
             );
         }
@@ -321,9 +329,9 @@ mod tests {
     #[test]
     fn a_retained_message_reserves_its_quota_until_it_fails() {
         let (mut quotas, mut cx) = limited(1, "retained_messages", Limit { value: 1, observe: false });
-        assert_eq!(quotas.hold_retained(&mut cx, TENANT, "a", 1), (true, false));
-        assert_eq!(quotas.hold_retained(&mut cx, TENANT, "b", 1), (false, true));
+        assert_eq!(quotas.hold_retained(&mut cx.tenants, TENANT, "a", 1), (true, false));
+        assert_eq!(quotas.hold_retained(&mut cx.tenants, TENANT, "b", 1), (false, true));
         quotas.retain_failed(&mut cx, TENANT, "a");
-        assert_eq!(quotas.hold_retained(&mut cx, TENANT, "b", 1), (true, false));
+        assert_eq!(quotas.hold_retained(&mut cx.tenants, TENANT, "b", 1), (true, false));
     }
 }

@@ -110,7 +110,7 @@ impl Quotas {
             rate.change(part, limit.observe, now);
         }
         let ledgered = cx.is_spread(tenant);
-        let usage = cx.usage(tenant);
+        let usage = cx.tenants.usage(tenant);
         let quota = self.quota(tenant)?;
         if COUNTED.into_iter().any(|row| quota.limits.get(row).is_some()) {
             used.counted =

@@ -1,6 +1,7 @@
 //! Checks individual packets against their tenant's limits. Publishes over a rate wait in the socket.
 //! Anything that a limit forbids is refused with the reason code from the specification.
 
+use crate::clients::Plane;
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
 use crate::context::Context;
 use crate::ids::{ConnId, SessionId, TenantId};
@@ -137,8 +138,7 @@ impl Quotas {
         true
     }
 
-    pub(crate) fn begin_round(&mut self, cx: &mut Context, tenant: TenantId) -> Option<Round> {
-        let now = cx.plane.now.mono;
+    pub(crate) fn begin_round(&mut self, now: Mono, tenant: TenantId) -> Option<Round> {
         let quota = self.quota(tenant)?;
         let left = quota.waiting.len();
         let tokens = quota.publishes.as_mut().filter(|r| !r.observe).map_or(u64::MAX, |r| r.tokens(now));
@@ -147,13 +147,13 @@ impl Quotas {
     }
 
     /// Unblocks the next publisher of a round, if there are tokens for its packet.
-    pub(crate) fn next_publisher(&mut self, cx: &mut Context, round: &mut Round) -> Option<ConnId> {
-        let now = cx.plane.now.mono;
+    pub(crate) fn next_publisher(&mut self, plane: &mut Plane, round: &mut Round) -> Option<ConnId> {
+        let now = plane.now.mono;
         let quota = self.quota(round.tenant)?;
         loop {
             round.left = round.left.checked_sub(1)?;
             let (id, bytes) = quota.waiting.pop_front()?;
-            let Some(conn) = cx.plane.conn(id).filter(|c| c.quota().waits_to_publish()) else {
+            let Some(conn) = plane.conn(id).filter(|c| c.quota().waits_to_publish()) else {
                 continue;
             };
             if quota.publish_wait(bytes, now).is_some() {
@@ -226,7 +226,7 @@ impl Quotas {
             return false;
         }
         if !cx.is_spread(tenant) || self.limit(tenant, Row::Subscriptions).is_none() {
-            return self.acquire_local(cx, tenant, Row::Subscriptions);
+            return self.acquire_local(&cx.tenants, tenant, Row::Subscriptions);
         }
         cx.plane.conn(id).is_some_and(|c| c.quota_mut().take_filter())
     }
@@ -267,13 +267,13 @@ impl Quotas {
     /// Checks a publish against the tenant's topic, QoS and retain limits.
     pub(crate) fn check_limited(
         &mut self,
-        cx: &mut Context,
+        plane: &mut Plane,
         id: ConnId,
         tenant: TenantId,
         publish: &Publish<'_>,
         topic: &str,
     ) -> Result<(), Violation> {
-        let Some(conn) = cx.plane.live_conn(id) else { return Ok(()) };
+        let Some(conn) = plane.live_conn(id) else { return Ok(()) };
         let (open, acks, v5) =
             (u64::from(conn.publishes().open()), conn.acks().len() as u64, conn.version() == Version::V5);
         let Some(quota) = self.quota(tenant) else { return Ok(()) };

@@ -9,6 +9,7 @@ use crate::message::Message;
 use crate::peer::quota::QuotaMsg;
 use crate::quota::{Asking, Quotas};
 use crate::tenant::limits::Row;
+use crate::tenant_state::Tenants;
 use alloc::boxed::Box;
 
 /// The reservation for one topic's retained publishes that are being committed.
@@ -32,8 +33,8 @@ impl Quotas {
 
     /// On the home shard: whether a retained message fits the limits, including all reservations. A message
     /// that adds nothing always fits, even if the tenant is over its limit.
-    fn fits_retained(&mut self, cx: &mut Context, tenant: TenantId, topic: &str, size: u64) -> bool {
-        let Some(state) = cx.tenants.get_mut(tenant.0 as usize) else { return true };
+    fn fits_retained(&mut self, tenants: &mut Tenants, tenant: TenantId, topic: &str, size: u64) -> bool {
+        let Some(state) = tenants.get_mut(tenant.0 as usize) else { return true };
         let (new, more) = state.adds(topic, size);
         let totals = state.retained_usage();
         let used = (totals.0.max(state.usage.retained_messages), totals.1.max(state.usage.retained_bytes));
@@ -49,7 +50,7 @@ impl Quotas {
     /// On the home shard: reserves quota for a retained message. Returns `(held, refused)`.
     pub(super) fn hold_retained(
         &mut self,
-        cx: &mut Context,
+        tenants: &mut Tenants,
         tenant: TenantId,
         topic: &str,
         size: u64,
@@ -57,7 +58,7 @@ impl Quotas {
         if !self.limits_retained(tenant) {
             return (false, false);
         }
-        if !self.fits_retained(cx, tenant, topic, size) {
+        if !self.fits_retained(tenants, tenant, topic, size) {
             return (false, true);
         }
         if let Some(quota) = self.quota(tenant) {
@@ -65,13 +66,13 @@ impl Quotas {
             retaining.count += 1;
             retaining.size = retaining.size.max(size);
         }
-        self.recount_retaining(cx, tenant, topic);
+        self.recount_retaining(tenants, tenant, topic);
         (true, false)
     }
 
     /// Recomputes a topic's reservation against the current index.
-    fn recount_retaining(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
-        let Some(state) = cx.tenants.get_mut(tenant.0 as usize) else { return };
+    fn recount_retaining(&mut self, tenants: &mut Tenants, tenant: TenantId, topic: &str) {
+        let Some(state) = tenants.get_mut(tenant.0 as usize) else { return };
         let size = self.quota_ref(tenant).and_then(|q| q.retaining.get(topic)).map_or(0, |r| r.size);
         let (new, more) = state.adds(topic, size);
         let Some(quota) = self.quota(tenant).debug_expect("the caller has found the reservation") else {
@@ -92,17 +93,17 @@ impl Quotas {
     }
 
     /// On the home shard: releases a reservation once its message is in the index or has failed.
-    pub(crate) fn unretain(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
+    pub(crate) fn unretain(&mut self, tenants: &mut Tenants, tenant: TenantId, topic: &str) {
         let Some(quota) = self.quota(tenant) else { return };
         let Some(retaining) = quota.retaining.get_mut(topic) else { return };
         retaining.count -= 1;
-        self.recount_retaining(cx, tenant, topic);
+        self.recount_retaining(tenants, tenant, topic);
     }
 
     /// Releases the reservation of a retained message that was not stored.
     pub(crate) fn retain_failed(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
         if cx.home(tenant) == cx.me {
-            self.unretain(cx, tenant, topic);
+            self.unretain(&mut cx.tenants, tenant, topic);
         } else {
             super::send_home(cx, tenant, QuotaMsg::RetainGive { tenant, topic: Box::from(topic) });
         }
@@ -157,7 +158,7 @@ impl Quotas {
         let (held, refused) = if !self.limits_retained(tenant) {
             (false, false)
         } else if cx.home(tenant) == cx.me {
-            self.hold_retained(cx, tenant, topic, size)
+            self.hold_retained(&mut cx.tenants, tenant, topic, size)
         } else {
             let answered = cx.plane.conn(id).and_then(|c| c.quota_mut().take_retain_answer());
             answered.map_or((false, false), |a| (a.held, a.refused))
@@ -173,6 +174,6 @@ impl Quotas {
             || message.payload().is_empty()
             || !self.limits_retained(tenant)
             || cx.home(tenant) != cx.me
-            || self.fits_retained(cx, tenant, message.topic(), size)
+            || self.fits_retained(&mut cx.tenants, tenant, message.topic(), size)
     }
 }

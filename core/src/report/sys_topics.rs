@@ -2,13 +2,14 @@
 //! the tenant's home shard, which publishes the sums as retained messages. These are not stored, so a restart
 //! does not bring back stale values.
 
+use crate::clients::Plane;
 use crate::context::Context;
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::peer::PeerMsg;
 use crate::store::position::{EMBEDDED, Seq};
 use crate::sys::TenantCounters;
-use crate::tenant_state::Retained;
+use crate::tenant_state::{Retained, Tenants};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -17,10 +18,10 @@ use alloc::vec::Vec;
 
 /// Sends this shard's counters to the home shards, which publish the latest values that they have received.
 pub(crate) fn publish_sys(cx: &mut Context) {
-    gather_counters(cx);
+    gather_counters(&mut cx.plane, &mut cx.tenants);
     let tenants: Vec<TenantId> = cx.tenancy.registry.ids().collect();
     for id in tenants {
-        let Some(counters) = cx.tenant(id).map(|t| t.counters.clone()) else { continue };
+        let Some(counters) = cx.tenants.state_mut(id).map(|t| t.counters.clone()) else { continue };
         let home = cx.home(id);
         cx.send(home, PeerMsg::SysReport { tenant: id, counters: Box::new(counters) });
     }
@@ -35,7 +36,7 @@ pub(crate) fn sys_report(
     started: Mono,
 ) -> Vec<Arc<Message>> {
     let (me, uptime_ms) = (cx.me, cx.plane.now.mono.micros_since(started) / 1000);
-    let Some(tenant) = cx.tenant(id) else { return Vec::new() };
+    let Some(tenant) = cx.tenants.state_mut(id) else { return Vec::new() };
     tenant.sys.report(from, counters);
     if from != me {
         return Vec::new();
@@ -44,23 +45,23 @@ pub(crate) fn sys_report(
         .sys
         .sample(uptime_ms)
         .into_iter()
-        .filter_map(|(name, value)| retain_if_changed(cx, id, &name, &value))
+        .filter_map(|(name, value)| retain_if_changed(&mut cx.tenants, id, &name, &value))
         .collect()
 }
 
 /// Updates the tenants' counters that are not maintained per packet.
-fn gather_counters(cx: &mut Context) {
-    for (id, tenant) in (0..).map(TenantId).zip(&mut cx.tenants) {
+fn gather_counters(plane: &mut Plane, tenants: &mut Tenants) {
+    for (id, tenant) in (0..).map(TenantId).zip(tenants.iter_mut()) {
         (tenant.counters.stored, tenant.counters.stored_bytes) = tenant.retained_usage();
         let (counters, usage) = (&mut tenant.counters, &tenant.usage);
-        counters.dropped = cx.plane.drops.of(id).map_or(0, |drops| drops.totals().sum());
+        counters.dropped = plane.drops.of(id).map_or(0, |drops| drops.totals().sum());
 
         (counters.inflight, counters.shared_groups) = (0, usage.shared_groups);
     }
-    for conn in cx.plane.conns.iter_mut().flatten() {
-        let Some(tenant) = cx.tenants.get_mut(conn.tenant().0 as usize) else { continue };
+    for conn in plane.conns.iter_mut().flatten() {
+        let Some(tenant) = tenants.get_mut(conn.tenant().0 as usize) else { continue };
         conn.traffic_mut().move_to(&mut tenant.counters);
-        let session = cx.plane.sessions.get(conn.session().idx, conn.session().generation);
+        let session = plane.sessions.get(conn.session().idx, conn.session().generation);
         if let Some(session) = session.filter(|session| session.conn() == Some(conn.id())) {
             tenant.counters.inflight += session.window().inflight().len() as u64;
             tenant.counters.stored += session.feed().pending().len() as u64;
@@ -69,10 +70,10 @@ fn gather_counters(cx: &mut Context) {
     }
 }
 
-fn retain_if_changed(cx: &mut Context, id: TenantId, name: &str, value: &str) -> Option<Arc<Message>> {
+fn retain_if_changed(tenants: &mut Tenants, id: TenantId, name: &str, value: &str) -> Option<Arc<Message>> {
     let mut topic = String::from("$SYS/broker/");
     topic.push_str(name);
-    let tenant = cx.tenant(id)?;
+    let tenant = tenants.state_mut(id)?;
     let same = tenant
         .retained
         .get(&topic)

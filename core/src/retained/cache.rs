@@ -11,7 +11,7 @@ use crate::store::partitioned::{ALL_TOPICS, Query, Response};
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
 use crate::sys::is_local;
-use crate::tenant_state::{Refs, Retained};
+use crate::tenant_state::{Refs, Retained, Tenants};
 use crate::time::Mono;
 use crate::topic::{RetainedCursor, TopicIndex};
 use alloc::boxed::Box;
@@ -81,8 +81,8 @@ impl TenantCache {
     }
 
     /// Applies an update unless a newer one is known.
-    fn apply(&mut self, cx: &mut Context, seq: Seq, message: &Arc<Message>) {
-        let (Some(tenant), topic) = (cx.tenant(message.tenant), message.topic()) else { return };
+    fn apply(&mut self, tenants: &mut Tenants, seq: Seq, message: &Arc<Message>) {
+        let (Some(tenant), topic) = (tenants.state_mut(message.tenant), message.topic()) else { return };
         if tenant.retained.get(topic).map(|known| known.seq).max(self.deleted.get(topic).copied())
             >= Some(seq)
         {
@@ -99,9 +99,9 @@ impl TenantCache {
     }
 
     /// Removes a filter, and the messages that no other filter covers.
-    fn remove(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) {
+    fn remove(&mut self, tenants: &mut Tenants, tenant: TenantId, filter: &str) {
         self.used.remove(filter);
-        let Some(tenant) = cx.tenant(tenant) else { return };
+        let Some(tenant) = tenants.state_mut(tenant) else { return };
         let mut topics: Vec<Box<str>> = Vec::new();
         if filter == ALL_TOPICS {
             tenant.has_all_retained = false;
@@ -131,7 +131,7 @@ impl RetainedCache {
             let (used, loads, deleted) = Default::default();
             TenantCache { used, index: TopicIndex::new(cx.hash_seed), loads, deleted }
         });
-        if cx.tenant(tenant)?.has_all_retained && filter != ALL_TOPICS {
+        if cx.tenants.state_mut(tenant)?.has_all_retained && filter != ALL_TOPICS {
             return None;
         }
         if cache.used.insert(filter.into(), cx.plane.now.mono).is_none() {
@@ -206,11 +206,11 @@ impl RetainedCache {
             load.read(cx, tenant, &filter);
         }
         for entry in &entries {
-            cache.apply(cx, entry.seq, &entry.message);
+            cache.apply(&mut cx.tenants, entry.seq, &entry.message);
         }
         if next.is_none() {
             self.ready.extend(cache.loads.remove(&filter).into_iter().flat_map(|load| load.waiters));
-            if let Some(tenant) = cx.tenant(tenant).filter(|_| *filter == *ALL_TOPICS) {
+            if let Some(tenant) = cx.tenants.state_mut(tenant).filter(|_| *filter == *ALL_TOPICS) {
                 tenant.has_all_retained = true;
                 tenant.recount_retained();
             }
@@ -230,11 +230,11 @@ impl RetainedCache {
         }
     }
 
-    pub fn announced(&mut self, cx: &mut Context, seq: Seq, message: &Arc<Message>) {
+    pub fn announced(&mut self, tenants: &mut Tenants, seq: Seq, message: &Arc<Message>) {
         if let Some(cache) =
             self.tenants.get_mut(&message.tenant).filter(|cache| cache.covers(message.topic()))
         {
-            cache.apply(cx, seq, message);
+            cache.apply(tenants, seq, message);
         }
     }
 
@@ -271,7 +271,7 @@ impl RetainedCache {
             });
             for filter in idle.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {
                 cache.loads.remove(&filter);
-                cache.remove(cx, *tenant, &filter);
+                cache.remove(&mut cx.tenants, *tenant, &filter);
             }
             if cache.loads.is_empty() {
                 cache.deleted.retain(|_, seq| !cx.plane.head.covers(seq.partition(), *seq));
@@ -284,7 +284,7 @@ impl RetainedCache {
     pub fn clear(&mut self, cx: &mut Context) {
         for (tenant, mut cache) in core::mem::take(&mut self.tenants) {
             cache.index = TopicIndex::new(cx.hash_seed);
-            cache.remove(cx, tenant, ALL_TOPICS);
+            cache.remove(&mut cx.tenants, tenant, ALL_TOPICS);
             self.ready.extend(cache.loads.into_values().flat_map(|load| load.waiters));
         }
     }

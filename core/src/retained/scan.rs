@@ -1,7 +1,7 @@
 //! Retained messages for new subscriptions: page by page from the tenant's home shard, as fast as the
 //! receiver takes them, in bounded steps; cancelled by UNSUBSCRIBE and by the session's leaving.
 
-use crate::clients::Followup;
+use crate::clients::{Followup, Plane};
 use crate::context::Context;
 use crate::delivery::permissions;
 use crate::ids::{SessionId, ShardIx, TenantId};
@@ -15,6 +15,7 @@ use crate::retained::updates::RacingUpdates;
 use crate::session::feed::{Queued, Source};
 use crate::store::port::{Committed, ReadResult};
 use crate::store::position::{EMBEDDED, Partition, Position, Seq};
+use crate::tenant_state::Tenants;
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -261,13 +262,13 @@ impl Scans {
         let cursor = Some(Box::new(cursor));
         let token = cx.new_token();
         self.start(token, Scan { session, request, cursor, fence });
-        self.count_scans(cx, session);
+        self.count_scans(&mut cx.plane, session);
     }
 
     /// Keeps the session's own note of its scans, which decides whether it wakes them.
-    fn count_scans(&mut self, cx: &mut Context, session: SessionId) {
+    fn count_scans(&mut self, plane: &mut Plane, session: SessionId) {
         let n = self.count(session);
-        if let Some(session) = cx.plane.session(session) {
+        if let Some(session) = plane.session(session) {
             session.set_scan_count(n as u32);
         }
     }
@@ -326,7 +327,7 @@ impl Scans {
                 .push(Waiter::Peer(from, PeerMsg::RetainedRead { tenant, cursor, fence, max, token }));
         }
         let now = cx.plane.now.wall;
-        let Some(state) = cx.tenant(tenant) else { return };
+        let Some(state) = cx.tenants.state_mut(tenant) else { return };
         let (mut entries, start) = (Entries::default(), cursor.clone());
         let mut expired: Vec<Box<str>> = Vec::new();
         let mut budget = PAGE_VISITS;
@@ -349,7 +350,7 @@ impl Scans {
     /// A page arrived for one of our sessions.
     pub(crate) fn retained_page(
         &mut self,
-        cx: &mut Context,
+        plane: &mut Plane,
         token: u64,
         cursor: Box<RetainedCursor>,
         mut entries: Vec<(Seq, Arc<Message>)>,
@@ -362,16 +363,16 @@ impl Scans {
         self.racing.remove_stale(&mut entries);
         self.racing.end(token);
         for (seq, message) in entries {
-            queue_retained(cx, session, &request, seq, message);
+            queue_retained(plane, session, &request, seq, message);
         }
         if done {
             self.cancel_filter(session, &request.filter);
-            replay_scanned(cx, session, request.replay);
+            replay_scanned(plane, session, request.replay);
         } else {
             self.ready.insert(token);
         }
-        self.count_scans(cx, session);
-        cx.plane.pump(session);
+        self.count_scans(plane, session);
+        plane.pump(session);
     }
 
     /// The index may have come as far as those who asked early.
@@ -401,7 +402,7 @@ impl Scans {
                     .push(Waiter::Peer(from, PeerMsg::RetainedGet { tenant, session, fence, names }));
             }
         }
-        let Some(state) = cx.tenant(tenant) else { return };
+        let Some(state) = cx.tenants.state_mut(tenant) else { return };
         let mut entries = Entries::default();
         for name in &names {
             state.retained.get(name).into_iter().for_each(|retained| entries.push(name, retained));
@@ -411,14 +412,13 @@ impl Scans {
 
     /// Forgets retained messages that have expired, of all tenants in turn and some at a time: a subscriber that finds them may
     /// never come, and they take the room of others. Those of topics that begin with `$` wait for one.
-    pub(crate) fn sweep_expired(&mut self, cx: &mut Context) {
-        let now = cx.plane.now.wall;
+    pub(crate) fn sweep_expired(&mut self, plane: &Plane, tenants: &mut Tenants) {
+        let now = plane.now.wall;
         let mut budget = SWEEP_VISITS;
-        for _ in 0..cx.tenants.len() {
+        for _ in 0..tenants.len() {
             let (number, cursor) = core::mem::take(&mut self.sweep);
-            let number = if (number as usize) < cx.tenants.len() { number } else { 0 };
-            let Some(tenant) = cx.tenants.get_mut(number as usize).debug_expect("the number is in range")
-            else {
+            let number = if (number as usize) < tenants.len() { number } else { 0 };
+            let Some(tenant) = tenants.get_mut(number as usize).debug_expect("the number is in range") else {
                 return;
             };
             if tenant.retained.is_empty() {
@@ -446,34 +446,34 @@ impl Scans {
 }
 
 /// All of a replay is queued.
-fn replay_scanned(cx: &mut Context, id: SessionId, number: u64) {
-    let Some(session) = cx.plane.live_session(id) else { return };
+fn replay_scanned(plane: &mut Plane, id: SessionId, number: u64) {
+    let Some(session) = plane.live_session(id) else { return };
     if session.replays_mut().scan_finished(number) && session.mark_cursor_moved() {
-        cx.plane.followups.push(Followup::Moved(id));
+        plane.followups.push(Followup::Moved(id));
     }
 }
 
 fn queue_retained(
-    cx: &mut Context,
+    plane: &mut Plane,
     session: SessionId,
     request: &ScanRequest,
     seq: Seq,
     message: Arc<Message>,
 ) {
     let qos = message.qos.min(request.qos);
-    if !permissions::may_receive(cx, session, &message, qos) {
+    if !permissions::may_receive(plane, session, &message, qos) {
         return;
     }
     if request.resumed && qos == QoS::AtMostOnce {
         return;
     }
     // [MQTT-3.8.3-3] speaks of retained messages as of others.
-    let state = cx.plane.session(session).filter(|s| s.uid() == message.publisher);
+    let state = plane.session(session).filter(|s| s.uid() == message.publisher);
     let filter = state.and_then(|s| s.subscriptions().get(&request.filter));
     if filter.is_some_and(|s| s.options().no_local) {
         return;
     }
-    if let Some(replay) = cx.plane.session(session).and_then(|s| s.replays_mut().get_mut(request.replay)) {
+    if let Some(replay) = plane.session(session).and_then(|s| s.replays_mut().get_mut(request.replay)) {
         replay.queued += 1;
     }
     let mut sub_ids = SmallVec::new();
@@ -481,7 +481,7 @@ fn queue_retained(
         sub_ids.push(request.sub_id);
     }
     // [MQTT-3.3.1-8] A message sent because of a new subscription has RETAIN 1.
-    cx.plane.enqueue(
+    plane.enqueue(
         session,
         Queued {
             message,
@@ -534,7 +534,7 @@ mod tests {
         let request =
             ScanRequest { filter: "#".into(), qos: QoS::AtLeastOnce, sub_id: 0, replay: 0, resumed: false };
         scans.start_scan(&mut cx, id, request.clone(), RetainedCursor::new("#"), Position::start());
-        queue_retained(&mut cx, id, &request, Seq(1), message("queued"));
+        queue_retained(&mut cx.plane, id, &request, Seq(1), message("queued"));
         for (max_bytes, requests) in [(2, 0), (usize::MAX, 1)] {
             cx.plane.settings.queue_bytes = max_bytes;
             scans.wake(id);

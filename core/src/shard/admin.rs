@@ -43,7 +43,7 @@ impl Shard {
                 Answer::Nodes { own: membership.config().node, there: membership.nodes().collect() }
             })),
             Ask::Sessions { tenant, from, max, filter } => {
-                Some(read::list_sessions(&mut self.cx, tenant, from, max, &filter))
+                Some(read::list_sessions(&mut self.cx.plane, tenant, from, max, &filter))
             }
             Ask::SessionWithBacklog { tenant, client } => {
                 read::count_backlog(&mut self.cx, &self.quotas, token, tenant, &client)
@@ -51,10 +51,17 @@ impl Shard {
             Ask::Orphans => {
                 Some(Answer::Left { count: (self.orphans() + self.scans.cache().loading_tenants()) as u64 })
             }
-            Ask::Session { tenant, client } => Some(read::one_session(&mut self.cx, tenant, &client)),
-            Ask::Subscriptions { tenant, client, after, max } => {
-                Some(read::list_subscriptions(&mut self.cx, tenant, &client, after.as_deref(), max))
+            Ask::Session { tenant, client } => {
+                Some(read::one_session(&mut self.cx.plane, &self.cx.tenants, tenant, &client))
             }
+            Ask::Subscriptions { tenant, client, after, max } => Some(read::list_subscriptions(
+                &mut self.cx.plane,
+                &self.cx.tenants,
+                tenant,
+                &client,
+                after.as_deref(),
+                max,
+            )),
             Ask::Disconnect { tenant, client, reason } => {
                 Some(self.disconnect_client(tenant, &client, reason))
             }
@@ -65,14 +72,14 @@ impl Shard {
             Ask::RemoveRetained { tenant, topic } => self.remove_retained(token, tenant, &topic),
             Ask::Limits { tenant } => Some(
                 self.quotas
-                    .usage_of(&self.cx, tenant)
+                    .usage_of(&self.cx.plane, &self.cx.tenants, tenant)
                     .map_or(Answer::Missing, |usage| Answer::Limits(Box::new(usage))),
             ),
-            Ask::Usage { tenant } => Some(match self.cx.tenant(tenant) {
+            Ask::Usage { tenant } => Some(match self.cx.tenants.state_mut(tenant) {
                 Some(tenant) => Answer::Usage(Box::new(tenant.counters.clone())),
                 None => Answer::Missing,
             }),
-            Ask::Denials { tenant } => Some(match self.cx.tenant(tenant) {
+            Ask::Denials { tenant } => Some(match self.cx.tenants.state_mut(tenant) {
                 Some(tenant) => {
                     let denials = tenant.denials.iter().flat_map(|denials| denials.iter());
                     Answer::Denials(denials.cloned().collect())
@@ -115,7 +122,7 @@ impl Shard {
     }
 
     fn disconnect_client(&mut self, tenant: TenantId, client: &str, reason: Reason) -> Answer {
-        let Some(id) = self.cx.client(tenant, client) else { return Answer::Missing };
+        let Some(id) = self.cx.tenants.client(tenant, client) else { return Answer::Missing };
         match self.cx.plane.session(id).and_then(|s| s.conn()) {
             Some(conn) => {
                 self.disconnect(conn, reason);
@@ -126,7 +133,7 @@ impl Shard {
     }
 
     fn end_absent(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
-        let Some(id) = self.cx.client(tenant, client) else { return Some(Answer::Missing) };
+        let Some(id) = self.cx.tenants.client(tenant, client) else { return Some(Answer::Missing) };
         let Some(session) = self.cx.plane.live_session(id) else { return Some(Answer::Missing) };
         if session.conn().is_some() || session.is_busy() {
             return Some(Answer::Busy);
@@ -140,7 +147,7 @@ impl Shard {
     }
 
     fn remove_retained(&mut self, token: u64, tenant: TenantId, topic: &str) -> Option<Answer> {
-        let there = self.cx.tenant(tenant).is_some_and(|t| t.retained.get(topic).is_some());
+        let there = self.cx.tenants.state_mut(tenant).is_some_and(|t| t.retained.get(topic).is_some());
         if !there {
             return Some(Answer::Missing);
         }

@@ -168,7 +168,7 @@ impl Shard {
         }
         self.cx.plane.counters.disconnects += 1;
         if let Some(mut conn) = self.cx.plane.conns[id.idx as usize].take()
-            && let Some(tenant) = self.cx.tenant(conn.tenant())
+            && let Some(tenant) = self.cx.tenants.state_mut(conn.tenant())
         {
             conn.traffic_mut().move_to(&mut tenant.counters);
         }
@@ -222,7 +222,7 @@ impl Shard {
     ) -> Result<(), Violation> {
         let tenant = self.cx.plane.conn(id).map(|c| c.tenant());
         let max = tenant.map_or(self.cx.plane.settings.session_expiry_max, |t| {
-            self.quotas.caps(&self.cx, t).session_expiry
+            self.quotas.caps(&self.cx.plane.settings, t).session_expiry
         });
         if let Some(expiry) = disconnect.props.session_expiry() {
             let Some(state) = self.cx.plane.session(session) else { return Ok(()) };
@@ -270,8 +270,8 @@ impl Shard {
                 let explains = self.cx.plane.settings.explain_denials;
                 let props = match tenant.filter(|_| explains) {
                     Some(tenant) => {
-                        let why = permissions::reason_of_denial(&self.cx, tenant, verdict);
-                        permissions::explanation(&mut self.cx, id, &why)
+                        let why = permissions::reason_of_denial(&self.cx.tenancy, tenant, verdict);
+                        permissions::explanation(&mut self.cx.plane, id, &why)
                     }
                     None => PropsBuf::new(),
                 };

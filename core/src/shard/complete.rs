@@ -182,7 +182,9 @@ impl Shard {
                 );
                 self.cx.effects.extend(answer.map(|answer| Effect::Answer { token, answer }));
             }
-            Op::Count { session, token } => read::backlog_counted(&mut self.cx, token, session, result),
+            Op::Count { session, token } => {
+                read::backlog_counted(&mut self.cx.plane, &mut self.cx.effects, token, session, result)
+            }
             Op::Revive { session } => pages::bodies_read(&mut self.cx, &self.quotas, id, session, result),
             Op::GroupPage { idx, generation } => {
                 self.groups.page_read(&mut self.cx, id, (idx, generation), result)
@@ -299,7 +301,7 @@ impl Shard {
             PeerMsg::InterestSeen { token } => self.gate_token(token),
             PeerMsg::Fence { conn } => self.fence_read(conn),
             PeerMsg::Full { tenant, session, filters, full } => {
-                offline::session_full(&mut self.cx, tenant, session, &filters, full);
+                offline::session_full(&mut self.cx.tenants, tenant, session, &filters, full);
             }
             PeerMsg::Route { message } => self.routed(message),
             PeerMsg::Routes(batch) => self.routed_all(&batch),
@@ -308,7 +310,7 @@ impl Shard {
                     .retained_read(&mut self.cx, PageRequest { from, tenant, cursor, fence, max, token });
             }
             PeerMsg::RetainedPage { token, cursor, entries, done } => {
-                self.scans.retained_page(&mut self.cx, token, cursor, entries, done);
+                self.scans.retained_page(&mut self.cx.plane, token, cursor, entries, done);
             }
             PeerMsg::RetainedGet { tenant, session, fence, names } => {
                 self.scans.retained_get(&mut self.cx, from, tenant, session, fence, names);

@@ -45,7 +45,7 @@ impl Shard {
             self.cx.plane.conns.resize_with(slot + 1, || None);
         }
         self.cx.plane.conns[slot] = Some(Box::new(conn));
-        if let Some(tenant) = self.cx.tenant(mount.tenant()) {
+        if let Some(tenant) = self.cx.tenants.state_mut(mount.tenant()) {
             tenant.counters.connected += 1;
             tenant.counters.connects += 1;
         }
@@ -67,7 +67,7 @@ impl Shard {
     /// Applies the node's settings and the tenant's limits to a new connection.
     fn negotiate(&self, conn: &mut Conn, connect: &Connect<'_>, admission: &Admission) {
         let (settings, tenant) = (&self.cx.plane.settings, admission.identity.tenant);
-        let caps = self.quotas.caps(&self.cx, tenant);
+        let caps = self.quotas.caps(&self.cx.plane.settings, tenant);
         let aliases_out = connect.props.topic_alias_maximum().unwrap_or(0).min(settings.topic_alias_out_max);
         let terms = Terms {
             receive_maximum: caps.receive_maximum,
@@ -88,7 +88,14 @@ impl Shard {
         let client_id = &admission.client_id;
         let identity = &admission.identity;
         let user = identity.principal.as_deref();
-        let rights = permissions::rights_of(&self.cx, mount.tenant(), user, client_id, &identity.claims);
+        let rights = permissions::rights_of(
+            &self.cx.tenants,
+            &self.cx.tenancy,
+            mount.tenant(),
+            user,
+            client_id,
+            &identity.claims,
+        );
         if let (Some(rights), Some(will)) = (&rights, &connect.will) {
             let verdict = rights.check(&Request::publish(will.topic, will.qos, will.retain));
             if !verdict.allowed {
@@ -107,7 +114,8 @@ impl Shard {
                 return;
             }
         }
-        let found = self.cx.tenant(mount.tenant()).and_then(|t| t.clients.get(&**client_id).copied());
+        let found =
+            self.cx.tenants.state_mut(mount.tenant()).and_then(|t| t.clients.get(&**client_id).copied());
         let mut present = false;
         let mut old_epoch = 0;
         let mut discarded = None;
@@ -183,7 +191,7 @@ impl Shard {
             let session = Session::new(mount, uid, client_id.clone(), admission.identity.principal.clone());
             self.add_session(session)
         });
-        let caps = self.quotas.caps(&self.cx, mount.tenant());
+        let caps = self.quotas.caps(&self.cx.plane.settings, mount.tenant());
         // A connector's durability and throughput do not depend on the limits for clients.
         let (expiry, settings_quota) = if client_id.starts_with(CONNECTOR_PREFIX) {
             (connect.props.session_expiry().unwrap_or(0), u16::MAX)
@@ -341,7 +349,7 @@ impl Shard {
         each_qos_0(&unprocessed, conn.max_packet_in(), conn.version(), |lost| {
             self.cx.plane.dropped(Drop::ConnectionClosed, &publisher, lost);
         });
-        if let Some(tenant) = self.cx.tenant(tenant) {
+        if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
             tenant.counters.connected -= 1;
             let tenant = Box::from(&*tenant.name);
             self.cx.log(LogEvent::Refused { tenant, client_id, user, source, reason });
@@ -402,7 +410,7 @@ impl Shard {
             (conn.publishes().receive_maximum(), conn.max_packet_in(), conn.aliases_in().max());
         if admission.version == Version::V5 {
             let s = &self.cx.plane.settings;
-            let caps = self.quotas.caps(&self.cx, admission.identity.tenant);
+            let caps = self.quotas.caps(&self.cx.plane.settings, admission.identity.tenant);
             let keep_alive = caps.keep_alive(connect.version, connect.keep_alive);
             let mut list: Vec<Property<'_>> = Vec::new();
             if connect.props.session_expiry().unwrap_or(0) != expiry {

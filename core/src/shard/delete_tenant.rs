@@ -52,7 +52,7 @@ impl Shard {
         } else {
             writes.extend(self.end_retained(tenant));
         }
-        let name = self.cx.tenant(tenant).map(|t| t.name.clone()).unwrap_or_default();
+        let name = self.cx.tenants.state_mut(tenant).map(|t| t.name.clone()).unwrap_or_default();
         let key = Key::new(Space::Watermark, &name, &[&self.cx.me.0.to_be_bytes()]);
         writes.push(Write::Delete { key, expect: Expect::Any });
         self.commit_asked(token, Asked::Tenant(tenant), writes);
@@ -89,7 +89,7 @@ impl Shard {
         if self.cx.home(tenant) != self.cx.me {
             return Vec::new();
         }
-        let Some(state) = self.cx.tenant(tenant) else { return Vec::new() };
+        let Some(state) = self.cx.tenants.state_mut(tenant) else { return Vec::new() };
         let topics: Vec<Box<str>> = state.retained.iter().take(TOPICS).map(|(t, _)| Box::from(t)).collect();
         let mut writes = Vec::new();
         for topic in topics {
@@ -107,7 +107,7 @@ impl Shard {
         let sessions = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant).count();
         let others = match &self.cluster {
             Some(cluster) => cluster.loading().filter(|client| client.0 == tenant).count(),
-            None => self.cx.tenant(tenant).map_or(0, |t| t.retained.len()),
+            None => self.cx.tenants.state_mut(tenant).map_or(0, |t| t.retained.len()),
         };
         (sessions + others) as u64
     }
@@ -122,7 +122,7 @@ impl Shard {
         }
         let seeds = (self.cx.hash_seed, self.cx.interest_seed);
         let shards = self.cx.shards;
-        if let Some(state) = self.cx.tenant(tenant) {
+        if let Some(state) = self.cx.tenants.state_mut(tenant) {
             *state = TenantState::new("", seeds.0, seeds.1, shards);
         }
     }

@@ -287,9 +287,9 @@ impl Shard {
             return;
         }
         if self.cx.is_partitioned() {
-            self.scans.cache().announced(&mut self.cx, seq, message);
+            self.scans.cache().announced(&mut self.cx.tenants, seq, message);
             if !message.payload().is_empty() {
-                self.quotas.unretain(&mut self.cx, message.tenant, message.topic());
+                self.quotas.unretain(&mut self.cx.tenants, message.tenant, message.topic());
             }
             return;
         }
@@ -299,7 +299,7 @@ impl Shard {
             tenant.remove_retained(message.topic());
         } else {
             self.cx.set_stored_retained(partition, seq, message);
-            self.quotas.unretain(&mut self.cx, message.tenant, message.topic());
+            self.quotas.unretain(&mut self.cx.tenants, message.tenant, message.topic());
         }
     }
 }

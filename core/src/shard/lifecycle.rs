@@ -30,7 +30,7 @@ impl Shard {
         let persistent = session.is_persistent();
         let (idx, generation) = self.cx.plane.sessions.insert(session);
         let id = SessionId { idx, generation };
-        if let Some(tenant) = self.cx.tenant(tenant) {
+        if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
             tenant.clients.insert(client_id, id);
             tenant.counters.sessions += 1;
             tenant.usage.persistent_sessions += u64::from(persistent);
@@ -47,7 +47,7 @@ impl Shard {
             session.subscriptions().iter().map(|(filter, s)| (filter.clone(), s.options(), s.id())).collect();
         for (filter, options, sub_id) in &subscriptions {
             if let Ok(None) = topic::split_share(filter)
-                && let Some(tenant) = self.cx.tenant(tenant)
+                && let Some(tenant) = self.cx.tenants.state_mut(tenant)
             {
                 tenant.index.insert(filter, Sub::new(SubKey::session(id), *options, *sub_id));
             }
@@ -64,7 +64,7 @@ impl Shard {
     pub(crate) fn detach(&mut self, conn: ConnId, id: SessionId, publish_will: bool, was_online: bool) {
         let now = self.cx.plane.now;
         if let Some(tenant) = self.cx.plane.conn(conn).map(|c| c.tenant())
-            && let Some(state) = self.cx.tenant(tenant)
+            && let Some(state) = self.cx.tenants.state_mut(tenant)
         {
             state.counters.connected -= 1;
             self.quotas.release_conn(&mut self.cx, conn, tenant);
@@ -89,7 +89,7 @@ impl Shard {
         let filters: Vec<Box<str>> = session.subscriptions().keys().cloned().collect();
         let lost = Lost::unseen(lost, Some(QoS::AtMostOnce));
         self.cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
-        if let Some(tenant) = self.cx.tenant(tenant) {
+        if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
             for filter in &filters {
                 tenant.index.remove(filter, SubKey::session(id));
             }
@@ -156,7 +156,7 @@ impl Shard {
             return;
         }
         let tenant = session.tenant();
-        if let Some(tenant) = self.cx.tenant(tenant) {
+        if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
             tenant.counters.sessions_expired += 1;
         }
         let writes = self.end_session_writes(id);

@@ -150,7 +150,7 @@ impl Shard {
             && conn.quota().limits_packets()
         {
             let tenant = conn.tenant();
-            self.quotas.check_limited(&mut self.cx, id, tenant, publish, topic)?;
+            self.quotas.check_limited(&mut self.cx.plane, id, tenant, publish, topic)?;
         }
         let wall = self.cx.plane.now.wall;
         let expiry = cap_expiry(publish.props.message_expiry(), &self.cx.plane.settings);
@@ -207,7 +207,7 @@ impl Shard {
             }
             return Ok(());
         }
-        if let Some(tenant) = self.cx.tenant(mount.tenant()) {
+        if let Some(tenant) = self.cx.tenants.state_mut(mount.tenant()) {
             tenant.counters.publish_in += 1;
             tenant.counters.publish_bytes_in += publish.payload.len() as u64;
         }
@@ -421,7 +421,7 @@ impl Shard {
                 // The message and its packet ID are committed atomically, so the message is neither
                 // duplicated nor lost.
                 writes.push(Write::Put {
-                    key: self.cx.key(tenant, Space::Inbound, &parts),
+                    key: self.cx.tenants.key(tenant, Space::Inbound, &parts),
                     value: bytes::Bytes::from_static(&[1]),
                     expect: Expect::Absent,
                 });

@@ -288,7 +288,8 @@ impl Shard {
             return;
         };
         let rights = permissions::rights_of(
-            &self.cx,
+            &self.cx.tenants,
+            &self.cx.tenancy,
             session.tenant(),
             session.principal(),
             session.client_id(),
@@ -299,8 +300,8 @@ impl Shard {
 
     /// Resumes throttled publishers in order, each with an equal share of the tokens.
     pub(crate) fn wake_publishers(&mut self, tenant: TenantId) {
-        let Some(mut round) = self.quotas.begin_round(&mut self.cx, tenant) else { return };
-        while let Some(conn) = self.quotas.next_publisher(&mut self.cx, &mut round) {
+        let Some(mut round) = self.quotas.begin_round(self.cx.plane.now.mono, tenant) else { return };
+        while let Some(conn) = self.quotas.next_publisher(&mut self.cx.plane, &mut round) {
             self.process_held(conn);
         }
         self.quotas.schedule_publishers(&mut self.cx, tenant);

@@ -114,7 +114,7 @@ impl Shard {
         };
         if let Some(summaries) = summaries(key, value) {
             let at_home = self.cx.home(tenant) == self.cx.me;
-            let state = self.cx.tenant(tenant)?;
+            let state = self.cx.tenants.state_mut(tenant)?;
             for Summary { topic, seq, size, expires } in summaries.take_while(|_| at_home) {
                 let expires = expires.unwrap_or(Retained::NEVER);
                 state
@@ -214,7 +214,7 @@ impl Shard {
         let uid = record.uid;
         let client = client_id.clone();
         let mut stale = |space, parts: &[&[u8]]| {
-            orphans.push(self.cx.key(tenant, space, parts));
+            orphans.push(self.cx.tenants.key(tenant, space, parts));
         };
         for (filter, ..) in parts.filters.iter().filter(|(_, f, _)| f.owner != uid) {
             stale(Space::Filter, &[client.as_bytes(), filter.as_bytes()]);
@@ -286,8 +286,14 @@ impl Shard {
         cursor: &CursorRecord,
     ) -> SessionId {
         let now = self.cx.plane.now;
-        let rights =
-            permissions::rights_of(&self.cx, tenant, record.principal.as_deref(), &client_id, &record.claims);
+        let rights = permissions::rights_of(
+            &self.cx.tenants,
+            &self.cx.tenancy,
+            tenant,
+            record.principal.as_deref(),
+            &client_id,
+            &record.claims,
+        );
         let was_online = record.away_since.is_none();
         let mut session = Session::restored(Mount::new(tenant), client_id, record, revision, now);
         session.set_permissions(rights);
@@ -364,7 +370,7 @@ impl Shard {
         let durable = subscription.is_durable();
         session.subscribe(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
-        let Some(tenant) = self.cx.live_tenant(tenant_id) else { return };
+        let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
         tenant.counters.subscriptions += 1;
         match shared {
             None => {
@@ -375,8 +381,8 @@ impl Shard {
                 self.cx.want(tenant_id, &filter);
             }
             Some(shared) => {
-                let (token, holds) = (self.cx.new_token(), sharing::held_of_groups(&mut self.cx, id));
-                let since = sharing::revision_of(&mut self.cx, id);
+                let (token, holds) = (self.cx.new_token(), sharing::held_of_groups(&mut self.cx.plane, id));
+                let since = sharing::revision_of(&mut self.cx.plane, id);
                 self.groups.expect_rejoin(token, filter.clone());
                 let join = GroupJoin {
                     tenant: tenant_id,

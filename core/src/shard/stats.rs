@@ -55,11 +55,9 @@ impl Shard {
     /// Name, limits and usage of every tenant that was not removed, as counted by this shard.
     pub fn tenant_usage(&self) -> impl Iterator<Item = (&str, crate::sys::TenantUsage)> {
         let named = |id: crate::ids::TenantId| self.cx.tenants.get(id.0 as usize).map(|t| &*t.name);
-        self.cx
-            .tenancy
-            .registry
-            .ids()
-            .filter_map(move |id| Some((named(id)?, self.quotas.usage_of(&self.cx, id)?)))
+        self.cx.tenancy.registry.ids().filter_map(move |id| {
+            Some((named(id)?, self.quotas.usage_of(&self.cx.plane, &self.cx.tenants, id)?))
+        })
     }
 
     /// Recomputes a tenant's usage from this shard's connections, sessions, groups and retained index.

@@ -284,7 +284,7 @@ impl Shard {
         let mut props = if gate.why.is_empty() {
             PropsBuf::new()
         } else {
-            permissions::explanation(&mut self.cx, gate.conn, &gate.why)
+            permissions::explanation(&mut self.cx.plane, gate.conn, &gate.why)
         };
         let Some(conn) = self.cx.plane.live_conn(gate.conn) else { return };
         let long = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };

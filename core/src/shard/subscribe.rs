@@ -197,11 +197,11 @@ impl Shard {
         if let (true, Some(revision)) = (persistent, stored) {
             if pass.writes.is_empty() {
                 pass.writes.push(Write::Check {
-                    key: self.cx.key(tenant, Space::Session, &[client_id.as_bytes()]),
+                    key: self.cx.tenants.key(tenant, Space::Session, &[client_id.as_bytes()]),
                     expect: Expect::Revision(revision),
                 });
             }
-            pass.writes.extend(filters::filter_put(&mut self.cx, id, raw, named));
+            pass.writes.extend(filters::filter_put(&mut self.cx.plane, &self.cx.tenants, id, raw, named));
             let new = !subscription.is_confirmed();
             pass.gate.stored.push(Stored { filter: Box::from(raw), index, serial, new });
         }
@@ -222,7 +222,7 @@ impl Shard {
             }
         }
         if existing.is_none()
-            && let Some(tenant) = self.cx.tenant(tenant)
+            && let Some(tenant) = self.cx.tenants.state_mut(tenant)
         {
             tenant.counters.subscriptions += 1;
         }
@@ -234,7 +234,7 @@ impl Shard {
         permissions::note_denial(&mut self.cx, Requester::Session(id), Access::Subscribe, raw, verdict);
         let Some(tenant) = self.cx.plane.live_session(id).map(|s| s.tenant()) else { return };
         if self.cx.plane.settings.explain_denials {
-            let why = permissions::reason_of_denial(&self.cx, tenant, verdict);
+            let why = permissions::reason_of_denial(&self.cx.tenancy, tenant, verdict);
             let why_all = &mut pass.gate.why;
             if !why_all.is_empty() {
                 why_all.push_str("; ");
@@ -258,7 +258,7 @@ impl Shard {
         let was_durable = existing.is_some_and(Subscription::is_durable);
         self.cx.want(mount.tenant(), filter);
         let mounted = mount.mount(filter);
-        let Some(tenant) = self.cx.of_topic(&mounted) else { return };
+        let Some(tenant) = self.cx.tenants.state_mut(mounted.tenant()) else { return };
         tenant.index.insert(
             mounted.local(),
             Sub::new(SubKey::session(id), subscription.options(), subscription.id()),
@@ -308,7 +308,7 @@ impl Shard {
                 continue;
             }
             let serial = self.mark_leaving(session, filter);
-            match filters::filter_delete(&mut self.cx, session, filter) {
+            match filters::filter_delete(&mut self.cx.plane, &self.cx.tenants, session, filter) {
                 Some(write) => {
                     writes.push(write);
                     stored.push(Stored { filter: Box::from(filter), index: codes.len(), serial, new: false });
@@ -377,7 +377,7 @@ impl Shard {
         };
         let (tenant_id, persistent) = (session.tenant(), session.is_persistent());
         let member = MemberRef { shard: me, session: id, uid: session.uid() };
-        let Some(tenant) = self.cx.live_tenant(tenant_id) else { return };
+        let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
         tenant.counters.subscriptions -= 1;
         let mut changes = Vec::new();
         if matches!(topic::split_share(filter), Ok(None)) {

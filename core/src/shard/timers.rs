@@ -93,7 +93,7 @@ impl Shard {
                 self.review_directory();
                 self.scans.cache().evict(&mut self.cx, &self.quotas);
                 self.groups.expire_orphans(&mut self.cx);
-                self.scans.sweep_expired(&mut self.cx);
+                self.scans.sweep_expired(&self.cx.plane, &mut self.cx.tenants);
                 self.expiry.sweep_expired(&mut self.cx);
                 self.groups.expire_backlogs(&mut self.cx);
                 self.cx.at(now.after_millis(FLOOR_MS), Timer::Floor);

@@ -171,7 +171,7 @@ impl Shard {
             return;
         };
         for client in due {
-            if self.inherits(&client, node) && self.cx.session_of(&client).is_none() {
+            if self.inherits(&client, node) && self.cx.tenants.session_of(&client).is_none() {
                 self.bring(client, None);
             }
         }
@@ -197,7 +197,7 @@ impl Shard {
             .filter(|(client, e)| due(e) && !cluster.bringing.contains_key(client))
             .filter(|(client, _)| self.cx.serves(client.0))
             .filter(|(client, _)| {
-                self.cx.heir_of(client) == self.cx.node() && self.cx.session_of(client).is_none()
+                self.cx.heir_of(client) == self.cx.node() && self.cx.tenants.session_of(client).is_none()
             })
             .take(room)
             .map(|(client, _)| client.clone())

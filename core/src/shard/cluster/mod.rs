@@ -170,7 +170,7 @@ impl Shard {
             }
             Notice::RetainedTotals(name, count, bytes) => {
                 let id = self.cx.tenancy.registry.id(&name).filter(|id| self.cx.home(*id) == self.cx.me);
-                if let Some(tenant) = id.and_then(|id| self.cx.tenant(id)) {
+                if let Some(tenant) = id.and_then(|id| self.cx.tenants.state_mut(id)) {
                     tenant.retained_totals = Some((count, bytes));
                     tenant.recount_retained();
                 }
@@ -185,7 +185,7 @@ impl Shard {
         cluster.elsewhere.retain(|client, session| {
             now < session.seen.after_millis(keep_ms) || self.groups.has_orphans(client)
         });
-        cluster.unverified.retain(|client| self.cx.session_of(client).is_some());
+        cluster.unverified.retain(|client| self.cx.tenants.session_of(client).is_some());
         while !self.cx.is_cut_off()
             && let Some(client) = cluster.unverified.pop_first()
         {
@@ -198,6 +198,7 @@ impl Shard {
     pub(crate) fn verified(&mut self, client: ClientKey, result: ReadResult) {
         let unstored = self
             .cx
+            .tenants
             .session_of(&client)
             .filter(|id| self.cx.plane.session(*id).is_some_and(|s| !s.is_busy() && !s.is_stored()));
         let (Some(id), Some(cluster)) = (unstored, &mut self.cluster) else { return };
@@ -212,7 +213,7 @@ impl Shard {
     fn owner_seen(&mut self, client: ClientKey, owner: Option<Elsewhere>, seq: Seq) {
         let me = self.cx.node();
         self.groups.settle_orphans(&mut self.cx, &client, owner.map(|session| session.uid));
-        let here = self.cx.session_of(&client);
+        let here = self.cx.tenants.session_of(&client);
         let Some(cluster) = &mut self.cluster else { return };
         let Some(elsewhere) = owner.filter(|session| Some(session.owner) != me) else {
             if cluster.elsewhere.get(&client).is_some_and(|e| e.revision < seq) {
@@ -311,11 +312,11 @@ impl Shard {
             let group = GroupRef { leader: self.cx.me, idx: 0, generation: 0 };
             for token in self.groups.pending_joins(id) {
                 self.joined(token, id, group, false);
-                self.groups.add_orphan(&mut self.cx, &client, uid, id, token);
+                self.groups.add_orphan(self.cx.plane.now.mono, &client, uid, id, token);
             }
             for group in groups {
                 let token = self.cx.new_token();
-                self.groups.add_orphan(&mut self.cx, &client, uid, id, token);
+                self.groups.add_orphan(self.cx.plane.now.mono, &client, uid, id, token);
                 self.orphan_joined(token, group, true);
             }
         }
@@ -345,7 +346,8 @@ impl Shard {
         if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.bringing.contains_key(&client))
         {
             let elsewhere = cluster.elsewhere.get(&client).map(|e| e.uid);
-            let here = self.cx.session_of(&client).and_then(|id| self.cx.plane.session(id)).map(|s| s.uid());
+            let here =
+                self.cx.tenants.session_of(&client).and_then(|id| self.cx.plane.session(id)).map(|s| s.uid());
             self.groups.settle_orphans(&mut self.cx, &client, elsewhere.or(here));
         }
         true
@@ -375,7 +377,7 @@ impl Shard {
             Cast::Route(message) => self.routed(message),
             Cast::Used(told) => self.quotas.usage_reported(&mut self.cx, from, &told),
             Cast::Claim { tenant, client, principal, at } => {
-                let Some(id) = self.cx.session_of(&(tenant, client)) else { return };
+                let Some(id) = self.cx.tenants.session_of(&(tenant, client)) else { return };
                 let Some(me) = self.cx.node() else { return };
                 let Some(session) = self.cx.plane.session(id).filter(|s| !s.is_stored()) else {
                     return;

@@ -116,9 +116,9 @@ impl Shard {
             .cluster
             .as_ref()
             .is_some_and(|c| c.elsewhere.contains_key(&client) || c.bringing.contains_key(&client));
-        let here = self.cx.session_of(&client).and_then(|id| self.cx.plane.session(id));
+        let here = self.cx.tenants.session_of(&client).and_then(|id| self.cx.plane.session(id));
         let is_kept = here.is_some_and(|s| s.is_persistent() || s.is_busy() || s.is_stored());
-        let caps = self.quotas.caps(&self.cx, tenant);
+        let caps = self.quotas.caps(&self.cx.plane.settings, tenant);
         let needs = |connect: &Connect<'_>| {
             connect.will.is_some()
                 || caps.expiry(connect, admission, &self.cx.plane.settings) > 0
@@ -136,7 +136,7 @@ impl Shard {
 
     /// Whether a client's session is on this shard and has a stored record.
     fn is_owned(&mut self, client: &ClientKey) -> bool {
-        let here = self.cx.session_of(client).and_then(|id| self.cx.plane.session(id));
+        let here = self.cx.tenants.session_of(client).and_then(|id| self.cx.plane.session(id));
         here.is_some_and(|s| s.is_stored())
     }
 
@@ -239,7 +239,7 @@ impl Shard {
             self.bring_failed(&client);
             return;
         };
-        if let Some(id) = self.cx.session_of(&client)
+        if let Some(id) = self.cx.tenants.session_of(&client)
             && !self.makes_way(&client, id)
         {
             return;
@@ -253,7 +253,7 @@ impl Shard {
                 self.cx.want(client.0, filter);
             }
         }
-        let key = self.cx.key(client.0, Space::Session, &[client.1.as_bytes()]);
+        let key = self.cx.tenants.key(client.0, Space::Session, &[client.1.as_bytes()]);
         let record = records.iter().find(|(k, ..)| *k == key).map(|(_, value, revision)| (value, *revision));
         match (record, claimed) {
             (None, _) => self.bring_ended(&client, None),
