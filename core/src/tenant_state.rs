@@ -2,15 +2,17 @@
 //! reach another tenant.
 
 use crate::authz::Denials;
+use crate::field::{put_none, take_new};
 use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::{InterestChange, InterestKind};
-use crate::session::{ClientKey, Sub};
+use crate::session::{ClientKey, Sub, SubKey};
 use crate::store::key::{Key, Space};
 use crate::store::position::{Partition, Seq};
 use crate::sys::tree::SysTree;
 use crate::sys::{TenantCounters, Usage};
+use crate::tenant::mount::TenantTopic;
 use crate::time::Wall;
 use crate::topic::{Interest, RetainedIndex, Subscriber, TopicIndex};
 use alloc::boxed::Box;
@@ -69,15 +71,15 @@ pub(crate) struct TenantState {
     /// Empty if the tenant was removed.
     pub name: Box<str>,
     /// Live subscribers: connected sessions and groups led here.
-    pub index: TopicIndex<Sub>,
+    index: TopicIndex<Sub>,
     /// Filters of persistent sessions and durable groups, online or offline. Matching messages are logged.
-    pub durable: TopicIndex<Refs>,
+    durable: TopicIndex<Refs>,
     /// Filters of offline sessions whose backlog is counted.
     pub away: TopicIndex<Sub>,
     /// Filters of sessions on any shard whose backlog is full.
     pub full: TopicIndex<FullSession>,
-    pub own_live: Interest,
-    pub own_durable: Interest,
+    own_live: Interest,
+    own_durable: Interest,
     /// By shard; this shard's own entry stays empty.
     pub remote: Vec<RemoteInterest>,
     /// Increases with each change of `remote`.
@@ -102,7 +104,30 @@ pub(crate) struct TenantState {
     pub has_all_retained: bool,
 }
 
+crate::field::fields! {
+    TenantState {
+        name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
+        spread, usage, retained_totals, has_all_retained, retained_resident; remote_version(put_none, take_new),
+    }
+}
+
 impl TenantState {
+    pub const fn index(&self) -> &TopicIndex<Sub> {
+        &self.index
+    }
+
+    pub const fn durable(&self) -> &TopicIndex<Refs> {
+        &self.durable
+    }
+
+    pub const fn own_live(&self) -> &Interest {
+        &self.own_live
+    }
+
+    pub const fn own_durable(&self) -> &Interest {
+        &self.own_durable
+    }
+
     pub fn new(name: &str, seed: u64, interest_seed: u64, shards: u16) -> TenantState {
         let interest = || Interest::new(interest_seed);
         TenantState {
@@ -126,58 +151,6 @@ impl TenantState {
             retained_totals: None,
             has_all_retained: false,
         }
-    }
-
-    /// Adds a durable subscription. Returns the change to announce if it is the first with its coarse key.
-    pub fn add_durable(&mut self, filter: &str) -> Option<InterestChange> {
-        let refs = self.durable.get(filter, ()).map_or(0, |r| r.0);
-        self.durable.insert(filter, Refs(refs + 1));
-        let key = self.own_durable.key_of_filter(filter);
-        self.own_durable.add(key).then_some(InterestChange {
-            tenant: TenantId(0),
-            kind: InterestKind::Durable,
-            key,
-            on: true,
-        })
-    }
-
-    pub fn remove_durable(&mut self, filter: &str) -> Option<InterestChange> {
-        match self.durable.get(filter, ()).map_or(0, |r| r.0) {
-            0 => return None,
-            1 => {
-                self.durable.remove(filter, ());
-            }
-            n => {
-                self.durable.insert(filter, Refs(n - 1));
-            }
-        }
-        let key = self.own_durable.key_of_filter(filter);
-        self.own_durable.remove(key).then_some(InterestChange {
-            tenant: TenantId(0),
-            kind: InterestKind::Durable,
-            key,
-            on: false,
-        })
-    }
-
-    pub fn add_live(&mut self, filter: &str) -> Option<InterestChange> {
-        let key = self.own_live.key_of_filter(filter);
-        self.own_live.add(key).then_some(InterestChange {
-            tenant: TenantId(0),
-            kind: InterestKind::Live,
-            key,
-            on: true,
-        })
-    }
-
-    pub fn remove_live(&mut self, filter: &str) -> Option<InterestChange> {
-        let key = self.own_live.key_of_filter(filter);
-        self.own_live.remove(key).then_some(InterestChange {
-            tenant: TenantId(0),
-            kind: InterestKind::Live,
-            key,
-            on: false,
-        })
     }
 }
 
@@ -265,6 +238,11 @@ impl DerefMut for Tenants {
 }
 
 impl Tenants {
+    /// A filter's place in its tenant's indexes. This is the only way to change them.
+    pub fn filter<'a>(&'a mut self, filter: TenantTopic<'a>) -> Option<FilterEntry<'a>> {
+        Some(FilterEntry { state: self.state_mut(filter.tenant())?, filter })
+    }
+
     /// Adds the tenant with the next ID.
     pub fn push(&mut self, state: TenantState) {
         self.0.push(state);
@@ -304,5 +282,63 @@ impl Tenants {
     pub(crate) fn key(&self, tenant: TenantId, space: Space, parts: &[&[u8]]) -> Key {
         let name = self.0.get(tenant.0 as usize).map_or("", |t| &*t.name);
         Key::new(space, name, parts)
+    }
+}
+
+/// One filter in the indexes and the interest of its tenant. The methods that change the interest return the change to
+/// announce if the filter is the first or last with its coarse key.
+pub(crate) struct FilterEntry<'a> {
+    state: &'a mut TenantState,
+    filter: TenantTopic<'a>,
+}
+
+impl FilterEntry<'_> {
+    /// Adds or replaces a live subscriber.
+    pub fn insert(&mut self, subscriber: Sub) {
+        self.state.index.insert(self.filter.local(), subscriber);
+    }
+
+    pub fn remove(&mut self, subscriber: SubKey) {
+        self.state.index.remove(self.filter.local(), subscriber);
+    }
+
+    pub fn add_live(&mut self) -> Option<InterestChange> {
+        self.change_interest(InterestKind::Live, true)
+    }
+
+    pub fn remove_live(&mut self) -> Option<InterestChange> {
+        self.change_interest(InterestKind::Live, false)
+    }
+
+    /// Counts a durable subscription, whose messages have to be logged.
+    pub fn add_durable(&mut self) -> Option<InterestChange> {
+        let (index, filter) = (&mut self.state.durable, self.filter.local());
+        let refs = index.get(filter, ()).map_or(0, |r| r.0);
+        index.insert(filter, Refs(refs + 1));
+        self.change_interest(InterestKind::Durable, true)
+    }
+
+    pub fn remove_durable(&mut self) -> Option<InterestChange> {
+        let (index, filter) = (&mut self.state.durable, self.filter.local());
+        match index.get(filter, ()).map_or(0, |r| r.0) {
+            0 => return None,
+            1 => {
+                index.remove(filter, ());
+            }
+            n => {
+                index.insert(filter, Refs(n - 1));
+            }
+        }
+        self.change_interest(InterestKind::Durable, false)
+    }
+
+    fn change_interest(&mut self, kind: InterestKind, on: bool) -> Option<InterestChange> {
+        let interest = match kind {
+            InterestKind::Live => &mut self.state.own_live,
+            InterestKind::Durable => &mut self.state.own_durable,
+        };
+        let key = interest.key_of_filter(self.filter.local());
+        let changed = if on { interest.add(key) } else { interest.remove(key) };
+        changed.then_some(InterestChange { tenant: self.filter.tenant(), kind, key, on })
     }
 }

@@ -57,13 +57,11 @@ impl Context {
 
     /// Sends interest changes to the other shards. Returns the token of their acknowledgements, or `None` if
     /// nothing was sent.
-    pub(crate) fn announce(&mut self, tenant: TenantId, mut changes: Vec<InterestChange>) -> Option<u64> {
+    pub(crate) fn announce(&mut self, changes: Vec<InterestChange>) -> Option<u64> {
         if changes.is_empty() || self.shards == 1 {
             return None;
         }
-        for change in &mut changes {
-            change.tenant = tenant;
-        }
+
         let token = self.new_token();
         for peer in self.peers() {
             self.send(peer, crate::peer::PeerMsg::Interest { token, changes: changes.clone() });

@@ -21,6 +21,7 @@ use crate::settings::{Settings, WhenFull};
 use crate::store::partitioned::Measured;
 use crate::store::port::ReadResult;
 use crate::store::position::Seq;
+use crate::tenant::mount::TenantTopic;
 use crate::tenant_state::{FullSession, Tenants};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -218,13 +219,13 @@ pub(crate) fn session_full(
 }
 
 /// Whether a full session subscribes to this topic.
-pub(crate) fn is_offline_full(cx: &mut Context, tenant: TenantId, topic: &str) -> bool {
-    let Some(tenant) = cx.tenants.get(tenant.0 as usize) else { return false };
+pub(crate) fn is_offline_full(cx: &mut Context, topic: TenantTopic<'_>) -> bool {
+    let Some(tenant) = cx.tenants.get(topic.tenant().0 as usize) else { return false };
     if tenant.full.is_empty() {
         return false;
     }
     cx.lists.clear();
     // If matching exceeds its budget, assume that a full session matches.
     let budget = cx.plane.settings.max_match_nodes;
-    tenant.full.matches_within(topic, budget, &mut cx.lists) > budget || !cx.lists.is_empty()
+    tenant.full.matches_within(topic.local(), budget, &mut cx.lists) > budget || !cx.lists.is_empty()
 }

@@ -330,9 +330,9 @@ fn grant_of(
     let tenant = cx.tenants.get_mut(message.tenant.0 as usize)?;
     let mut lists = core::mem::take(&mut cx.lists);
     lists.clear();
-    tenant.index.matches(message.topic(), &mut lists);
+    tenant.index().matches(message.topic(), &mut lists);
     for list in &lists {
-        if let Some(sub) = tenant.index.get_in(*list, key) {
+        if let Some(sub) = tenant.index().get_in(*list, key) {
             add(sub.qos(), sub.no_local(), sub.retain_as_published(), sub.id);
         }
     }

@@ -19,6 +19,7 @@ use crate::store::port::{Durability, Expect, Write};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::tenant::limits::Row;
+use crate::tenant::mount::Mount;
 use crate::tenant_state::Tenants;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -109,7 +110,7 @@ impl Groups {
         let id = known.unwrap_or_else(|| self.create(cx, quotas, &join, taken_over));
         let mut changes = Vec::new();
         if known.is_none()
-            && let Some(tenant) = cx.tenants.state_mut(join.tenant)
+            && let Some(mut entry) = cx.tenants.filter(Mount::new(join.tenant).mount(&join.filter))
         {
             let options = SubOptions {
                 qos: QoS::ExactlyOnce,
@@ -117,8 +118,8 @@ impl Groups {
                 retain_as_published: true,
                 retain_handling: 2,
             };
-            tenant.index.insert(&join.filter, Sub::new(SubKey::group(id.0, id.1), options, 0));
-            changes.extend(tenant.add_live(&join.filter));
+            entry.insert(Sub::new(SubKey::group(id.0, id.1), options, 0));
+            changes.extend(entry.add_live());
             cx.want(join.tenant, &join.filter);
         }
         // It waited here until this shard led the group, and mail to its own began anew meanwhile.
@@ -168,7 +169,7 @@ impl Groups {
         changes.extend(self.refresh_durable(cx, id));
         let group = group_ref(cx.me, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
-        let announced = cx.announce(join.tenant, changes);
+        let announced = cx.announce(changes);
         let waits = waits && ok && self.get(id).is_some_and(|group| group.stores_cursor);
         let left = announced.map_or(0, |_| u32::from(cx.shards) - 1) + u32::from(waits);
         if left == 0 {
@@ -253,9 +254,8 @@ impl Groups {
             return None;
         }
         group.durable = durable;
-        let (tenant, filter) = (group.tenant, group.filter.clone());
-        let tenant = cx.tenants.state_mut(tenant)?;
-        if durable { tenant.add_durable(&filter) } else { tenant.remove_durable(&filter) }
+        let mut entry = cx.tenants.filter(Mount::new(group.tenant).mount(&group.filter))?;
+        if durable { entry.add_durable() } else { entry.remove_durable() }
     }
 
     /// Counts one confirmation for a waiting join, and responds after the last. Returns false if no join has this token.
@@ -296,9 +296,8 @@ impl Groups {
         let Some(group) = self.get(id) else { return };
         group.part(leaves);
         group.moved = true;
-        let tenant = group.tenant;
         let changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
-        cx.announce(tenant, changes);
+        cx.announce(changes);
         self.end_if_empty(cx, quotas, id);
         self.assign(cx, id);
     }
@@ -329,10 +328,12 @@ impl Groups {
         quotas.release(cx, tenant, Row::SharedGroups, 1);
         if let Some(state) = cx.tenants.state_mut(tenant) {
             state.usage.shared_groups = state.usage.shared_groups.saturating_sub(1);
-            state.index.remove(&full_name.2, SubKey::group(id.0, id.1));
-            changes.extend(state.remove_live(&full_name.2));
         }
-        cx.announce(tenant, changes);
+        if let Some(mut entry) = cx.tenants.filter(Mount::new(tenant).mount(&full_name.2)) {
+            entry.remove(SubKey::group(id.0, id.1));
+            changes.extend(entry.remove_live());
+        }
+        cx.announce(changes);
         if !record {
             return;
         }

@@ -401,7 +401,7 @@ mod tests {
         let (mut groups, mut cx, group) = group();
         for (n, left) in [(1, 1), (2, 0)] {
             groups.leave(&mut cx, &Quotas::default(), group, member(n));
-            assert_eq!((groups.count(TENANT), cx.tenants[0].index.subscriber_count()), (left, left));
+            assert_eq!((groups.count(TENANT), cx.tenants[0].index().subscriber_count()), (left, left));
         }
     }
 }

@@ -4,6 +4,7 @@
 use crate::field::{Field, Sink, Source};
 use crate::ids::{SessionUid, TenantId};
 use crate::message::{MessageParts, QoS};
+use crate::tenant::mount::{Content, Mount, MountedMessage};
 use crate::time::Wall;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -92,22 +93,21 @@ impl RouteBatch {
     }
 
     /// The messages, in order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = MessageParts<'_>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = MountedMessage<'_>> {
         let (mut topic_at, mut at) = (0, 0);
         self.entries.iter().map(move |entry| {
-            let parts = MessageParts {
-                tenant: entry.tenant,
+            let topic = Mount::new(entry.tenant).mount(&self.topics[topic_at..entry.topic_end]);
+            let content = Content {
                 qos: entry.qos,
                 retain: entry.retain,
                 expires: entry.expires,
                 publisher: entry.publisher,
-                topic: &self.topics[topic_at..entry.topic_end],
                 props: &self.bytes[at..entry.props_end],
                 payload: &self.bytes[entry.props_end..entry.payload_end],
             };
             topic_at = entry.topic_end;
             at = entry.payload_end;
-            parts
+            MountedMessage::new(topic, content)
         })
     }
 }

@@ -9,6 +9,7 @@ use crate::message::Message;
 use crate::peer::quota::QuotaMsg;
 use crate::quota::{Asking, Quotas};
 use crate::tenant::limits::Row;
+use crate::tenant::mount::TenantTopic;
 use crate::tenant_state::Tenants;
 use alloc::boxed::Box;
 
@@ -151,10 +152,10 @@ impl Quotas {
         &mut self,
         cx: &mut Context,
         id: ConnId,
-        tenant: TenantId,
-        topic: &str,
+        topic: TenantTopic<'_>,
         size: u64,
     ) -> Result<bool, ()> {
+        let (tenant, topic) = (topic.tenant(), topic.local());
         let (held, refused) = if !self.limits_retained(tenant) {
             (false, false)
         } else if cx.home(tenant) == cx.me {

@@ -31,7 +31,7 @@ use crate::shard::fanout::Work;
 use crate::shard::suback::{self, Gate, GateKind};
 use crate::sys::drops::Role;
 use crate::sys::{Counters, Drop, Hits, Refused, Usage};
-use crate::tenant_state::{FullSession, Refs, RemoteInterest, Retained, TenantState};
+use crate::tenant_state::{FullSession, Refs, RemoteInterest, Retained};
 use crate::time::Now;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -46,10 +46,7 @@ fields! {
     }
 
 
-    TenantState {
-        name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
-        spread, usage, retained_totals, has_all_retained, retained_resident; remote_version(put_none, take_new),
-    }
+
     Now { mono, wall }
 
 

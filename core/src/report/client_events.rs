@@ -6,10 +6,11 @@ use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::SessionId;
 use crate::invariant::DebugExpect;
-use crate::message::{Message, MessageParts, QoS};
+use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::store::port::{Append, Write};
 use crate::store::position::EMBEDDED;
+use crate::tenant::mount::{Content, MountedMessage};
 use alloc::string::ToString;
 use alloc::sync::Arc;
 
@@ -80,16 +81,15 @@ pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details:
             props.push(&Property::UserProperty(name, value)).unwrap_or_default();
         }
     }
-    let message = Message::new(&MessageParts {
-        tenant,
+    let content = Content {
         qos: QoS::AtLeastOnce,
         retain: false,
         expires: None,
         publisher: session.uid(),
-        topic: EVENT_TOPIC,
         props: props.as_props().raw(),
         payload: &[],
-    });
+    };
+    let message = MountedMessage::new(session.mount().mount(EVENT_TOPIC), content).to_shared();
     let append =
         Append { message: Arc::clone(&message), partition: EMBEDDED, log: true, retain: false, spill: None };
     let class = cx.class();

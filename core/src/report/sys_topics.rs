@@ -4,11 +4,12 @@
 
 use crate::clients::Plane;
 use crate::context::Context;
-use crate::ids::{SessionUid, ShardIx, TenantId};
-use crate::message::{Message, MessageParts, QoS};
+use crate::ids::{ShardIx, TenantId};
+use crate::message::Message;
 use crate::peer::PeerMsg;
 use crate::store::position::{EMBEDDED, Seq};
 use crate::sys::TenantCounters;
+use crate::tenant::mount::{Content, Mount, MountedMessage};
 use crate::tenant_state::{Retained, Tenants};
 use crate::time::Mono;
 use alloc::boxed::Box;
@@ -82,16 +83,8 @@ fn retain_if_changed(tenants: &mut Tenants, id: TenantId, name: &str, value: &st
     if same {
         return None;
     }
-    let message = Message::new(&MessageParts {
-        tenant: id,
-        qos: QoS::AtMostOnce,
-        retain: true,
-        expires: None,
-        publisher: SessionUid(0),
-        topic: &topic,
-        props: &[],
-        payload: value.as_bytes(),
-    });
+    let message =
+        MountedMessage::new(Mount::new(id).mount(&topic), Content::retained(value.as_bytes())).to_shared();
     let retained = Retained::new(EMBEDDED, Seq(0), &message);
     tenant.set_retained(&topic, retained);
     Some(message)

@@ -1,7 +1,8 @@
 //! A message offered to a session, and the delivery options from its matching subscriptions.
 
-use crate::message::{Message, MessageParts, QoS};
+use crate::message::{Message, QoS};
 use crate::store::position::{Partition, Seq};
+use crate::tenant::mount::MountedMessage;
 use alloc::sync::Arc;
 use smallvec::SmallVec;
 
@@ -9,7 +10,7 @@ use smallvec::SmallVec;
 /// keep it.
 #[derive(Debug)]
 pub(crate) struct Outgoing<'a> {
-    pub parts: MessageParts<'a>,
+    pub parts: MountedMessage<'a>,
     pub pos: Option<(Partition, Seq)>,
     /// It was committed but not logged, because no subscriber was known when it was accepted.
     pub passed: bool,
@@ -17,17 +18,17 @@ pub(crate) struct Outgoing<'a> {
 }
 
 impl<'a> Outgoing<'a> {
-    pub fn borrowed(parts: MessageParts<'a>) -> Outgoing<'a> {
+    pub fn borrowed(parts: MountedMessage<'a>) -> Outgoing<'a> {
         Outgoing { parts, pos: None, passed: false, shared: None }
     }
 
     pub fn shared(message: &'a Arc<Message>, pos: Option<(Partition, Seq)>) -> Outgoing<'a> {
-        Outgoing { parts: message.parts(), pos, passed: false, shared: Some(Arc::clone(message)) }
+        Outgoing { parts: MountedMessage::of(message), pos, passed: false, shared: Some(Arc::clone(message)) }
     }
 
     pub fn message(&mut self) -> Arc<Message> {
         let parts = self.parts;
-        Arc::clone(self.shared.get_or_insert_with(|| Message::new(&parts)))
+        Arc::clone(self.shared.get_or_insert_with(|| parts.to_shared()))
     }
 }
 

@@ -1,9 +1,10 @@
 //! A session's will message.
 
 use crate::codec::Will as WillPacket;
-use crate::ids::{SessionUid, TenantId};
-use crate::message::{Message, MessageParts, QoS};
+use crate::ids::SessionUid;
+use crate::message::{Message, QoS};
 use crate::settings::Settings;
+use crate::tenant::mount::{Content, Mount, MountedMessage};
 use crate::time::Wall;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -39,17 +40,16 @@ impl Will {
     }
 
     /// Builds the message to publish. Its expiry interval starts at `now` (MQTT 5, 3.1.3.2.4).
-    pub fn message(&self, tenant: TenantId, publisher: SessionUid, now: Wall) -> Arc<Message> {
-        Message::new(&MessageParts {
-            tenant,
+    pub fn message(&self, mount: Mount, publisher: SessionUid, now: Wall) -> Arc<Message> {
+        let content = Content {
             qos: self.qos,
             retain: self.retain,
             expires: self.expiry_secs.map(|s| now.after_secs(u64::from(s))),
             publisher,
-            topic: &self.topic,
             props: &self.props,
             payload: &self.payload,
-        })
+        };
+        MountedMessage::new(mount.mount(&self.topic), content).to_shared()
     }
 }
 

@@ -10,6 +10,7 @@ use crate::retained::cache::Waiter;
 use crate::shard::{Shard, delete_tenant};
 use crate::store::partitioned::ALL_TOPICS;
 use crate::store::port::{CommitResult, Durability, Write};
+use crate::tenant::mount::Mount;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -151,7 +152,7 @@ impl Shard {
         if !there {
             return Some(Answer::Missing);
         }
-        let write = delete_tenant::burial(tenant, topic);
+        let write = delete_tenant::burial(Mount::new(tenant).mount(topic));
         self.commit_asked(token, Asked::Once, alloc::vec![Write::Append(write)]);
         None
     }

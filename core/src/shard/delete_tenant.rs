@@ -4,13 +4,13 @@
 //! nodes.
 
 use crate::codec::Reason;
-use crate::ids::{SessionId, SessionUid, TenantId};
-use crate::message::{Message, MessageParts, QoS};
+use crate::ids::{SessionId, TenantId};
 use crate::pending::ops::Asked;
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
 use crate::store::port::{Append, Expect, Write};
 use crate::store::position::EMBEDDED;
+use crate::tenant::mount::{Content, Mount, MountedMessage, TenantTopic};
 use crate::tenant_state::TenantState;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -21,17 +21,8 @@ const SESSIONS: usize = 256;
 const TOPICS: usize = 1024;
 
 /// The append that removes a retained message [MQTT-3.3.1-6].
-pub(super) fn burial(tenant: TenantId, topic: &str) -> Append {
-    let message = Message::new(&MessageParts {
-        tenant,
-        qos: QoS::AtMostOnce,
-        retain: true,
-        expires: None,
-        publisher: SessionUid(0),
-        topic,
-        props: &[],
-        payload: &[],
-    });
+pub(super) fn burial(topic: TenantTopic<'_>) -> Append {
+    let message = MountedMessage::new(topic, Content::retained(&[])).to_shared();
     Append { message, partition: EMBEDDED, log: false, retain: true, spill: None }
 }
 
@@ -97,7 +88,7 @@ impl Shard {
                 // The broker's own topics are not stored.
                 state.retained.remove(&topic);
             } else {
-                writes.push(Write::Append(burial(tenant, &topic)));
+                writes.push(Write::Append(burial(Mount::new(tenant).mount(&topic))));
             }
         }
         writes

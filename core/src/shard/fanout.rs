@@ -74,7 +74,7 @@ impl Shard {
         let mut peers = Peers::new();
         if tenant.remote.iter().any(|r| !r.live.is_empty()) {
             // All interests of a process share their seed, so the topic is hashed once for all of them.
-            let keys = tenant.own_live.keys_of_topic(topic);
+            let keys = tenant.own_live().keys_of_topic(topic);
             let shards = (0..self.cx.shards).map(ShardIx).zip(&tenant.remote);
             peers.extend(shards.filter(|(_, r)| r.live.may_match_keys(&keys)).map(|(shard, _)| shard));
         }
@@ -91,7 +91,7 @@ impl Shard {
             if self.work.is_empty() {
                 self.fan_out(&mut Outgoing::borrowed(parts));
             } else {
-                self.work.push_back(Work::Offer { message: Message::new(&parts) });
+                self.work.push_back(Work::Offer { message: parts.to_shared() });
             }
         }
     }
@@ -111,7 +111,7 @@ impl Shard {
         let Some(tenant) = self.cx.tenants.get(mounted as usize) else { return false };
         let mut lists = core::mem::take(&mut self.cx.lists);
         lists.clear();
-        let generation = tenant.index.generation();
+        let generation = tenant.index().generation();
         let topic = item.parts.topic;
         let cache = self.route_now.as_mut();
         let known = match &cache {
@@ -123,7 +123,7 @@ impl Shard {
         } else if let Some(known) = known {
             lists.extend_from_slice(known);
         } else {
-            let visited = tenant.index.matches(topic, &mut lists);
+            let visited = tenant.index().matches(topic, &mut lists);
             // The publisher's shard accepted the message and it may be stored, so it is delivered even over
             // budget.
             self.cx.plane.counters.match_over_budget +=
@@ -133,12 +133,12 @@ impl Shard {
                 None => self.routes.set(item.parts.tenant, topic, generation, &lists),
             }
         }
-        let total: usize = lists.iter().map(|l| tenant.index.list(*l).len()).sum();
+        let total: usize = lists.iter().map(|l| tenant.index().list(*l).len()).sum();
         let single = lists.len() == 1;
         if single && total <= AT_ONCE {
             // Fast path: a single list has no subscriber twice.
             let mut groups: SmallVec<[(u32, u32); 2]> = SmallVec::new();
-            for sub in tenant.index.list(lists[0]) {
+            for sub in tenant.index().list(lists[0]) {
                 match sub.key.target() {
                     Target::Session(session) => {
                         let grant =
@@ -162,7 +162,7 @@ impl Shard {
         if total > 0 {
             let mut subs: Vec<Sub> = Vec::with_capacity(total);
             for list in &lists {
-                subs.extend_from_slice(tenant.index.list(*list));
+                subs.extend_from_slice(tenant.index().list(*list));
             }
             if !single {
                 subs.sort_by_key(|s| s.key);

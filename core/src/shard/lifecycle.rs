@@ -42,14 +42,14 @@ impl Shard {
     /// online.
     pub(crate) fn attach(&mut self, conn: ConnId, id: SessionId) {
         let Some(session) = self.cx.plane.live_session(id) else { return };
-        let tenant = session.tenant();
+        let mount = session.mount();
         let subscriptions: Vec<(Box<str>, SubOptions, u32)> =
             session.subscriptions().iter().map(|(filter, s)| (filter.clone(), s.options(), s.id())).collect();
         for (filter, options, sub_id) in &subscriptions {
             if let Ok(None) = topic::split_share(filter)
-                && let Some(tenant) = self.cx.tenants.state_mut(tenant)
+                && let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter))
             {
-                tenant.index.insert(filter, Sub::new(SubKey::session(id), *options, *sub_id));
+                entry.insert(Sub::new(SubKey::session(id), *options, *sub_id));
             }
         }
         debug_assert!(self.cx.plane.conn(conn).is_some_and(|c| c.is_online()));
@@ -85,13 +85,13 @@ impl Shard {
             return;
         }
         let lost = session.suspend_deliveries(&head);
-        let tenant = session.tenant();
+        let mount = session.mount();
         let filters: Vec<Box<str>> = session.subscriptions().keys().cloned().collect();
         let lost = Lost::unseen(lost, Some(QoS::AtMostOnce));
         self.cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
-        if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
-            for filter in &filters {
-                tenant.index.remove(filter, SubKey::session(id));
+        for filter in &filters {
+            if let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter)) {
+                entry.remove(SubKey::session(id));
             }
         }
         self.scans.cancel(id);
@@ -208,20 +208,22 @@ impl Shard {
             tenant.clients.remove(session.client_id());
             tenant.counters.sessions -= 1;
             tenant.counters.subscriptions -= session.subscriptions().len() as u64;
-            for (filter, subscription) in session.subscriptions() {
-                if matches!(topic::split_share(filter), Ok(None)) {
-                    tenant.index.remove(filter, SubKey::session(id));
-                    changes.extend(tenant.remove_live(filter));
-                    if session.is_persistent() && subscription.is_durable() {
-                        changes.extend(tenant.remove_durable(filter));
-                    }
+        }
+        for (filter, subscription) in session.subscriptions() {
+            if matches!(topic::split_share(filter), Ok(None))
+                && let Some(mut entry) = self.cx.tenants.filter(session.mount().mount(filter))
+            {
+                entry.remove(SubKey::session(id));
+                changes.extend(entry.remove_live());
+                if session.is_persistent() && subscription.is_durable() {
+                    changes.extend(entry.remove_durable());
                 }
             }
         }
         for group in session.subscriptions().values().filter_map(|s| s.group()) {
             self.cx.send(group.leader, PeerMsg::GroupLeave { group, member });
         }
-        self.cx.announce(tenant_id, changes);
+        self.cx.announce(changes);
         self.quotas.release(
             &mut self.cx,
             tenant_id,

@@ -8,7 +8,7 @@ use crate::conn::alias::AliasError;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
 use crate::identity::CONNECTOR_PREFIX;
-use crate::ids::{ConnId, SessionId, TenantId};
+use crate::ids::{ConnId, SessionId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::pending::ops::{HeldRoom, InboundId, Op};
 use crate::persistence;
@@ -25,6 +25,7 @@ use crate::store::position::EMBEDDED;
 use crate::sys::drops::{Lost, Role};
 use crate::sys::{Drop, Refused};
 use crate::tenant::limits::Row;
+use crate::tenant::mount::{Content, MountedMessage, TenantTopic};
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -231,18 +232,16 @@ impl Shard {
             publish.props.forwardable(&mut scratch);
             &scratch
         };
-        let mounted = mount.mount(topic);
-        let parts = MessageParts {
-            tenant: mounted.tenant(),
+        let content = Content {
             qos: publish.qos,
             retain: publish.retain,
             expires: expiry.map(|secs| wall.after_secs(u64::from(secs))),
             publisher: uid,
-            topic: mounted.local(),
+
             props,
             payload: publish.payload,
         };
-        self.accept(id, session_id, publish.packet_id, parts);
+        self.accept(id, session_id, publish.packet_id, MountedMessage::new(mount.mount(topic), content));
         Ok(())
     }
 
@@ -298,26 +297,27 @@ impl Shard {
     }
 
     /// The limit that refuses a publish to this topic, if any.
-    fn refused_by_limit(&mut self, tenant: TenantId, topic: &str, qos: QoS) -> Option<Refused> {
-        if self.is_over_match_budget(tenant, topic, qos) {
+    fn refused_by_limit(&mut self, topic: TenantTopic<'_>, qos: QoS) -> Option<Refused> {
+        if self.is_over_match_budget(topic, qos) {
             return Some(Refused::MatchBudget);
         }
-        (qos > QoS::AtMostOnce && offline::is_offline_full(&mut self.cx, tenant, topic))
+        (qos > QoS::AtMostOnce && offline::is_offline_full(&mut self.cx, topic))
             .then_some(Refused::OfflineFull)
     }
 
     /// Whether matching the topic visits too many nodes of this shard's indexes. The matches are cached for
     /// the later steps, so a repeat of the connection's last topic costs two comparisons.
-    pub(crate) fn is_over_match_budget(&mut self, tenant: TenantId, topic: &str, qos: QoS) -> bool {
+    pub(crate) fn is_over_match_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
+        let (tenant, topic) = (topic.tenant(), topic.local());
         let budget = self.cx.plane.settings.max_match_nodes;
         let may_log = self.may_log(qos);
         let Some(tenant) = self.cx.tenants.get_mut(tenant.0 as usize) else { return false };
         let cache = &mut self.route_now;
-        let (live, durable) = (tenant.index.generation(), tenant.durable.generation());
+        let (live, durable) = (tenant.index().generation(), tenant.durable().generation());
         let mut visited = 0;
         if !cache.as_ref().is_some_and(|c| c.knows_lists(live)) {
             self.cx.lists.clear();
-            visited = tenant.index.matches_within(topic, budget, &mut self.cx.lists);
+            visited = tenant.index().matches_within(topic, budget, &mut self.cx.lists);
             if visited <= budget
                 && let Some(cache) = cache
             {
@@ -326,11 +326,11 @@ impl Shard {
         }
         if visited <= budget
             && may_log
-            && !tenant.durable.is_empty()
+            && !tenant.durable().is_empty()
             && !cache.as_ref().is_some_and(|c| c.knows_durable(durable))
         {
             self.cx.lists.clear();
-            visited = tenant.durable.matches_within(topic, budget, &mut self.cx.lists);
+            visited = tenant.durable().matches_within(topic, budget, &mut self.cx.lists);
             if visited <= budget
                 && let Some(cache) = cache
             {
@@ -342,20 +342,21 @@ impl Shard {
     }
 
     /// Checks the limits for an authorized publish, then commits it or routes it directly to its subscribers.
-    fn accept(&mut self, id: ConnId, session_id: SessionId, packet_id: u16, parts: MessageParts<'_>) {
+    fn accept(&mut self, id: ConnId, session_id: SessionId, packet_id: u16, parts: MountedMessage<'_>) {
+        let topic = parts.tenant_topic();
         let kind = match parts.qos {
             QoS::AtMostOnce => None,
             QoS::AtLeastOnce => Some(AckKind::PubAck),
             QoS::ExactlyOnce => Some(AckKind::PubRec),
         };
-        if let Some(refused) = self.refused_by_limit(parts.tenant, parts.topic, parts.qos) {
+        if let Some(refused) = self.refused_by_limit(topic, parts.qos) {
             self.refuse((id, session_id), packet_id, kind, &parts, refused);
             return;
         }
         let mut retained = None;
         if parts.retain && !parts.payload.is_empty() {
             let size = (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64;
-            match self.quotas.retain_room(&mut self.cx, id, parts.tenant, parts.topic, size) {
+            match self.quotas.retain_room(&mut self.cx, id, topic, size) {
                 Ok(held) => retained = held.then(|| (parts.tenant, Box::from(parts.topic))),
                 Err(()) => {
                     self.refuse((id, session_id), packet_id, kind, &parts, Refused::RetainedLimit);
@@ -368,11 +369,8 @@ impl Shard {
             let key = self.order_key(parts.topic, parts.qos);
             self.cx.plane.conn(id).is_some_and(|c| c.publishes().is_appending(key))
         };
-        let mut log = self.may_log(parts.qos) && self.wants_log(parts.tenant.0 as usize, parts.topic);
-        if log
-            && parts.qos == QoS::AtMostOnce
-            && offline::is_offline_full(&mut self.cx, parts.tenant, parts.topic)
-        {
+        let mut log = self.may_log(parts.qos) && self.wants_log(topic);
+        if log && parts.qos == QoS::AtMostOnce && offline::is_offline_full(&mut self.cx, topic) {
             // QoS 0 cannot be refused, so only online subscribers receive it.
             let lost = Lost::parts(&parts, parts.qos);
             self.cx.plane.dropped_of(session_id, Role::Publisher, Drop::OfflineLimit, &lost);
@@ -397,10 +395,10 @@ impl Shard {
         }
         // The message is committed anyway, so log it for live subscribers that are behind. If it were spilled
         // instead, it would follow messages that were logged after it.
-        let log = log || parts.qos > QoS::AtMostOnce && self.wants_live(parts.tenant.0 as usize, parts.topic);
+        let log = log || parts.qos > QoS::AtMostOnce && self.wants_live(topic);
         let mut writes = Vec::with_capacity(2);
         let append = Append {
-            message: Message::new(&parts),
+            message: parts.to_shared(),
             partition: EMBEDDED,
             log,
             retain: parts.retain,
@@ -523,7 +521,8 @@ impl Shard {
     }
 
     /// Whether a persistent session or a durable group on any shard may need this topic logged.
-    pub(crate) fn wants_log(&mut self, tenant: usize, topic: &str) -> bool {
+    pub(crate) fn wants_log(&mut self, topic: TenantTopic<'_>) -> bool {
+        let (tenant, topic) = (topic.tenant().0 as usize, topic.local());
         if self.cx.is_clustered() {
             // The subscriptions on other nodes are unknown.
             return true;
@@ -534,12 +533,12 @@ impl Shard {
             return true;
         }
         let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
-        if !tenant.durable.is_empty() {
-            let generation = tenant.durable.generation();
+        if !tenant.durable().is_empty() {
+            let generation = tenant.durable().generation();
             let known = self.route_now.as_ref().and_then(|c| c.durable(topic, generation));
             let matched = known.unwrap_or_else(|| {
                 self.cx.lists.clear();
-                tenant.durable.matches(topic, &mut self.cx.lists);
+                tenant.durable().matches(topic, &mut self.cx.lists);
                 let matched = !self.cx.lists.is_empty();
                 if let Some(cache) = &mut self.route_now {
                     cache.set_durable(topic, generation, matched);
@@ -554,14 +553,15 @@ impl Shard {
     }
 
     /// Whether a connected session or a group on any shard may subscribe to this topic.
-    fn wants_live(&mut self, tenant: usize, topic: &str) -> bool {
+    fn wants_live(&mut self, topic: TenantTopic<'_>) -> bool {
+        let (tenant, topic) = (topic.tenant().0 as usize, topic.local());
         let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
-        let known = self.route_now.as_ref().and_then(|c| c.lists(topic, tenant.index.generation()));
+        let known = self.route_now.as_ref().and_then(|c| c.lists(topic, tenant.index().generation()));
         let here = match known {
             Some(lists) => !lists.is_empty(),
             None => {
                 self.cx.lists.clear();
-                tenant.index.matches(topic, &mut self.cx.lists);
+                tenant.index().matches(topic, &mut self.cx.lists);
                 !self.cx.lists.is_empty()
             }
         };
@@ -572,10 +572,9 @@ impl Shard {
     /// set.
     pub(crate) fn append_of(&mut self, message: &Arc<Message>, always: bool) -> Option<Append> {
         let retain = message.retain && self.quotas.may_retain_will(&mut self.cx, message);
-        let tenant = message.tenant.0 as usize;
+        let topic = MountedMessage::of(message).tenant_topic();
         let log = self.may_log(message.qos)
-            && (self.wants_log(tenant, message.topic())
-                || (message.retain || always) && self.wants_live(tenant, message.topic()));
+            && (self.wants_log(topic) || (message.retain || always) && self.wants_live(topic));
         (log || retain || always).then(|| Append {
             message: Arc::clone(message),
             partition: EMBEDDED,

@@ -163,8 +163,8 @@ impl Shard {
             let changes = changes.entry(tenant).or_default();
             self.put_together(tenant, client_id, parts, watermark, &mut orphans, changes);
         }
-        for (tenant, changes) in changes {
-            self.cx.announce(tenant, changes);
+        for changes in changes.into_values() {
+            self.cx.announce(changes);
         }
         let tenants: Vec<TenantId> = self.cx.tenancy.registry.ids().collect();
         for tenant in tenants {
@@ -261,7 +261,7 @@ impl Shard {
         let (mut orphans, mut changes) = (Vec::new(), Vec::new());
         let (tenant, name) = client.clone();
         let id = self.put_together(tenant, name, parts, watermark.as_ref(), &mut orphans, &mut changes);
-        self.cx.announce(tenant, changes);
+        self.cx.announce(changes);
         if let Some(session) = id.and_then(|id| self.cx.plane.session(id)) {
             let (filters, persistent) = (session.subscriptions().len() as u64, session.is_persistent());
             self.quotas.charge(&mut self.cx, tenant, Row::PersistentSessions, u64::from(persistent));
@@ -367,16 +367,17 @@ impl Shard {
         let options: SubOptions = record.options;
         let start = record.start.clone();
         let subscription = Subscription::restored(record);
-        let durable = subscription.is_durable();
+        let (durable, mount) = (subscription.is_durable(), session.mount());
         session.subscribe(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
         let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
         tenant.counters.subscriptions += 1;
         match shared {
             None => {
-                changes.extend(tenant.add_live(&filter));
+                let Some(mut entry) = self.cx.tenants.filter(mount.mount(&filter)) else { return };
+                changes.extend(entry.add_live());
                 if persistent && durable {
-                    changes.extend(tenant.add_durable(&filter));
+                    changes.extend(entry.add_durable());
                 }
                 self.cx.want(tenant_id, &filter);
             }

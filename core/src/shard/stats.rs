@@ -124,8 +124,8 @@ impl Shard {
                 .tenants
                 .iter()
                 .map(|t| {
-                    t.index.subscriber_count()
-                        + t.durable.subscriber_count()
+                    t.index().subscriber_count()
+                        + t.durable().subscriber_count()
                         + t.away.subscriber_count()
                         + t.full.subscriber_count()
                 })
@@ -137,7 +137,7 @@ impl Shard {
                 .cx
                 .tenants
                 .iter()
-                .filter(|t| !t.own_live.is_empty() || !t.own_durable.is_empty())
+                .filter(|t| !t.own_live().is_empty() || !t.own_durable().is_empty())
                 .count(),
             remote_interest: self
                 .cx

@@ -102,8 +102,7 @@ impl Shard {
     /// Starts what a pass has to wait for.
     fn close_pass(&mut self, session: SessionId, pass: Pass) {
         let Pass { mut gate, writes, changes } = pass;
-        let Some(tenant) = self.cx.plane.live_session(session).map(|s| s.tenant()) else { return };
-        let announced = self.cx.announce(tenant, changes);
+        let announced = self.cx.announce(changes);
         gate.pending = u32::from(!writes.is_empty())
             + announced.map_or(0, |_| u32::from(self.cx.shards) - 1)
             + gate.joins.len() as u32;
@@ -257,20 +256,16 @@ impl Shard {
         let (persistent, mount) = (session.is_persistent(), session.mount());
         let was_durable = existing.is_some_and(Subscription::is_durable);
         self.cx.want(mount.tenant(), filter);
-        let mounted = mount.mount(filter);
-        let Some(tenant) = self.cx.tenants.state_mut(mounted.tenant()) else { return };
-        tenant.index.insert(
-            mounted.local(),
-            Sub::new(SubKey::session(id), subscription.options(), subscription.id()),
-        );
+        let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter)) else { return };
+        entry.insert(Sub::new(SubKey::session(id), subscription.options(), subscription.id()));
         if existing.is_none() {
-            pass.changes.extend(tenant.add_live(filter));
+            pass.changes.extend(entry.add_live());
         }
         if persistent && subscription.is_durable() && !was_durable {
-            pass.changes.extend(tenant.add_durable(filter));
+            pass.changes.extend(entry.add_durable());
         }
         if persistent && !subscription.is_durable() && was_durable {
-            pass.changes.extend(tenant.remove_durable(filter));
+            pass.changes.extend(entry.remove_durable());
         }
     }
 
@@ -375,19 +370,21 @@ impl Shard {
         let Some(subscription) = session.unsubscribe(filter).debug_expect("the filter was just found") else {
             return;
         };
-        let (tenant_id, persistent) = (session.tenant(), session.is_persistent());
+        let (tenant_id, mount, persistent) = (session.tenant(), session.mount(), session.is_persistent());
         let member = MemberRef { shard: me, session: id, uid: session.uid() };
         let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
         tenant.counters.subscriptions -= 1;
         let mut changes = Vec::new();
-        if matches!(topic::split_share(filter), Ok(None)) {
-            tenant.index.remove(filter, SubKey::session(id));
-            changes.extend(tenant.remove_live(filter));
+        if matches!(topic::split_share(filter), Ok(None))
+            && let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter))
+        {
+            entry.remove(SubKey::session(id));
+            changes.extend(entry.remove_live());
             if persistent && subscription.is_durable() {
-                changes.extend(tenant.remove_durable(filter));
+                changes.extend(entry.remove_durable());
             }
         }
-        self.cx.announce(tenant_id, changes);
+        self.cx.announce(changes);
         self.quotas.release(&mut self.cx, tenant_id, Row::Subscriptions, 1);
         self.scans.cancel_filter(id, filter);
         if let Some(group) = subscription.group() {
@@ -403,7 +400,7 @@ impl Shard {
         let Some(session) = self.cx.plane.session(id) else { return };
         let (tenant, uid) = (session.tenant(), session.uid());
         // The index tells in the time of one publish, however many filters the session has.
-        let Some(index) = self.cx.tenants.get(tenant.0 as usize).map(|t| &t.index) else { return };
+        let Some(index) = self.cx.tenants.get(tenant.0 as usize).map(|t| t.index()) else { return };
         let lists = &mut self.cx.lists;
         session.retain_queued(|queued| {
             if matches!(queued.source, Source::Group { .. }) {

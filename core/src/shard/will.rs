@@ -14,6 +14,7 @@ use crate::shard::Shard;
 use crate::store::port::{CommitResult, Refusal, Write};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
+use crate::tenant::mount::MountedMessage;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -31,7 +32,7 @@ impl Shard {
         if is_planted(Planted::WillTwice) {
             session.return_will(will.clone());
         }
-        let message = will.message(session.tenant(), session.uid(), wall);
+        let message = will.message(session.mount(), session.uid(), wall);
         let stored = session.is_stored();
         // The permission may have been revoked since CONNECT.
         let request = Request::publish(message.topic(), message.qos, message.retain);
@@ -50,7 +51,7 @@ impl Shard {
             );
             return Vec::new();
         }
-        if self.is_over_match_budget(message.tenant, message.topic(), message.qos) {
+        if self.is_over_match_budget(MountedMessage::of(&message).tenant_topic(), message.qos) {
             // There is no client to notify. A full offline backlog, by contrast, does not stop a will.
             let lost = Lost::message(&message, message.qos);
             self.cx.plane.dropped_of(id, Role::Publisher, Drop::MatchBudget, &lost);

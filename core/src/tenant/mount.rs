@@ -1,10 +1,30 @@
-//! The mount maps a client's topic to its tenant-qualified form.
+//! The mount qualifies a client's topic or filter with its tenant.
 //!
-//! Inside the broker, a topic is a pair of tenant and topic. Only [`Mount::mount`] creates a [`TenantTopic`].
-//! Indexes are per tenant. Delivery also compares each message's tenant with the receiver's mount, and does
-//! not send the message if they differ.
+//! Only [`Mount::mount`] creates a [`TenantTopic`]. The compiler enforces that a shard needs one to:
+//!
+//! - accept a client's PUBLISH, whether it is then routed, stored or retained;
+//! - route any message that is not already a [`Message`], which carries its tenant;
+//! - change a tenant's subscription indexes or its announced interest.
+//!
+//! ```
+//! # use mast_core::{ids::TenantId, tenant::mount::{Mount, TenantTopic}};
+//! let topic: TenantTopic<'_> = Mount::new(TenantId(1)).mount("a/b");
+//! ```
+//!
+//! ```compile_fail,E0451
+//! # use mast_core::{ids::TenantId, tenant::mount::TenantTopic};
+//! let topic = TenantTopic { tenant: TenantId(1), topic: "a/b" };
+//! ```
+//!
+//! The compiler cannot tell whether a mount is the right one, and [`Message::new`] accepts any tenant because stores decode
+//! messages. A source test (`tests/tests/guarantees/layers.rs`) rejects that call in a shard's code. At run time, delivery
+//! compares each message's tenant with the receiver's mount, and sends nothing if they differ.
 
-use crate::ids::TenantId;
+use crate::ids::{SessionUid, TenantId};
+use crate::message::{Message, MessageParts, QoS};
+use crate::time::Wall;
+use alloc::sync::Arc;
+use core::ops::Deref;
 
 /// A connection's topic namespace: the tenant that authentication assigned to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +42,7 @@ pub struct TenantTopic<'a> {
 }
 
 impl Mount {
-    /// The mount of `tenant`. Only admission and restore call this, with the authenticated tenant.
+    /// The mount of `tenant`. A client's mount must come from its authenticated or stored tenant.
     #[must_use]
     pub const fn new(tenant: TenantId) -> Mount {
         Mount { tenant }
@@ -52,5 +72,65 @@ impl<'a> TenantTopic<'a> {
     #[must_use]
     pub const fn local(&self) -> &'a str {
         self.topic
+    }
+}
+
+/// A message apart from its tenant and topic; see [`MessageParts`] for the fields.
+pub(crate) struct Content<'a> {
+    pub qos: QoS,
+    pub retain: bool,
+    pub expires: Option<Wall>,
+    pub publisher: SessionUid,
+    pub props: &'a [u8],
+    pub payload: &'a [u8],
+}
+
+impl<'a> Content<'a> {
+    /// A retained QoS 0 message from the broker itself.
+    pub const fn retained(payload: &'a [u8]) -> Content<'a> {
+        Content {
+            qos: QoS::AtMostOnce,
+            retain: true,
+            expires: None,
+            publisher: SessionUid(0),
+            props: &[],
+            payload,
+        }
+    }
+}
+
+/// A borrowed message whose tenant and topic come from a mount. They can be read but not changed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MountedMessage<'a>(MessageParts<'a>);
+
+impl<'a> MountedMessage<'a> {
+    pub const fn new(
+        TenantTopic { tenant, topic }: TenantTopic<'a>,
+        content: Content<'a>,
+    ) -> MountedMessage<'a> {
+        let Content { qos, retain, expires, publisher, props, payload } = content;
+        MountedMessage(MessageParts { tenant, qos, retain, expires, publisher, topic, props, payload })
+    }
+
+    /// Borrows a message that was mounted when it was accepted.
+    pub fn of(message: &'a Message) -> MountedMessage<'a> {
+        MountedMessage(message.parts())
+    }
+
+    pub const fn tenant_topic(&self) -> TenantTopic<'a> {
+        Mount::new(self.0.tenant).mount(self.0.topic)
+    }
+
+    /// Copies the message into one shared allocation.
+    pub fn to_shared(self) -> Arc<Message> {
+        Message::new(&self.0)
+    }
+}
+
+impl<'a> Deref for MountedMessage<'a> {
+    type Target = MessageParts<'a>;
+
+    fn deref(&self) -> &MessageParts<'a> {
+        &self.0
     }
 }

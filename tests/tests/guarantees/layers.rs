@@ -100,6 +100,18 @@ fn grouped_inline_and_relative_imports_are_found() {
 }
 
 #[test]
+fn shard_code_creates_messages_only_through_a_mount() {
+    let root = Path::new(ROOT).join("core/src");
+    let modules =
+        ["shard", "admin", "retained", "group", "delivery", "quota", "report", "clients", "session"];
+    for file in modules.into_iter().flat_map(|module| sources(root.join(module))) {
+        let code = code_of(&std::fs::read_to_string(&file).expect("a source file"));
+        let unmounted = code.replace("MountedMessage::new", "").contains("Message::new");
+        assert!(!unmounted, "{file:?} calls Message::new instead of MountedMessage::new");
+    }
+}
+
+#[test]
 fn only_the_shard_module_extends_the_shard() {
     let root = Path::new(ROOT).join("core/src");
     let extends =
