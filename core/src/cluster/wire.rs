@@ -403,7 +403,7 @@ mod tests {
         let registry = registry();
         for mail in mails() {
             let raw = encode(NodeId(8), &mail, &registry).expect("known tenants");
-            let (node, back) = decode(&raw, &registry).expect("the same");
+            let (node, back) = decode(&raw, &registry).expect("a valid message");
             assert_eq!((node, format!("{back:?}")), (NodeId(8), format!("{mail:?}")));
             for end in 0..raw.len() {
                 if let Some((_, part)) = decode(&raw[..end], &registry) {
@@ -420,7 +420,7 @@ mod tests {
     #[test]
     fn a_tenant_that_is_not_served_here_gets_nothing() {
         let route = mails().into_iter().find(|mail| matches!(mail, Mail::Cast(Cast::Route(_))));
-        let raw = encode(NodeId(8), &route.expect("one of them"), &registry()).expect("known tenants");
+        let raw = encode(NodeId(8), &route.expect("a routed message"), &registry()).expect("known tenants");
         assert!(decode(&raw, &Registry::default()).is_none());
     }
 }

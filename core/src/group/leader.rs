@@ -1,4 +1,4 @@
-//! The leader's side: membership, and who gets what.
+//! The leader's side of a shared subscription: adds and removes members, and assigns messages to them.
 
 use crate::codec::SubOptions;
 use crate::context::Context;
@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 use smallvec::SmallVec;
 
 impl Groups {
-    /// A session wants to be in a group. A group that is there already in the store was counted when it was made.
+    /// Handles a session's request to join a group.
     pub(crate) fn join(&mut self, cx: &mut Context, quotas: &mut Quotas, join: GroupJoin) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
         if cx.is_clustered() && !self.by_name.contains_key(&key) {
@@ -37,7 +37,8 @@ impl Groups {
         self.join_local(cx, quotas, join.member.shard, join);
     }
 
-    /// The same, where this shard leads the group.
+    /// Handles a join for a group that this shard leads. Only a new group needs quota; a stored one was counted when it was
+    /// created.
     pub(super) fn join_local(
         &mut self,
         cx: &mut Context,
@@ -66,12 +67,13 @@ impl Groups {
         cx.send(from, PeerMsg::Joined { token, member, group, ok: false });
         let name = (join.tenant, join.group.clone(), join.filter.clone());
         if cx.is_clustered() && !self.by_name.contains_key(&name) {
-            // It leads a group that may not be.
+            // This shard has won the election for a group that it may not create.
             self.resign(cx, name);
         }
     }
 
-    /// The home shard answered whether there may be one more group.
+    /// Continues a join after the home shard has granted or refused quota for a new group. Unless that response is
+    /// `current`, the limits have changed since and the request is repeated.
     pub(crate) fn quota_decided(
         &mut self,
         cx: &mut Context,
@@ -85,7 +87,7 @@ impl Groups {
         if !current {
             self.join_local(cx, quotas, from, join);
         } else if self.by_name.contains_key(&key) {
-            // Somebody else made it meanwhile.
+            // Another join has created the group meanwhile.
             quotas.release(cx, join.tenant, Row::SharedGroups, u64::from(granted));
             self.add_member(cx, quotas, from, join, false);
         } else if granted {
@@ -122,7 +124,7 @@ impl Groups {
             changes.extend(entry.add_live());
             cx.want(join.tenant, &join.filter);
         }
-        // It waited here until this shard led the group, and mail to its own began anew meanwhile.
+        // The link to the member's shard may have restarted while the join waited for the election.
         let cut_off = cx.links.closed_at(join.member.shard).is_some();
         if cut_off {
             rejoin::arm_joins(cx);
@@ -148,12 +150,12 @@ impl Groups {
             holds: join.holds,
         };
         let (has, stored) = (group.members.len(), join.start.is_some());
-        // Who was in it before a restart is in it again.
+        // A member from before a restart is readmitted regardless of the limits.
         let room = stored
             || has < max && (is_member || !quotas.over(join.tenant, Row::GroupMembers, has as u64 + 1));
         let Some(group) = self.live(id) else { return };
         let ok = match group.members.iter_mut().find(|m| m.at.uid == join.member.uid) {
-            // From where the session was before.
+            // This join is from the session's previous location, so it is ignored.
             Some(present) if present.since > member.since => true,
             Some(present) => {
                 *present = Member { held: present.held, ..member };
@@ -199,7 +201,7 @@ impl Groups {
         let mut uid = SessionUid(cx.rng.next_u64() | 1);
         if let Some(record) = self.restored.remove(&key) {
             uid = if record.owner.0 == 0 { uid } else { record.owner };
-            // Everything that was handed out and not acknowledged is handed out again.
+            // All deliveries that were not acknowledged are repeated.
             let mut at = record.base.clone();
             for entry in &record.inflight {
                 at.lower(entry.pos.0, crate::store::position::Seq(entry.pos.1.0.saturating_sub(1)));
@@ -238,7 +240,8 @@ impl Groups {
         id
     }
 
-    /// A group is durable while a persistent member wants QoS 1 or 2.
+    /// Recomputes whether the group stores its cursor and whether it is durable, which it is while a persistent member has
+    /// QoS 1 or 2. Returns the interest change to announce.
     fn refresh_durable(&mut self, cx: &mut Context, id: (u32, u32)) -> Option<crate::peer::InterestChange> {
         let group = self.get(id)?;
         let stores_cursor =
@@ -272,8 +275,8 @@ impl Groups {
 
     pub(crate) fn leave(&mut self, cx: &mut Context, quotas: &Quotas, at: GroupRef, member: MemberRef) {
         let id = (at.idx, at.generation);
-        // By its handle: a session that ended before its join was answered has no uid to give any more, and one that went to
-        // another node, where it is a member now, may end where it was before that is known there.
+        // Identify the member by its handle, not its uid. A session that ended before its join was answered reports uid 0.
+        // One that has moved to another node and rejoined can still end on its previous node, under the same uid.
         let is_there = |shard: ShardIx| {
             let place = cx.links.place_of(shard);
             shard == member.shard || place.is_some() && place == cx.links.place_of(member.shard)
@@ -284,8 +287,8 @@ impl Groups {
         self.remove_members(cx, quotas, id, |m| m.at.uid == uid);
     }
 
-    /// Members leave a group. They settled what they had before they left; what is outstanding still had not reached them, and
-    /// comes back.
+    /// Removes members from a group. They have settled the deliveries that they received. Any others are still in transit,
+    /// and their shards will return them.
     pub(super) fn remove_members(
         &mut self,
         cx: &mut Context,
@@ -302,8 +305,7 @@ impl Groups {
         self.assign(cx, id);
     }
 
-    /// A group whose last member left ends. One that was led by another before may have members that have not joined here
-    /// yet: it waits for them.
+    /// Ends a group without members. One that was taken over from another leader first waits for its members to rejoin.
     pub(crate) fn end_if_empty(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32)) {
         let Some(group) = self.get(id).filter(|g| g.members.is_empty()) else { return };
         let inherited = group.inherited;
@@ -315,7 +317,7 @@ impl Groups {
         }
     }
 
-    /// A group without members ends; `record` = what the store has of it goes too.
+    /// Removes a group from this shard. With `record`, its stored record is deleted too.
     pub(super) fn end(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32), record: bool) {
         self.release_joins(cx, id);
         let mut changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
@@ -347,6 +349,7 @@ impl Groups {
         cx.commit(op, alloc::vec![delete], Durability::Stored);
     }
 
+    /// Handles a member's report of its window, which is 0 while it cannot receive.
     pub(crate) fn set_window(&mut self, cx: &mut Context, at: GroupRef, member: MemberRef, window: u16) {
         let id = (at.idx, at.generation);
         let now = cx.plane.now.mono;
@@ -355,11 +358,11 @@ impl Groups {
         if cx.is_clustered()
             && members.as_ref().is_none_or(|members| members.iter().all(|m| m.at.uid != member.uid))
         {
-            // It was told that it had joined when the group was another's already.
+            // The member's join was confirmed after the group had already moved to another leader.
             cx.send(member.shard, PeerMsg::GroupAsk { group: at, member });
             return;
         }
-        // Where its session was before it may not know yet that it has moved.
+        // Ignore a report from the session's previous node, which may not know yet that it has moved.
         let Some(known) = members.and_then(|members| members.iter_mut().find(|m| m.at == member)) else {
             return;
         };
@@ -374,7 +377,7 @@ impl Groups {
         self.assign(cx, id);
     }
 
-    /// A member may have been away for long enough: what it holds of QoS 1 is called back.
+    /// Recalls a member's unacknowledged QoS 1 messages if it has been offline for too long.
     pub(crate) fn absence_due(&mut self, cx: &mut Context, id: (u32, u32), uid: u64) {
         let absence = cx.plane.settings.share_absence_ms * 1000;
         let now = cx.plane.now.mono;
@@ -388,7 +391,7 @@ impl Groups {
         }
     }
 
-    /// A message matched the group's filter.
+    /// Offers a message that matches the group's filter.
     pub(crate) fn offer(&mut self, cx: &mut Context, id: (u32, u32), item: &mut Outgoing<'_>) {
         let settings = &cx.plane.settings;
         let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);
@@ -401,7 +404,7 @@ impl Groups {
         let source = if item.pos.is_some() { Source::Log } else { Source::Live };
         let live_only = item.parts.qos == QoS::AtMostOnce && item.pos.is_none();
         if live_only {
-            // Unlogged and never kept: to somebody who is there, or to nobody.
+            // An unlogged QoS 0 message is dropped unless a member is online.
             if group.members.iter().all(|m| m.window == 0) {
                 let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
                 cx.plane.dropped(Drop::GroupUnavailable, &group.party(), &lost);
@@ -463,7 +466,7 @@ impl Groups {
         }
     }
 
-    /// Hands out what waits to members with a free window.
+    /// Assigns the queued messages to members with room in their windows.
     pub(super) fn assign(&mut self, cx: &mut Context, id: (u32, u32)) {
         let at = group_ref(cx.me, id);
         let strategy = cx.plane.settings.share_strategy;
@@ -501,6 +504,7 @@ impl Groups {
         self.read_next(cx, id);
     }
 
+    /// Handles a member's report that a delivery has ended.
     pub(crate) fn settled(
         &mut self,
         cx: &mut Context,
@@ -536,8 +540,8 @@ impl Groups {
             // Its session may have moved to another node since, and joined from there.
             let at_same_place = (member.at.shard, member.at.session) == (by.shard, by.session);
             if outcome == Settled::Returned && at_same_place {
-                // It is not there, or leaving: it tells when it takes messages again. To offer it the same
-                // message at once could go on for ever.
+                // The member is offline or leaving, and will report when it can receive again. Offering it the same message
+                // now could loop forever.
                 member.window = 0;
             }
         }
@@ -551,7 +555,7 @@ impl Groups {
         self.assign(cx, id);
     }
 
-    /// Name of a group's key.
+    /// The store key of a group's record.
     pub(super) fn key(&mut self, tenants: &Tenants, id: (u32, u32)) -> Option<crate::store::key::Key> {
         let group = self.get(id)?;
         let (tenant, name, filter): (TenantId, Box<str>, Box<str>) =

@@ -1,4 +1,5 @@
-//! A group and the log: reading on when it is behind, spilling what no member takes, its cursor.
+//! A group's use of the store: it reads the log while it is behind, spills unlogged messages that do not fit its queue, and
+//! writes its cursor.
 
 use crate::clients::Plane;
 use crate::context::Context;
@@ -19,14 +20,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-/// Messages asked for in one page.
+/// Maximum number of messages requested per page.
 const PAGE: usize = 256;
 
 impl Group {
     pub(crate) fn reader(&self, plane: &Plane) -> Reader {
         let (feed, now) = (&self.feed, plane.now.wall);
         let (max_messages, max_bytes) = (plane.settings.queue_messages / 2, plane.settings.queue_bytes / 2);
-        // A group without persistent members owes nothing but what was spilled for it or offered since.
+        // The filter needs no start position, because the feed's read position is never before the group's start.
         let filters = [LogFilter { filter: self.filter.clone(), start: Position::start() }];
         let read = LogRead {
             tenant: self.tenant,
@@ -79,7 +80,7 @@ impl Groups {
         }
     }
 
-    /// Asks for the next page, if the group is behind and has room.
+    /// Requests the next page if the group is behind, has room and has a member that can receive.
     pub(super) fn read_next(&mut self, cx: &mut Context, id: (u32, u32)) {
         let (max_messages, max_bytes) =
             (cx.plane.settings.queue_messages / 2, cx.plane.settings.queue_bytes / 2);
@@ -102,13 +103,13 @@ impl Groups {
             return;
         }
         let Some(page) = reads::page(result) else {
-            // Tried again at the next flush: members keep what they have.
+            // The next flush retries the read.
             group.moved = true;
             cx.arm_flush();
             return;
         };
         let mut replayed = 0;
-        // Gathered once and not for each message: members may have thousands.
+        // Collect these once per page, because members may hold thousands of messages.
         let outstanding = group.outstanding.values().filter_map(|o| o.queued.pos);
         let held = group.members.iter().flat_map(|m| m.holds.iter().copied());
         let mut known: Vec<Seq> = outstanding.chain(held).map(|(_, seq)| seq).collect();
@@ -218,7 +219,7 @@ impl Groups {
                 cx.commit(op, alloc::vec![put], Durability::Stored);
             }
             None => {
-                // With the next flush.
+                // The record cannot be written now, so the next flush tries again.
                 if let Some(group) = self.get(id) {
                     group.moved = true;
                 }
@@ -227,7 +228,7 @@ impl Groups {
         }
     }
 
-    /// A cursor that could not be written is written with the next flush.
+    /// Handles the result of a cursor write. The next flush repeats a failed one.
     pub(crate) fn cursor_stored(&mut self, cx: &mut Context, id: (u32, u32), result: &CommitResult) {
         let Some(group) = self.get(id) else { return };
         if !matches!(result, CommitResult::Done { .. }) {
@@ -239,8 +240,8 @@ impl Groups {
         }
     }
 
-    /// Every member of a stored group joins again when its session is restored. A group that none joined
-    /// has none: its delete was lost, and its cursor would hold the log for ever.
+    /// Deletes the stored groups that no restored session has joined. Their delete was lost, and their cursors would keep
+    /// the log from being trimmed.
     pub(crate) fn delete_memberless(&mut self, cx: &mut Context) {
         if cx.restoring || !cx.unheard.is_empty() || self.restored.is_empty() {
             return;

@@ -1,21 +1,21 @@
-//! Who is in which shared subscription, as the sessions see it and as the leaders do. At rest both are the same: a session
-//! without its place gets nothing, and a place without its session holds what others should have.
+//! Lists group memberships, so that tests can compare the sessions' view with the leaders'. The two agree once no message is
+//! in transit. Otherwise a session would receive nothing, or a stale member would hold messages that others should receive.
 
 use crate::group::Groups;
 use crate::ids::{SessionUid, TenantId};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
-/// A session's place in a shared subscription.
+/// A session's membership in a shared subscription.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// The tenant of session and group.
+    /// The tenant of the session and the group.
     pub tenant: TenantId,
-    /// `$share/<group>/…`.
+    /// The ShareName from `$share/<group>/…`.
     pub group: Box<str>,
-    /// The inner filter.
+    /// The filter without that prefix.
     pub filter: Box<str>,
-    /// Whose.
+    /// The member's session.
     pub session: SessionUid,
 }
 

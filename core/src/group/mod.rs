@@ -1,6 +1,6 @@
-//! Shared subscriptions. A group has one leader: the shard that owns (tenant, group, filter). It holds
-//! the group's cursor, reads like a session, gives each message to one member with a free window, and
-//! gives it to another if that one hands it back.
+//! Shared subscriptions. Each group has one leader: the shard that owns its tenant, name and filter. The leader holds the
+//! group's cursor and reads messages like a session. It assigns each message to one member with room in its window, and to
+//! another member if the first returns it.
 
 mod deliveries;
 pub(crate) mod election;
@@ -33,14 +33,14 @@ pub(crate) struct Member {
     pub at: MemberRef,
     pub qos: QoS,
     pub persistent: bool,
-    /// Messages that it may hold; 0 = away.
+    /// Maximum number of unacknowledged messages that it may hold; 0 if it cannot receive.
     pub window: u16,
-    /// Messages that it holds.
+    /// Number of unacknowledged messages that it holds.
     pub held: u32,
     pub away_since: Option<Mono>,
-    /// Its session's record when it joined.
+    /// The revision of its session's record when it joined.
     pub since: Seq,
-    /// QoS 2 messages that it had begun then.
+    /// The QoS 2 deliveries that it had started when it joined.
     pub holds: Vec<(Partition, Seq)>,
 }
 
@@ -50,17 +50,17 @@ impl Member {
     }
 }
 
-/// A message that a member has and did not finish.
+/// A message that was assigned to a member and is not acknowledged yet.
 #[derive(Debug)]
 pub(crate) struct Outstanding {
     pub queued: Queued,
-    /// Where it was sent: the member may have moved since.
+    /// Where it was sent. The member may have moved since.
     pub to: MemberRef,
-    /// The member's session is on its way to another node, and tells from there whether it has begun this.
+    /// The member's session is moving to another node. Its next join shows whether it has started this delivery.
     pub unsure: bool,
 }
 
-/// What a restored group has finished: all up to `base` but `unfinished`.
+/// The messages that a restored group has already delivered: all up to `base`, except `unfinished`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Finished {
     pub base: Position,
@@ -73,7 +73,7 @@ impl Finished {
     }
 }
 
-/// A group, at its leader.
+/// A group's state on its leader.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub tenant: TenantId,
@@ -84,7 +84,7 @@ pub(crate) struct Group {
     pub feed: Feed,
     pub outstanding: deliveries::Deliveries,
     pub next_delivery: u64,
-    /// Where round robin stands, or the member that sticky keeps.
+    /// The index of the member that received the last message, for the round-robin and sticky strategies.
     pub turn: usize,
     /// A persistent member has QoS 1 or 2, so the log keeps the group's messages.
     pub durable: bool,
@@ -93,18 +93,18 @@ pub(crate) struct Group {
     pub finished: Finished,
     /// The cursor moved since it was stored.
     pub moved: bool,
-    /// When this shard went on with it from another leader's record.
+    /// When this shard took the group over from another leader's record.
     pub inherited: Option<Mono>,
     pub start: first_cursor::Start,
 }
 
 impl Group {
-    /// As the ledger of drops names it.
+    /// Identifies the group in the drop statistics.
     pub fn party(&self) -> Party<'_> {
         Party { tenant: self.tenant, role: Role::Group, name: &self.name }
     }
 
-    /// Up to where the group needs nothing from the log.
+    /// The low-water mark: the group needs nothing from the log up to this position.
     pub fn floor(&self, head: &Position) -> Position {
         let mut floor = self.feed.floor(head);
         for outstanding in self.outstanding.values() {
@@ -128,13 +128,13 @@ impl Group {
             ShareStrategy::HashClient => spread(queued.message.publisher.0),
             ShareStrategy::HashTopic => spread(hash(queued.message.topic().as_bytes())),
         };
-        // From the first choice on, the next one that has room: a full or absent member is passed over.
+        // Starting at the strategy's choice, skip members that are full or offline.
         let first = first % n;
         (first..n).chain(0..first).find(|i| self.members[*i].is_free())
     }
 
-    /// Nobody is at some places any more to say what became of what was sent there: it comes back, but for QoS 2 messages,
-    /// which a persistent session may have begun.
+    /// Requeues the deliveries to members that can no longer be reached. A QoS 2 delivery to a persistent session is only
+    /// marked as unsure, because the session may have started it.
     pub fn take_back(&mut self, gone: impl Fn(&MemberRef) -> bool) {
         let members = &self.members;
         for outstanding in self.outstanding.values_mut().filter(|o| gone(&o.to)) {
@@ -146,12 +146,12 @@ impl Group {
         self.resolve(|o| gone(&o.to) && !o.unsure);
     }
 
-    /// A member joined from where it is now: what was in doubt is with it, or comes back.
+    /// Resolves the unsure deliveries of a member that has joined from its new location.
     pub fn settle_doubts(&mut self, uid: SessionUid) {
         self.resolve(|o| o.unsure && o.to.uid == uid);
     }
 
-    /// Ends deliveries whose member cannot answer for them any more: those that it holds are done, the others come back.
+    /// Ends deliveries that their member will not settle. Those that it has started are done; the others are requeued.
     fn resolve(&mut self, which: impl Fn(&Outstanding) -> bool) {
         let of: Vec<u64> =
             self.outstanding.iter().filter(|(_, o)| which(o)).map(|(number, _)| number).collect();
@@ -173,7 +173,7 @@ impl Group {
         }
     }
 
-    /// Members leave; what is in doubt because of them comes back.
+    /// Removes members and requeues their unsure deliveries.
     pub fn part(&mut self, leaves: impl Fn(&Member) -> bool) {
         let gone: Vec<SessionUid> = self.members.iter().filter(|m| leaves(m)).map(|m| m.at.uid).collect();
         self.members.retain(|m| !gone.contains(&m.at.uid));
@@ -296,7 +296,7 @@ impl Groups {
         self.get(id).debug_expect("the group exists")
     }
 
-    /// Lowers the floors of tenants by what their durable or lagging groups still need.
+    /// Lowers each tenant's low-water mark to what its durable or lagging groups still need.
     pub fn lower_floors(&self, head: &Position, floors: &mut [Position]) {
         let mut lower = |tenant: TenantId, own: Position| {
             if let Some(floor) = floors.get_mut(tenant.0 as usize) {

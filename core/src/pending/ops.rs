@@ -182,12 +182,12 @@ pub(crate) enum Asked {
     Tenant(TenantId),
 }
 
-/// What a read is for.
+/// The purpose of a read for an admin request.
 #[derive(Clone, Debug)]
 pub(crate) enum Then {
     Count,
     Peek(SessionId),
-    /// With where the purge ends, and the messages dropped so far.
+    /// Includes the position at which the purge ends, and the number of messages dropped so far.
     Purge(SessionId, Position, u64),
 }
 

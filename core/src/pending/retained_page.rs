@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// Who has asked for a page.
+/// The requester of a page.
 #[derive(Debug)]
 pub(crate) enum Receiver {
     /// A subscription's replay. `start` is its cursor before the page.
@@ -35,7 +35,7 @@ pub(crate) enum Receiver {
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     all: Vec<(Seq, Option<Arc<Message>>)>,
-    /// Those without a message, in the same order.
+    /// The topics of the entries without a message, in the same order.
     stored: Vec<(Box<str>, Seq)>,
     bytes: usize,
 }

@@ -1,5 +1,5 @@
-//! Filters whose records may not be as the session has them, since a SUBSCRIBE or UNSUBSCRIBE failed in the store after it
-//! may have been applied. They are written behind it as they are now, until the store has them.
+//! Builds the writes of a session's filter records. If a SUBSCRIBE or UNSUBSCRIBE times out in the store, its write may
+//! still have been applied. Its filters are then uncertain, and are rewritten from memory until a write succeeds.
 
 use crate::clients::Plane;
 use crate::context::Context;
@@ -13,17 +13,17 @@ use crate::tenant_state::Tenants;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Pause before it is tried again, ms.
+/// Delay before the next rewrite, in ms.
 const RETRY_MS: u64 = 1000;
 
-/// The records of some filters are in doubt.
+/// Marks the stored state of some filters as unknown, and starts rewriting them.
 pub(crate) fn mark_uncertain(cx: &mut Context, id: SessionId, filters: Vec<Box<str>>) {
     let Some(session) = cx.plane.session(id).filter(|_| !filters.is_empty()) else { return };
     session.stored_mut().mark_uncertain(filters);
     amend(cx, id);
 }
 
-/// Writes them as they are now: with their options, or not at all.
+/// Rewrites the uncertain filters: stores those that the session subscribes to, and deletes the others.
 pub(crate) fn amend(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.plane.session(id).filter(|s| !s.stored().is_rewriting()) else { return };
     let names: Vec<Box<str>> = session.stored().uncertain_filters().cloned().collect();
@@ -31,10 +31,10 @@ pub(crate) fn amend(cx: &mut Context, id: SessionId) {
     for filter in names {
         let Some(state) = cx.plane.session(id) else { return };
         let write = match state.subscription_mut(&filter) {
-            // An UNSUBSCRIBE is under way: with the next try.
+            // An UNSUBSCRIBE is in flight, so leave the filter for the next attempt.
             Some(subscription) if subscription.is_leaving() => continue,
             Some(subscription) if !subscription.is_confirmed() => {
-                // So is a SUBSCRIBE, which writes it, and if it fails sees to it that nothing stays.
+                // A SUBSCRIBE is writing the filter. If that fails, `doubtful` makes it delete the record.
                 subscription.mark_doubtful();
                 None
             }
@@ -77,7 +77,7 @@ fn amend_later(cx: &mut Context, id: SessionId) {
     }
 }
 
-/// The write of a filter as it is now; `replay` = what its retained messages are sent as.
+/// The write of a subscription's record; `None` if the session is not stored. `replay` is the number of its retained replay.
 pub(crate) fn filter_put(
     plane: &mut Plane,
     tenants: &Tenants,
@@ -95,7 +95,7 @@ pub(crate) fn filter_put(
     Some(Write::Put { key, value: record.encode(), expect: Expect::Any })
 }
 
-/// The delete of a stored filter.
+/// The delete of a filter's record; `None` if the session is not stored.
 pub(crate) fn filter_delete(
     plane: &mut Plane,
     tenants: &Tenants,

@@ -1,5 +1,5 @@
-//! Retained messages for new subscriptions: page by page from the tenant's home shard, as fast as the
-//! receiver takes them, in bounded steps; cancelled by UNSUBSCRIBE and by the session's leaving.
+//! Sends the retained messages that match a new subscription. A scan requests them page by page from the tenant's home
+//! shard, as fast as the session takes them. An UNSUBSCRIBE or a disconnect cancels it.
 
 use crate::clients::{Followup, Plane};
 use crate::context::Context;
@@ -24,35 +24,35 @@ use alloc::vec::Vec;
 use core::ops::ControlFlow;
 use smallvec::SmallVec;
 
-/// Messages of one page.
+/// Maximum number of messages in a page.
 const PAGE: u32 = 256;
-/// Bytes that one page may carry before it ends.
+/// A page ends once its messages have this many bytes.
 const PAGE_BYTES: usize = 256 * 1024;
-/// Names visited for one page at most: what a filter skips costs too.
+/// Maximum number of topics visited for one page, including those that the filter skips.
 const PAGE_VISITS: u32 = 4096;
 /// Topics visited in one step of the expiry sweep: about a millisecond.
 const SWEEP_VISITS: u32 = 16_384;
 
-/// A subscription whose retained messages are due.
+/// A subscription that has to receive its retained messages.
 #[derive(Clone, Debug)]
 pub(crate) struct ScanRequest {
     pub filter: Box<str>,
     pub qos: QoS,
     pub sub_id: u32,
-    /// Number of the session's replay; 0 = it is not remembered.
+    /// The number of the session's replay; 0 if its progress is not tracked.
     pub replay: u64,
-    /// It goes on after a lost connection: QoS 0 had its chance.
+    /// The scan continues after a reconnect, so it skips QoS 0 messages.
     pub resumed: bool,
 }
 
-/// A scan under way.
+/// A scan in progress.
 #[derive(Debug)]
 struct Scan {
     session: SessionId,
     request: ScanRequest,
-    /// Here between pages; travels with the request for one.
+    /// The scan's position. `None` while a page request carries it.
     cursor: Option<Box<RetainedCursor>>,
-    /// What is retained above this was delivered live: the subscription was in effect before.
+    /// Messages retained after this position are skipped, because the subscription receives them live.
     fence: Position,
 }
 
@@ -74,18 +74,20 @@ crate::field::fields! { PageRequest { from, tenant, cursor, fence, max, token } 
 /// A [`PeerMsg::RetainedGet`] that came early.
 type EarlyGet = (ShardIx, TenantId, SessionId, (Partition, Seq), Vec<Box<str>>);
 
-/// All scans of a shard, by the token of their pages. A client that reads nothing may leave very many waiting, so nothing
-/// here goes through all of them.
+/// All scans of a shard, by the token of their page requests. A client that reads nothing can leave very many waiting, so no
+/// operation iterates over all of them.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     scans: BTreeMap<u64, Scan>,
-    /// Tokens of those whose next page may be asked for.
+    /// The scans that can request their next page.
     ready: BTreeSet<u64>,
-    /// The one scan of each filter, by session.
+    /// The scans by session and filter. A filter has at most one.
     of: BTreeMap<SessionId, BTreeMap<Box<str>, u64>>,
-    /// Tokens of those that wait until their session has room.
+    /// The scans that wait until their session has room.
     parked: BTreeMap<SessionId, BTreeSet<u64>>,
+    /// Page requests whose fence the index has not reached yet.
     early: Vec<PageRequest>,
+    /// Page requests that were early and can be served now.
     due: Vec<PageRequest>,
     early_gets: Vec<EarlyGet>,
     racing: RacingUpdates,
@@ -127,12 +129,7 @@ impl Scans {
         self.unread.drain(..).for_each(|page| payloads::retry(cx, page));
     }
 
-    /// What asked too early may ask again.
-    pub fn take_early_gets(&mut self) -> Vec<EarlyGet> {
-        core::mem::take(&mut self.early_gets)
-    }
-
-    /// The session has room again: one more of its scans goes on. The next does when this one leaves room.
+    /// Resumes one scan of a session that has room again. The next one resumes if room is left after that.
     pub fn wake(&mut self, session: SessionId) {
         let Some(parked) = self.parked.get_mut(&session) else { return };
         self.ready.extend(parked.pop_first());
@@ -154,7 +151,7 @@ impl Scans {
         }
     }
 
-    /// Begins the scan of a filter, in the place of an earlier one.
+    /// Starts a scan, replacing any earlier one of the same filter.
     fn start(&mut self, token: u64, scan: Scan) {
         let filters = self.of.entry(scan.session).or_default();
         if let Some(earlier) = filters.insert(scan.request.filter.clone(), token) {
@@ -181,12 +178,12 @@ impl Scans {
         self.remove(token);
     }
 
-    /// How many a session has.
+    /// The number of a session's scans.
     fn count(&self, session: SessionId) -> usize {
         self.of.get(&session).map_or(0, BTreeMap::len)
     }
 
-    /// Pages that came too early may be answered now.
+    /// Marks the early page requests that `head` has reached as due.
     pub fn head_moved(&mut self, head: &Position) {
         let mut at = 0;
         while at < self.early.len() {
@@ -199,14 +196,14 @@ impl Scans {
         }
     }
 
-    /// Scans under way.
+    /// The number of scans and page requests in progress.
     pub fn len(&self) -> usize {
         self.scans.len() + self.early.len() + self.due.len() + self.unread.len()
     }
 
-    /// Begins to send retained messages of a subscription that is in effect.
+    /// Starts sending the retained messages of a subscription that has been acknowledged.
     pub(crate) fn begin(&mut self, cx: &mut Context, session: SessionId, request: ScanRequest) {
-        // An UNSUBSCRIBE may have overtaken a SUBSCRIBE that the store still had [MQTT-3.10.4-2].
+        // An UNSUBSCRIBE may have overtaken a SUBSCRIBE that was still being stored [MQTT-3.10.4-2].
         let fence = cx.plane.head.clone();
         let attached = cx.plane.is_attached(session);
         let Some(state) = cx.plane.session(session) else { return };
@@ -215,7 +212,7 @@ impl Scans {
             return;
         }
         if request.replay > 0 {
-            // Gone: a later SUBSCRIBE was faster.
+            // The replay has ended if a later SUBSCRIBE of the filter completed first.
             let Some(replay) = state.replays_mut().get_mut(request.replay) else { return };
             replay.fence = Some(fence.clone());
         }
@@ -230,7 +227,7 @@ impl Scans {
         }
     }
 
-    /// A session is back: what its replays still owe.
+    /// Restarts the unfinished replays of a session that has reconnected, each after its last topic.
     pub(crate) fn resume_replays(&mut self, cx: &mut Context, id: SessionId) {
         self.cancel(id);
         let Some(session) = cx.plane.live_session(id) else { return };
@@ -265,7 +262,7 @@ impl Scans {
         self.count_scans(&mut cx.plane, session);
     }
 
-    /// Keeps the session's own note of its scans, which decides whether it wakes them.
+    /// Updates the session's count of its scans. It requests a wake-up only if it has any.
     fn count_scans(&mut self, plane: &mut Plane, session: SessionId) {
         let n = self.count(session);
         if let Some(session) = plane.session(session) {
@@ -273,7 +270,7 @@ impl Scans {
         }
     }
 
-    /// Asks for one page of the first ready scan, or answers one that came early.
+    /// Serves one due page request, or else requests a page for the first ready scan.
     pub(crate) fn step(&mut self, cx: &mut Context, budget: &mut u32) {
         *budget = budget.saturating_sub(PAGE);
         if let Some(due) = self.due.pop() {
@@ -315,7 +312,7 @@ impl Scans {
         cx.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
     }
 
-    /// Another shard (or this one) asks for a page.
+    /// Serves a page request from any shard, on the tenant's home shard.
     pub(crate) fn retained_read(&mut self, cx: &mut Context, request: PageRequest) {
         let PageRequest { from, tenant, mut cursor, fence, max, token } = request;
         if !cx.plane.head.covers(fence.0, fence.1) {
@@ -340,14 +337,14 @@ impl Scans {
             if entries.is_full(max, PAGE_BYTES) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         for name in expired {
-            // [MQTT-3.3.2-5] for the stored copy: found dead, so buried.
+            // [MQTT-3.3.2-5] applies to the retained copy too.
             state.remove_retained(&name);
         }
         let done = step == ScanStep::Done;
         payloads::send(cx, tenant, entries, Receiver::Replay { shard: from, token, start, cursor, done });
     }
 
-    /// A page arrived for one of our sessions.
+    /// Queues a page that has arrived for one of this shard's scans.
     pub(crate) fn retained_page(
         &mut self,
         plane: &mut Plane,
@@ -375,14 +372,14 @@ impl Scans {
         plane.pump(session);
     }
 
-    /// The index may have come as far as those who asked early.
+    /// Retries the early requests for single messages, because the index has advanced.
     pub(crate) fn answer_early_gets(&mut self, cx: &mut Context) {
-        for (from, tenant, session, fence, names) in self.take_early_gets() {
+        for (from, tenant, session, fence, names) in core::mem::take(&mut self.early_gets) {
             self.retained_get(cx, from, tenant, session, fence, names);
         }
     }
 
-    /// Another shard (or this one) asks for single messages.
+    /// Serves a request for single retained messages from any shard, on the tenant's home shard.
     pub(crate) fn retained_get(
         &mut self,
         cx: &mut Context,
@@ -410,8 +407,8 @@ impl Scans {
         payloads::send(cx, tenant, entries, Receiver::Session { shard: from, session });
     }
 
-    /// Forgets retained messages that have expired, of all tenants in turn and some at a time: a subscriber that finds them may
-    /// never come, and they take the room of others. Those of topics that begin with `$` wait for one.
+    /// Removes expired retained messages, which use quota and may never be found by a scan. Each call continues through the
+    /// tenants for a bounded number of topics. Topics that begin with `$` are left to the scans.
     pub(crate) fn sweep_expired(&mut self, plane: &Plane, tenants: &mut Tenants) {
         let now = plane.now.wall;
         let mut budget = SWEEP_VISITS;
@@ -445,7 +442,7 @@ impl Scans {
     }
 }
 
-/// All of a replay is queued.
+/// Records that all messages of a replay have been queued.
 fn replay_scanned(plane: &mut Plane, id: SessionId, number: u64) {
     let Some(session) = plane.live_session(id) else { return };
     if session.replays_mut().scan_finished(number) && session.mark_cursor_moved() {
@@ -467,7 +464,7 @@ fn queue_retained(
     if request.resumed && qos == QoS::AtMostOnce {
         return;
     }
-    // [MQTT-3.8.3-3] speaks of retained messages as of others.
+    // [MQTT-3.8.3-3] No Local applies to retained messages too.
     let state = plane.session(session).filter(|s| s.uid() == message.publisher);
     let filter = state.and_then(|s| s.subscriptions().get(&request.filter));
     if filter.is_some_and(|s| s.options().no_local) {

@@ -74,7 +74,7 @@ impl Shard {
                 self.cx
                     .plane
                     .write(id, |conn| failed = packet.encode(conn.version(), conn.out_mut().tail()).is_err());
-                debug_assert!(!failed, "a DISCONNECT of ours always encodes");
+                debug_assert!(!failed, "the broker's DISCONNECT always encodes");
             }
         }
         self.end(id, true, true, Disconnected::ByBroker(reason));

@@ -1,10 +1,10 @@
-//! A SUBSCRIBE comes behind every message that was acknowledged before it was sent.
+//! Orders a SUBSCRIBE after every message that was acknowledged before it was sent.
 //!
-//! A publisher's acknowledgement leaves its own shard once the store has announced the commit to all of them; another
-//! shard may still have the announcement unread, or the fan-out of it unfinished. A subscription that began in between
-//! would get the message live, as if it had been there first: a retained one without its flag. So a SUBSCRIBE waits
-//! until its shard has read the mail that was there when it came, and has delivered the commits in it. In a cluster a CONNECT
-//! waits in the same way for the records of sessions.
+//! A publisher's shard acknowledges a message once the store has announced its commit to all shards. Another shard may not
+//! have read that announcement or finished its fan-out yet. A subscription that began in between would receive the message
+//! live, and a retained one without its RETAIN flag. A SUBSCRIBE therefore waits at a fence until its shard has read the
+//! messages that were in its mailbox, and has delivered the commits among them. In a cluster, a CONNECT waits in the same
+//! way for session records.
 
 use crate::authz::Request;
 use crate::codec;
@@ -21,29 +21,29 @@ use crate::topic;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// The commits that this shard was told of.
+/// Counts the batches of commits that the store has announced, and holds the requests that wait for their delivery.
 #[derive(Debug, Default)]
 pub(crate) struct Commits {
     /// Batches announced.
     pub announced: u64,
     /// Batches delivered; they are delivered in order.
     pub delivered: u64,
-    /// Connections whose SUBSCRIBE waits until so many are delivered.
+    /// Connections whose SUBSCRIBE waits, each with the value of `delivered` that it waits for.
     waiting: Vec<(u64, ConnId)>,
     /// CONNECTs that wait in the same way.
     arrivals: Vec<Arrival>,
     /// Connections whose SUBSCRIBE waits for both its barrier and its retained messages.
     loading: Vec<ConnId>,
-    /// Ends of tenants that wait until so many are delivered, with the question's token.
+    /// Tenant deletion steps that wait in the same way, each with the token of its admin request.
     pub asked: Vec<(u64, u64, TenantId)>,
 }
 
 crate::field::fields! { Commits { announced, delivered, waiting, arrivals, loading, asked } }
 
-/// A CONNECT for which the store has said that everything written before it was announced.
+/// A CONNECT whose store barrier has completed, so all earlier writes have been announced.
 #[derive(Debug)]
 struct Arrival {
-    /// So many batches have to be delivered first.
+    /// The value of `Commits::delivered` that it waits for.
     until: u64,
     conn: ConnId,
     admission: Box<Admission>,
@@ -54,11 +54,12 @@ struct Arrival {
 crate::field::fields! { Arrival { until, conn, admission, at } }
 
 impl Shard {
-    /// True if a SUBSCRIBE may be handled now. Otherwise it is asked for again later.
+    /// Whether a SUBSCRIBE may be handled now. If not, the connection resumes once it has passed the fence.
     pub(crate) fn may_subscribe(&mut self, id: ConnId, frame: &codec::Frame<'_>) -> bool {
         let (me, alone) = (self.cx.me, self.cx.shards == 1);
         let shared = self.cx.is_clustered();
-        // Such a node can't hear what was acknowledged on others, however long it waits. It may also have stood still.
+        // A node that is cut off cannot learn what other nodes have acknowledged, however long it waits. It may also only
+        // have stalled, which `pass_fences` checks.
         let cut_off = self.cx.is_cut_off();
         let all_delivered = self.commits.announced == self.commits.delivered;
         let Some(conn) = self.cx.plane.live_conn(id) else { return false };
@@ -70,12 +71,12 @@ impl Shard {
             self.want_filters(id, frame, !cut_off && self.cx.is_partitioned());
         }
         if shared && !cut_off {
-            // What was acknowledged on other nodes counts too.
+            // The barrier covers the messages that other nodes have acknowledged.
             self.cx.read(Op::Fence { conn: id }, Read::Barrier);
         } else if alone && !shared {
             self.commits.waiting.push((self.commits.announced, id));
         } else {
-            // Through the driver's mailbox, and not by the short way for mail to itself.
+            // `Context::send` would bypass the driver's mailbox and overtake the announcements in it.
             self.cx.effects.push(Effect::Peer { to: me, msg: PeerMsg::Fence { conn: id } });
         }
         false
@@ -130,8 +131,8 @@ impl Shard {
         }
     }
 
-    /// The store has answered what a CONNECT at one of several nodes waited for. The records that tell where its session is were
-    /// announced before that, and may still wait for their turn.
+    /// Handles the end of a CONNECT's store barrier in a cluster. The records that locate its session were announced
+    /// before that, but may still be queued behind fan-outs.
     pub(crate) fn arrival_told(&mut self, conn: ConnId, admission: Box<Admission>, at: Option<(Seq, bool)>) {
         let until = self.commits.announced;
         match at {
@@ -142,7 +143,8 @@ impl Shard {
         }
     }
 
-    /// The mail that was there when a SUBSCRIBE came has been read.
+    /// Handles the end of a SUBSCRIBE's barrier, or the loading of its retained messages. If it waits for both, the first
+    /// call only removes it from `loading`.
     pub(crate) fn fence_read(&mut self, conn: ConnId) {
         if let Some(at) = self.commits.loading.iter().position(|id| *id == conn) {
             self.commits.loading.swap_remove(at);
@@ -152,7 +154,7 @@ impl Shard {
         self.pass_fences();
     }
 
-    /// Lets pass whose commits are delivered.
+    /// Resumes the SUBSCRIBEs, CONNECTs and tenant deletions whose commits have been delivered.
     pub(crate) fn pass_fences(&mut self) {
         let delivered = self.commits.delivered;
         let mut waiting = core::mem::take(&mut self.commits.waiting);

@@ -86,7 +86,7 @@ pub struct Shard {
     pub(crate) cluster: Option<Box<Cluster>>,
     /// Pending SUBACKs and UNSUBACKs.
     pub(crate) gates: Slab<Gate>,
-    /// The gate that waits for the response with a given token.
+    /// The entry of `gates` that waits for the response with a given token.
     pub(crate) tokens: hashbrown::HashMap<u64, (u32, u32), foldhash::fast::FixedState>,
     pub(crate) work: VecDeque<Work>,
     pub(crate) commits: Commits,

@@ -1,5 +1,5 @@
-//! The gate before a SUBACK or UNSUBACK: it opens once the subscription is stored and works on every
-//! shard. It always has a deadline, through the operations that it waits for.
+//! Holds back a SUBACK or UNSUBACK until the change is stored and in effect on every shard. The operations that it waits
+//! for have deadlines.
 
 use crate::codec::{Packet, PropsBuf, Reason, SubAck, Version};
 use crate::delivery::{permissions, sharing};
@@ -17,26 +17,26 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Which packet leaves when it opens.
+/// The request that is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GateKind {
     Subscribe,
     Unsubscribe,
 }
 
-/// A subscription on its way to the store.
+/// A filter whose record is being written or deleted.
 #[derive(Debug)]
 pub(crate) struct Stored {
     pub filter: Box<str>,
-    /// Of its code.
+    /// The index of its reason code in the acknowledgement.
     pub index: usize,
     /// See [`crate::session::Subscription::serial`].
     pub serial: u64,
-    /// It was not there before.
+    /// No earlier SUBSCRIBE for it has been confirmed.
     pub new: bool,
 }
 
-/// A SUBACK or UNSUBACK that waits.
+/// A SUBACK or UNSUBACK that has not been sent yet.
 #[derive(Debug)]
 pub(crate) struct Gate {
     pub kind: GateKind,
@@ -44,20 +44,20 @@ pub(crate) struct Gate {
     pub session: SessionId,
     pub packet_id: u16,
     pub codes: Vec<u8>,
-    /// What denied filters, in words, where clients may know.
+    /// Names the rules that denied filters, for the Reason String. Empty unless denials may be explained.
     pub why: String,
-    /// Answers that are due.
+    /// Number of responses still missing from the store, other shards and group leaders.
     pub pending: u32,
     /// Retained messages to send afterwards.
     pub scans: Vec<ScanRequest>,
-    /// What is being stored: taken back if that fails.
+    /// The filters in the commit, which are rolled back if it fails.
     pub stored: Vec<Stored>,
-    /// Filter and index in `codes` of shared subscriptions whose leader answers, sorted by token.
+    /// The token, filter and index in `codes` of each group join, sorted by token.
     pub joins: Vec<(u64, Box<str>, usize)>,
 }
 
 impl Shard {
-    /// Puts a gate up; with nothing to wait for it opens at once.
+    /// Registers a pending acknowledgement. The connection's later publishes wait for it.
     pub(crate) fn set_gate(&mut self, gate: Gate) -> (u32, u32) {
         if let Some(conn) = self.cx.plane.conn(gate.conn) {
             conn.pipeline_mut().begin_subscription();
@@ -65,6 +65,7 @@ impl Shard {
         self.gates.insert(gate)
     }
 
+    /// Handles the result of the commit for a SUBSCRIBE or UNSUBSCRIBE.
     pub(crate) fn gate_stored(&mut self, gate_id: (u32, u32), result: &CommitResult) {
         let Some(gate) =
             self.gates.get_mut(gate_id.0, gate_id.1).debug_expect("an acknowledgement waits for its commit")
@@ -102,11 +103,11 @@ impl Shard {
                 for Stored { filter, serial, .. } in stored {
                     self.leave_filter(session, &filter, serial);
                 }
-                // [MQTT-3.10.4-2], [MQTT-3.10.4-3] What is unsent stops; what was begun is finished.
+                // [MQTT-3.10.4-2], [MQTT-3.10.4-3] Unsent messages are dropped; started deliveries are completed.
                 self.drop_unmatched(session);
             }
             (GateKind::Unsubscribe, true) => {
-                // UNSUBACK knows few codes (MQTT 5, 3.11.3); this one fits whatever the store's trouble is.
+                // UNSUBACK has few reason codes (MQTT 5, 3.11.3), and only this one fits a store failure.
                 for stored in &stored {
                     gate.codes[stored.index] = Reason::UNSPECIFIED_ERROR.0;
                 }
@@ -117,7 +118,7 @@ impl Shard {
         self.try_open(gate_id);
     }
 
-    /// The gate waits for the answer of a group's leader.
+    /// Makes the SUBACK wait for the response of a group's leader.
     fn wait_for_join(&mut self, gate_id: (u32, u32), token: u64, filter: &str, index: usize) {
         self.tokens.insert(token, gate_id);
         if let Some(gate) = self.gates.get_mut(gate_id.0, gate_id.1) {
@@ -126,18 +127,18 @@ impl Shard {
         }
     }
 
-    /// A SUBSCRIBE could not be stored: what it made anew goes again.
+    /// Removes the new subscriptions of a SUBSCRIBE that could not be stored.
     fn take_back(&mut self, session: SessionId, failed: Vec<Stored>, result: &CommitResult) {
         let mut owed = Vec::new();
         for Stored { filter, serial, new, .. } in failed {
             let present = self.cx.plane.session(session).and_then(|s| s.subscription_mut(&filter));
-            // Gone, or it was there before.
+            // Skip a subscription that has been removed since, or that existed before.
             let Some(present) = present.filter(|_| new) else { continue };
             if *result == CommitResult::Unknown {
                 present.mark_doubtful();
             }
             if present.serial() != serial || present.is_confirmed() {
-                // A later SUBSCRIBE has made it anew, or an earlier one was answered meanwhile.
+                // A later SUBSCRIBE has replaced it, or an earlier one has been stored meanwhile.
                 continue;
             }
             let doubtful = present.is_doubtful();
@@ -147,12 +148,12 @@ impl Shard {
             }
         }
         self.drop_unmatched(session);
-        // It may have been applied: then it is taken back behind it.
+        // A write that timed out may have been applied, so its records are deleted.
         filters::mark_uncertain(&mut self.cx, session, owed);
     }
 
-    /// An UNSUBSCRIBE could not be stored: its filters stay. Those that may be deleted all the same are
-    /// written again behind it.
+    /// Keeps the subscriptions of an UNSUBSCRIBE that could not be stored. After a timeout, their records may have been
+    /// deleted, so they are written again.
     fn keep_filters(&mut self, session: SessionId, failed: &[Stored], result: &CommitResult) {
         let mut owed = Vec::new();
         for Stored { filter, serial, .. } in failed {
@@ -167,7 +168,7 @@ impl Shard {
         filters::mark_uncertain(&mut self.cx, session, owed);
     }
 
-    /// 3.x has no way to say that an UNSUBSCRIBE failed, so its client gets no answer and is disconnected.
+    /// Disconnects an MQTT 3.x client whose UNSUBSCRIBE failed, because its UNSUBACK cannot report a failure.
     fn refuse_unsubscribe(&mut self, gate_id: (u32, u32)) {
         let Some(conn) = self
             .gates
@@ -182,7 +183,7 @@ impl Shard {
         }
     }
 
-    /// An interest change is in effect on one more shard.
+    /// Handles another shard's confirmation of an interest change.
     pub(crate) fn gate_token(&mut self, token: u64) {
         if self.groups.join_step_done(&mut self.cx, token) {
             return;
@@ -196,7 +197,8 @@ impl Shard {
         self.try_open(gate_id);
     }
 
-    /// A group's leader answered.
+    /// Handles a group leader's response to a join. The join belongs to a SUBSCRIBE, to a subscription that is rejoining,
+    /// or to a session that has moved away; or the response is a duplicate.
     pub(crate) fn joined(&mut self, token: u64, member: SessionId, group: GroupRef, ok: bool) {
         if self.orphan_joined(token, group, ok) {
             return;
@@ -228,15 +230,15 @@ impl Shard {
             match self.cx.plane.session(member).and_then(|s| s.subscription_mut(&filter)) {
                 Some(subscription) if ok => {
                     subscription.join_group(group);
-                    // It may have come online since it asked.
+                    // The session may have come online since it sent the join.
                     sharing::report_presence_for(&mut self.cx, member, &filter);
                 }
                 Some(_) => {
-                    // It was stored before its group could refuse it.
+                    // The subscription was stored before the group refused it, so its record has to be deleted.
                     self.drop_subscription(member, &filter);
                     filters::mark_uncertain(&mut self.cx, member, [filter].into());
                 }
-                // Unsubscribed or gone meanwhile.
+                // The session has unsubscribed or ended meanwhile.
                 None if ok => self.cx.send(group.leader, PeerMsg::GroupLeave { group, member: member_ref }),
                 None => {}
             }
@@ -246,7 +248,7 @@ impl Shard {
         }
     }
 
-    /// Sends the answer once nothing is waited for.
+    /// Sends the acknowledgement if no response is missing, and then starts sending the retained messages.
     pub(crate) fn try_open(&mut self, gate_id: (u32, u32)) {
         if self.gates.get(gate_id.0, gate_id.1).is_none_or(|g| g.pending > 0) {
             return;
@@ -262,7 +264,7 @@ impl Shard {
         }
         self.cx.unhold(gate.conn);
         if !self.cx.plane.conn(gate.conn).is_some_and(|c| c.is_online()) {
-            // The session is owed its retained messages all the same.
+            // A persistent session receives its retained messages when it reconnects.
             for request in gate.scans.into_iter().filter(|r| r.replay > 0) {
                 self.scans.begin(&mut self.cx, gate.session, request);
             }
@@ -276,7 +278,7 @@ impl Shard {
         }
         let Some(conn) = self.cx.plane.live_conn(gate.conn) else { return };
         if conn.version() < Version::V5 {
-            // 3.x knows 0, 1, 2 and 0x80; 3.1 not even 0x80, but its clients read it as "not granted".
+            // The only failure code of MQTT 3.1.1 is 0x80. MQTT 3.1 has none, but its clients read 0x80 as "not granted".
             for code in &mut codes {
                 *code = if *code >= 0x80 { 0x80 } else { *code };
             }
@@ -289,7 +291,7 @@ impl Shard {
         let Some(conn) = self.cx.plane.live_conn(gate.conn) else { return };
         let long = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };
         if Packet::SubAck(long).encoded_len(conn.version()) > conn.max_packet_out() as usize {
-            // [MQTT-3.9.2-1]
+            // [MQTT-3.9.2-1] The Reason String is omitted if it does not fit.
             props = PropsBuf::new();
         }
         let ack = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };

@@ -1,4 +1,5 @@
-//! SUBSCRIBE and UNSUBSCRIBE from a client.
+//! Handles a client's SUBSCRIBE and UNSUBSCRIBE: checks each filter, updates the session and the indexes, and starts the
+//! commit that the acknowledgement waits for.
 
 use crate::authz::{Access, Request, Verdict};
 use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
@@ -25,7 +26,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Remaining work of one SUBSCRIBE while its filters are gone through.
+/// The acknowledgement, writes and interest changes that the filters of one SUBSCRIBE accumulate.
 struct Pass {
     gate: Gate,
     writes: Vec<Write>,
@@ -99,7 +100,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Starts what a pass has to wait for.
+    /// Announces the interest changes and commits the writes. The SUBACK is sent once both are confirmed.
     fn close_pass(&mut self, session: SessionId, pass: Pass) {
         let Pass { mut gate, writes, changes } = pass;
         let announced = self.cx.announce(changes);
@@ -122,7 +123,7 @@ impl Shard {
         self.try_open(gate_id);
     }
 
-    /// One filter of a SUBSCRIBE: the code for it.
+    /// Handles one filter of a SUBSCRIBE and returns its reason code. `raw` includes any `$share/…` prefix.
     fn subscribe_one(
         &mut self,
         conn: ConnId,
@@ -191,7 +192,7 @@ impl Shard {
         let kept = persistent && stored.is_some() && options.qos > QoS::AtMostOnce;
         let remembered = wants_retained && kept && session.replays().has_room();
         let replay = if remembered { session.replays_mut().begin(raw) } else { 0 };
-        // Retained messages that are not wanted again leave those alone that are still on their way.
+        // If this SUBSCRIBE wants no retained messages, the record keeps naming an earlier one's unfinished replay.
         let named = if wants_retained { replay } else { session.replays().latest_of(raw) };
         if let (true, Some(revision)) = (persistent, stored) {
             if pass.writes.is_empty() {
@@ -205,8 +206,8 @@ impl Shard {
             pass.gate.stored.push(Stored { filter: Box::from(raw), index, serial, new });
         }
         match shared {
-            // It joins once it is stored: a message given to a subscription that is refused in the end would be
-            // lost for the group.
+            // Join only once the subscription is stored. If it were refused later, the group would lose the messages
+            // assigned to it.
             Some(_) if persistent && stored.is_some() => {}
             Some(shared) => {
                 let token = self.groups.request_join(&mut self.cx, id, shared, options.qos, None);
@@ -228,7 +229,7 @@ impl Shard {
         Reason(options.qos as u8)
     }
 
-    /// A rule forbids a filter.
+    /// Records that a rule denied a filter, and adds the explanation to the SUBACK.
     fn deny_filter(&mut self, id: SessionId, raw: &str, verdict: Verdict, pass: &mut Pass) {
         permissions::note_denial(&mut self.cx, Requester::Session(id), Access::Subscribe, raw, verdict);
         let Some(tenant) = self.cx.plane.live_session(id).map(|s| s.tenant()) else { return };
@@ -244,6 +245,7 @@ impl Shard {
         }
     }
 
+    /// Adds a subscription that is not shared to its tenant's indexes.
     fn subscribe_plain(
         &mut self,
         id: SessionId,
@@ -316,7 +318,7 @@ impl Shard {
             codes.push(Reason::SUCCESS.0);
         }
         if left {
-            // [MQTT-3.10.4-2], [MQTT-3.10.4-3] What is unsent stops; what was begun is finished.
+            // [MQTT-3.10.4-2], [MQTT-3.10.4-3] Unsent messages are dropped; started deliveries are completed.
             self.drop_unmatched(session);
         }
         let gate = Gate {
@@ -344,13 +346,13 @@ impl Shard {
         Ok(())
     }
 
-    /// Notes that an UNSUBSCRIBE of the filter is under way; returns which SUBSCRIBE it ends.
+    /// Records that an UNSUBSCRIBE of the filter is in progress. Returns the serial number of the SUBSCRIBE that it ends.
     fn mark_leaving(&mut self, id: SessionId, filter: &str) -> u64 {
         let subscription = self.cx.plane.session(id).and_then(|s| s.subscription_mut(filter));
         subscription.map_or(0, Subscription::begin_leaving)
     }
 
-    /// An UNSUBSCRIBE is in effect, unless a later SUBSCRIBE has made the filter anew.
+    /// Completes an UNSUBSCRIBE of the filter, unless a later SUBSCRIBE has replaced the subscription.
     pub(crate) fn leave_filter(&mut self, id: SessionId, filter: &str, serial: u64) {
         let present = self.cx.plane.session(id).and_then(|s| s.subscriptions().get(filter));
         if present.is_some_and(|s| s.serial() == serial) {
@@ -358,13 +360,13 @@ impl Shard {
         }
     }
 
-    /// Takes a subscription out of session, index and interest.
+    /// Removes a subscription from its session, the indexes, the announced interest and its group.
     pub(crate) fn drop_subscription(&mut self, id: SessionId, filter: &str) {
         let me = self.cx.me;
         if !self.cx.plane.session(id).is_some_and(|s| s.subscriptions().contains_key(filter)) {
             return;
         }
-        // The session may be absent, when its SUBSCRIBE failed behind it.
+        // The session may have gone offline before its SUBSCRIBE failed. Its backlog is then counted anew, without the filter.
         offline::unwatch_backlog(&mut self.cx, id);
         let Some(session) = self.cx.plane.live_session(id) else { return };
         let Some(subscription) = session.unsubscribe(filter).debug_expect("the filter was just found") else {
@@ -395,11 +397,11 @@ impl Shard {
         offline::watch_backlog(&mut self.cx, id);
     }
 
-    /// Forgets queued messages that no subscription matches any more.
+    /// Removes the queued messages that no subscription matches any more.
     pub(crate) fn drop_unmatched(&mut self, id: SessionId) {
         let Some(session) = self.cx.plane.session(id) else { return };
         let (tenant, uid) = (session.tenant(), session.uid());
-        // The index tells in the time of one publish, however many filters the session has.
+        // Matching in the index costs as much as one publish, however many filters the session has.
         let Some(index) = self.cx.tenants.get(tenant.0 as usize).map(|t| t.index()) else { return };
         let lists = &mut self.cx.lists;
         session.retain_queued(|queued| {

@@ -1,5 +1,4 @@
-//! The shard's timers, all on one wheel. They are never cancelled, so each handler checks whether its work is
-//! still due. Deadlines that can be weeks away are in [`Absences`](crate::session::deadlines::Absences).
+//! Runs the shard's timers, which are all on one wheel. Deadlines that can be weeks away are in [`Absences`](crate::session::deadlines::Absences).
 
 use crate::cluster::links::RESEND_MS;
 use crate::delivery::{offline, pages};

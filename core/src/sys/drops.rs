@@ -353,10 +353,13 @@ mod tests {
         let own = ledger.of(TenantId(0)).expect("drops");
         assert_eq!(own.totals().of(Drop::SlowConsumerQos0), 170_001);
         assert_eq!(own.iter().count(), super::ENTRIES);
-        assert!(own.iter().any(|d| &*d.topic == "rare"), "what is rare stays");
+        assert!(own.iter().any(|d| &*d.topic == "rare"), "a rare topic keeps its entry");
         assert!(own.iter().map(|d| d.count).sum::<u64>() <= 170_001);
         for entry in own.iter().filter(|d| &*d.topic == "loud") {
-            assert!((5_000..20_000).contains(&entry.count), "of a fan-out everybody is seen: {entry:?}");
+            assert!(
+                (5_000..20_000).contains(&entry.count),
+                "every receiver of a fan-out is sampled: {entry:?}"
+            );
         }
     }
 

@@ -175,13 +175,17 @@ mod tests {
         // The old value is unchanged.
         assert_eq!(first.name(b), Some("b"));
         assert_eq!(third.with("_sys").err(), Some(NameError::Reserved));
-        assert_eq!(third.with("a").expect("it is there").numbers(), 3);
+        assert_eq!(third.with("a").expect("an existing name").numbers(), 3);
     }
 
     #[test]
     fn names_come_together_and_those_that_are_there_cost_no_copy() {
         let first = Registry::placed(&[("a", true), ("b", false), ("a", false)]).expect("good names");
-        assert_eq!((first.numbers(), first.is_spread(TenantId(0))), (2, true), "the first of a name counts");
+        assert_eq!(
+            (first.numbers(), first.is_spread(TenantId(0))),
+            (2, true),
+            "the first entry for a name applies"
+        );
         let same = first.with_all(&[("b", true), ("a", true)]).expect("good names");
         assert!(Arc::ptr_eq(&first.inner, &same.inner));
         let more = first.with_all(&[("c", false), ("a", true), ("d", true)]).expect("good names");

@@ -3,7 +3,7 @@
 //! nodes agree without querying each other (docs/adr/0005).
 //!
 //! One node owns a session at a time, but its client can reconnect to any node. That node claims the session
-//! with a conditional write of its record, and then reads the rest ([`bring`]). The previous owner sees the
+//! with a conditional write of its record, and then reads the rest ([`takeover`]). The previous owner sees the
 //! new record and drops the session. Its writes in flight are refused, because they are conditional on the
 //! old record.
 
@@ -304,7 +304,7 @@ impl Shard {
         }
         // Does nothing if the session already ended with its connection.
         let writes = self.end_session_writes(id);
-        debug_assert!(writes.is_empty(), "nothing of it is ours to write");
+        debug_assert!(writes.is_empty(), "a disowned session needs no writes");
         if persistent {
             // It does not leave the groups that it was joining either. Those memberships now belong to the
             // other node.
