@@ -35,7 +35,7 @@ pub enum Effect {
     Peer {
         /// The receiving shard, on this node.
         to: ShardIx,
-        /// The message to deliver as [`Input::Peer`].
+        /// The message to deliver as [`Input::Peer`](crate::shard::input::Input::Peer).
         msg: PeerMsg,
     },
     /// Broadcast to every shard of every other node, at most once.
@@ -51,7 +51,7 @@ pub enum Effect {
     },
     /// Commit to the store.
     Commit {
-        /// The ID to return in [`Input::CommitDone`].
+        /// The ID to return in [`Input::CommitDone`](crate::shard::input::Input::CommitDone).
         op: OpId,
         /// The writes, applied atomically.
         writes: Vec<Write>,
@@ -60,14 +60,14 @@ pub enum Effect {
     },
     /// Read from the store.
     Read {
-        /// The ID to return in [`Input::ReadDone`].
+        /// The ID to return in [`Input::ReadDone`](crate::shard::input::Input::ReadDone).
         op: OpId,
         /// The read request.
         read: Read,
     },
     /// Pass an established connection's AUTH packet to the authenticator.
     Auth {
-        /// The ID to return in [`Input::AuthDone`].
+        /// The ID to return in [`Input::AuthDone`](crate::shard::input::Input::AuthDone).
         op: OpId,
         /// The connection that is re-authenticating.
         conn: ConnId,
@@ -81,7 +81,7 @@ pub enum Effect {
         /// This shard needs none of the tenant's messages at or below this position.
         floor: Position,
     },
-    /// The response to an [`Input::Ask`].
+    /// The response to an [`Input::Ask`](crate::shard::input::Input::Ask).
     Answer {
         /// The request's token.
         token: u64,

@@ -18,7 +18,7 @@ pub(crate) struct Rate {
     /// The bucket is filled by leases from the tenant's home shard instead of by time.
     pub leased: bool,
     /// A lease request is pending.
-    pub asked: bool,
+    pub lease_requested: bool,
     /// Number of tokens to request in the next lease.
     pub want: u64,
     /// Tokens taken since `counted`.
@@ -26,13 +26,23 @@ pub(crate) struct Rate {
     counted: Mono,
 }
 
-crate::field::fields! { Rate { limit, observe, level, at, leased, asked, want, taken, counted } }
+crate::field::fields! { Rate { limit, observe, level, at, leased, lease_requested, want, taken, counted } }
 
 impl Rate {
     /// A full bucket that refills over time.
     pub fn new(limit: u64, observe: bool, now: Mono) -> Rate {
         let level = limit as i64 * PARTS;
-        Rate { limit, observe, level, at: now, leased: false, asked: false, want: 0, taken: 0, counted: now }
+        Rate {
+            limit,
+            observe,
+            level,
+            at: now,
+            leased: false,
+            lease_requested: false,
+            want: 0,
+            taken: 0,
+            counted: now,
+        }
     }
 
     /// An empty bucket that is filled by leases.
@@ -43,7 +53,7 @@ impl Rate {
             level: 0,
             at: now,
             leased: true,
-            asked: false,
+            lease_requested: false,
             want: 0,
             taken: 0,
             counted: now,
@@ -109,7 +119,7 @@ impl Rate {
 
     /// Takes `n` tokens if they are available, and returns false otherwise. A leased bucket always returns
     /// true.
-    pub fn watch(&mut self, n: u64, now: Mono) -> bool {
+    pub fn take_if_available(&mut self, n: u64, now: Mono) -> bool {
         if self.leased {
             // The home shard settles the debt, and reports any excess in its response.
             self.take(n);
@@ -125,7 +135,7 @@ impl Rate {
 
     /// Adds the tokens of a lease.
     pub fn add(&mut self, tokens: u64) {
-        self.asked = false;
+        self.lease_requested = false;
         self.level = self.level.saturating_add(tokens as i64 * PARTS).min(self.full());
         // Debt incurred meanwhile is settled too, even if no further message arrives.
         self.want = if self.observe { (-self.level).max(0) as u64 / PARTS as u64 } else { 0 };
@@ -146,7 +156,7 @@ mod tests {
     const SECOND: u64 = 1_000_000;
 
     #[test]
-    fn over_any_time_no_more_passes_than_the_rate_and_one_bucket() {
+    fn throughput_is_limited_to_the_rate_plus_one_burst() {
         let mut rate = Rate::new(10, false, Mono(0));
         let mut passed = 0;
         for micros in (0..10 * SECOND).step_by(777) {
@@ -159,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_larger_than_the_bucket_passes_a_full_one_and_is_paid_off() {
+    fn an_oversized_request_passes_a_full_bucket_and_delays_later_ones() {
         let mut rate = Rate::new(100, false, Mono(0));
         assert!(rate.is_ready(1_000, Mono(0)));
         rate.take(1_000);
@@ -169,11 +179,11 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_that_counts_takes_only_what_is_there() {
+    fn an_observed_rate_takes_only_available_tokens() {
         let mut rate = Rate::new(2, true, Mono(0));
-        let passed: Vec<bool> = (0..4).map(|_| rate.watch(1, Mono(0))).collect();
+        let passed: Vec<bool> = (0..4).map(|_| rate.take_if_available(1, Mono(0))).collect();
         assert_eq!(passed, [true, true, false, false]);
-        assert!(rate.watch(1, Mono(SECOND / 2)));
+        assert!(rate.take_if_available(1, Mono(SECOND / 2)));
     }
 
     use alloc::vec::Vec;

@@ -26,7 +26,7 @@ pub(crate) struct RouteCache {
     /// The denial, if the client may not publish to the topic.
     pub denied: Option<Verdict>,
     /// The verdict depends on QoS or RETAIN, so it is valid for one publish only.
-    pub by_quality: bool,
+    pub per_publish: bool,
     /// The matching lists of the live index, with the index generation that they are valid for.
     live: Option<(u64, SmallVec<[ListId; 4]>)>,
     /// Whether the durable index matches, with the index generation that this is valid for.
@@ -35,24 +35,24 @@ pub(crate) struct RouteCache {
     peers: Option<(u64, Peers)>,
 }
 
-crate::field::fields! { RouteCache { topic, rules, denied, by_quality, live, durable; peers(put_none, take_new) } }
+crate::field::fields! { RouteCache { topic, rules, denied, per_publish, live, durable; peers(put_none, take_new) } }
 
 pub(crate) type Peers = SmallVec<[ShardIx; 8]>;
 
 impl RouteCache {
     /// Whether `topic` is cached under this rules version, which implies that it is well-formed.
     #[inline]
-    pub fn knows(&self, topic: &str, rules: u64) -> bool {
+    pub fn has_topic(&self, topic: &str, rules: u64) -> bool {
         self.rules == rules && self.topic == topic
     }
 
     /// Resets the cache for a topic that has been validated.
-    pub fn learn(&mut self, topic: &str, rules: u64, denied: Option<Verdict>, by_quality: bool) {
+    pub fn reset_for(&mut self, topic: &str, rules: u64, denied: Option<Verdict>, per_publish: bool) {
         self.topic.clear();
         self.topic.push_str(topic);
         self.rules = rules;
         self.denied = denied;
-        self.by_quality = by_quality;
+        self.per_publish = per_publish;
         self.live = None;
         self.durable = None;
         self.peers = None;
@@ -81,13 +81,13 @@ impl RouteCache {
 
     /// Whether the matching lists are cached for this index generation.
     #[inline]
-    pub fn knows_lists(&self, generation: u64) -> bool {
+    pub fn has_lists(&self, generation: u64) -> bool {
         matches!(&self.live, Some((known, _)) if *known == generation)
     }
 
     /// Whether the durable match is cached for this index generation.
     #[inline]
-    pub fn knows_durable(&self, generation: u64) -> bool {
+    pub fn has_durable(&self, generation: u64) -> bool {
         matches!(self.durable, Some((known, _)) if known == generation)
     }
 

@@ -1,20 +1,20 @@
 //! Runs the queries behind the console's views.
 
-use crate::admin::{LOOKED_AT, queue};
+use crate::admin::{MAX_SESSIONS_VISITED, queue};
 use crate::ask::inspect::{GroupInfo, Inspected, Inspection, Totals};
 use crate::ask::{Answer, SubscriptionInfo};
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::context::Context;
 use crate::group::Groups;
 use crate::ids::TenantId;
-use crate::pending::ops::{Op, Then};
+use crate::pending::ops::{AdminRead, Op};
 use crate::persistence::Persistence;
 use crate::tenant_state::Tenants;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-fn totals(plane: &Plane, tenants: &Tenants) -> Inspected {
+fn totals(clients: &Clients, tenants: &Tenants) -> Inspected {
     let mut all: Vec<Totals> = tenants
         .iter()
         .map(|tenant| &tenant.counters)
@@ -28,12 +28,12 @@ fn totals(plane: &Plane, tenants: &Tenants) -> Inspected {
             ..Totals::default()
         })
         .collect();
-    for (tenant, dropped) in plane.drops.sums() {
+    for (tenant, dropped) in clients.drops.sums() {
         if let Some(totals) = all.get_mut(tenant.0 as usize) {
             totals.dropped = dropped;
         }
     }
-    for (_, _, session) in plane.sessions.iter() {
+    for (_, _, session) in clients.sessions.iter() {
         if let Some(totals) = all.get_mut(session.tenant().0 as usize) {
             totals.queued += (session.feed().pending().len() + session.window().inflight().len()) as u64;
         }
@@ -43,10 +43,10 @@ fn totals(plane: &Plane, tenants: &Tenants) -> Inspected {
     )
 }
 
-fn subscriptions(plane: &Plane, tenant: TenantId, from: u32, name: Option<&str>) -> Inspected {
+fn subscriptions(clients: &Clients, tenant: TenantId, from: u32, name: Option<&str>) -> Inspected {
     let (mut found, mut visited) = (Vec::new(), 0);
-    for (idx, _, session) in plane.sessions.iter_from(from) {
-        if visited >= LOOKED_AT {
+    for (idx, _, session) in clients.sessions.iter_from(from) {
+        if visited >= MAX_SESSIONS_VISITED {
             return Inspected::Subscriptions(found, Some(idx));
         }
         visited += 1;
@@ -81,9 +81,9 @@ pub(crate) fn run(
     inspection: Inspection,
 ) -> Option<Answer> {
     Some(Answer::Inspected(match inspection {
-        Inspection::Totals => totals(&cx.plane, &cx.tenants),
+        Inspection::Totals => totals(&cx.clients, &cx.tenants),
         Inspection::Subscriptions { tenant, from, topic } => {
-            subscriptions(&cx.plane, tenant, from, topic.as_deref())
+            subscriptions(&cx.clients, tenant, from, topic.as_deref())
         }
         Inspection::Groups { tenant } => Inspected::Groups(
             groups
@@ -106,8 +106,8 @@ pub(crate) fn run(
             else {
                 return Some(Answer::Inspected(Inspected::Count(0)));
             };
-            let read = group.reader(&cx.plane).bound(queue::ALL, u64::MAX);
-            cx.read(Op::Inspect { token, then: Then::Count }, read);
+            let read = group.reader(&cx.clients).bound(queue::NO_LIMIT, u64::MAX);
+            cx.read(Op::Inspect { token, purpose: AdminRead::Count }, read);
             return None;
         }
         Inspection::Queue { tenant, client } => {

@@ -6,7 +6,7 @@ pub(crate) mod queue;
 pub(crate) mod read;
 
 /// Maximum number of sessions that one request examines.
-const LOOKED_AT: usize = 4096;
+const MAX_SESSIONS_VISITED: usize = 4096;
 
 /// Maximum number of retained topics that one request examines.
-const NAMES_LOOKED_AT: u32 = 4096;
+const MAX_TOPICS_VISITED: u32 = 4096;

@@ -2,11 +2,11 @@
 
 use crate::ask::Answer;
 use crate::ask::inspect::Inspected;
-use crate::clients::{Followup, Plane};
+use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::{offline, pages, reads};
 use crate::ids::{OpId, SessionId};
-use crate::pending::ops::{Op, Then};
+use crate::pending::ops::{AdminRead, Op};
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::session::feed::Source;
@@ -16,21 +16,21 @@ use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 
 /// The most messages that are shown.
-const SHOWN: usize = 100;
+const MAX_SHOWN: usize = 100;
 /// A limit that never applies. Without one, a cluster would read every message instead of counting.
-pub(super) const ALL: u64 = u32::MAX as u64;
+pub(super) const NO_LIMIT: u64 = u32::MAX as u64;
 
 pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
-    if !cx.plane.session(id)?.feed().is_behind() {
-        return shown(&mut cx.plane, id, &[]);
+    if !cx.clients.session(id)?.feed().is_behind() {
+        return shown(&mut cx.clients, id, &[]);
     }
-    let read = pages::log_read(&mut cx.plane, id)?.page();
-    cx.read(Op::Inspect { token, then: Then::Peek(id) }, read);
+    let read = pages::log_read(&mut cx.clients, id)?.page();
+    cx.read(Op::Inspect { token, purpose: AdminRead::Peek(id) }, read);
     None
 }
 
-fn shown(plane: &mut Plane, id: SessionId, logged: &[LogEntry]) -> Option<Answer> {
-    let (now, session) = (plane.now.wall, plane.session(id)?);
+fn shown(clients: &mut Clients, id: SessionId, logged: &[LogEntry]) -> Option<Answer> {
+    let (now, session) = (clients.now.wall, clients.session(id)?);
     let unread =
         logged.iter().filter(|entry| !session.feed().read_pos().covers(entry.seq.partition(), entry.seq));
     let unsent = session
@@ -43,7 +43,7 @@ fn shown(plane: &mut Plane, id: SessionId, logged: &[LogEntry]) -> Option<Answer
         session.window().inflight().iter().filter_map(|entry| Some((entry.message.clone()?, true)));
     let all = inflight
         .chain(unsent.filter(|message| !message.is_expired(now)).map(|message| (message.clone(), false)));
-    Some(Answer::Inspected(Inspected::Queue(all.take(SHOWN).collect())))
+    Some(Answer::Inspected(Inspected::Queue(all.take(MAX_SHOWN).collect())))
 }
 
 /// Retained messages and those of shared groups stay, because their senders track them.
@@ -53,14 +53,14 @@ pub(super) fn purge(
     token: u64,
     id: SessionId,
 ) -> Option<Answer> {
-    let session = cx.plane.session(id)?;
+    let session = cx.clients.session(id)?;
     if session.is_reloading() {
         return Some(Answer::Busy);
     }
     let count =
         session.feed_mut().retain(|queued| !matches!(queued.source, Source::Log | Source::Live)) as u64;
-    cx.plane.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(count, None));
-    purge_log(cx, persistence, token, id, cx.plane.head.clone(), count)
+    cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(count, None));
+    purge_log(cx, persistence, token, id, cx.clients.head.clone(), count)
 }
 
 /// Reads the next page to drop, or stores the cursor once `end` is reached.
@@ -72,12 +72,12 @@ fn purge_log(
     end: Position,
     count: u64,
 ) -> Option<Answer> {
-    let session = cx.plane.session(id)?;
+    let session = cx.clients.session(id)?;
     if session.feed().is_behind() && !session.feed().read_pos().covers_all(&end) {
-        let read = pages::log_read(&mut cx.plane, id)?.page();
+        let read = pages::log_read(&mut cx.clients, id)?.page();
         // This replaces the session's own read, so nothing is delivered meanwhile.
-        let op = cx.read(Op::Inspect { token, then: Then::Purge(id, end, count) }, read);
-        cx.plane.session(id)?.feed_mut().begin_read(op);
+        let op = cx.read(Op::Inspect { token, purpose: AdminRead::Purge(id, end, count) }, read);
+        cx.clients.session(id)?.feed_mut().begin_read(op);
         return None;
     }
     if session.conn().is_none() {
@@ -86,17 +86,17 @@ fn purge_log(
         offline::unwatch_backlog(cx, id);
         offline::watch_backlog(cx, id);
     } else if session.mark_cursor_moved() {
-        cx.plane.followups.push(Followup::Moved(id));
+        cx.clients.followups.push(Followup::Moved(id));
     }
-    if cx.plane.is_attached(id) {
-        cx.plane.pump(id);
+    if cx.clients.is_attached(id) {
+        cx.clients.pump(id);
     }
     Some(Answer::Inspected(Inspected::Count(count)))
 }
 
 /// Continues an admin request after its read. Returns `None` if another read follows.
 pub(crate) fn finish(
-    then: Then,
+    purpose: AdminRead,
     cx: &mut Context,
     quotas: &Quotas,
     persistence: &mut Persistence,
@@ -104,25 +104,25 @@ pub(crate) fn finish(
     result: ReadResult,
 ) -> Option<Answer> {
     let failed = Some(Answer::Failed(CommitResult::Refused(Refusal::Unavailable)));
-    match then {
-        Then::Count => {
+    match purpose {
+        AdminRead::Count => {
             reads::measured(result).map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)
         }
-        Then::Peek(id) => reads::page(result)
-            .map(|page| shown(&mut cx.plane, id, &page.entries).unwrap_or(Answer::Missing))
+        AdminRead::Peek(id) => reads::page(result)
+            .map(|page| shown(&mut cx.clients, id, &page.entries).unwrap_or(Answer::Missing))
             .or(failed),
-        Then::Purge(id, end, count) if pages::take_read(&mut cx.plane, op, id) => {
+        AdminRead::Purge(id, end, count) if pages::take_read(&mut cx.clients, op, id) => {
             let answer = reads::page(result).map_or(failed, |page| {
                 let mut dropped = 0;
-                if !pages::subscribed_since(&mut cx.plane, id) {
+                if !pages::subscribed_since(&mut cx.clients, id) {
                     pages::take_page(cx, id, page, |_, _| dropped += 1);
                 }
-                cx.plane.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(dropped, None));
+                cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(dropped, None));
                 purge_log(cx, persistence, token, id, end, count + dropped)
             });
             pages::read_next(cx, quotas, id);
             answer
         }
-        Then::Purge(..) => Some(Answer::Busy),
+        AdminRead::Purge(..) => Some(Answer::Busy),
     }
 }

@@ -1,8 +1,8 @@
 //! Read-only admin queries.
 
-use crate::admin::{LOOKED_AT, NAMES_LOOKED_AT};
+use crate::admin::{MAX_SESSIONS_VISITED, MAX_TOPICS_VISITED};
 use crate::ask::{Answer, ConnectionInfo, SessionFilter, SessionInfo, SubscriptionInfo};
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::context::Context;
 use crate::delivery::{pages, reads};
 use crate::effect::Effect;
@@ -33,7 +33,7 @@ impl SessionFilter {
 }
 
 pub(crate) fn list_sessions(
-    plane: &mut Plane,
+    clients: &mut Clients,
     tenant: TenantId,
     from: u32,
     max: u32,
@@ -41,8 +41,8 @@ pub(crate) fn list_sessions(
 ) -> Answer {
     let mut found = Vec::new();
     let mut next = None;
-    for (looked_at, (idx, generation, session)) in plane.sessions.iter_from(from).enumerate() {
-        if found.len() >= max as usize || looked_at >= LOOKED_AT {
+    for (visited, (idx, generation, session)) in clients.sessions.iter_from(from).enumerate() {
+        if found.len() >= max as usize || visited >= MAX_SESSIONS_VISITED {
             next = Some(idx);
             break;
         }
@@ -50,12 +50,17 @@ pub(crate) fn list_sessions(
             found.push(SessionId { idx, generation });
         }
     }
-    let sessions = found.into_iter().filter_map(|id| session_info(plane, id)).collect();
+    let sessions = found.into_iter().filter_map(|id| session_info(clients, id)).collect();
     Answer::Sessions { sessions, next }
 }
 
-pub(crate) fn one_session(plane: &mut Plane, tenants: &Tenants, tenant: TenantId, client: &str) -> Answer {
-    let info = tenants.client(tenant, client).and_then(|id| session_info(plane, id));
+pub(crate) fn one_session(
+    clients: &mut Clients,
+    tenants: &Tenants,
+    tenant: TenantId,
+    client: &str,
+) -> Answer {
+    let info = tenants.client(tenant, client).and_then(|id| session_info(clients, id));
     info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)))
 }
 
@@ -70,12 +75,12 @@ pub(crate) fn count_backlog(
     let behind = cx
         .tenants
         .client(tenant, client)
-        .filter(|id| cx.plane.session(*id).is_some_and(|s| s.feed().is_behind()));
-    let Some((id, read)) = behind.and_then(|id| Some((id, pages::log_read(&mut cx.plane, id)?))) else {
-        return Some(one_session(&mut cx.plane, &cx.tenants, tenant, client));
+        .filter(|id| cx.clients.session(*id).is_some_and(|s| s.feed().is_behind()));
+    let Some((id, read)) = behind.and_then(|id| Some((id, pages::log_read(&mut cx.clients, id)?))) else {
+        return Some(one_session(&mut cx.clients, &cx.tenants, tenant, client));
     };
-    let limits = quotas.offline_limits(&cx.plane, id);
-    let limited = limits.when_full == WhenFull::DropOldest && !cx.plane.is_attached(id);
+    let limits = quotas.offline_limits(&cx.clients, id);
+    let limited = limits.when_full == WhenFull::DropOldest && !cx.clients.is_attached(id);
     // Without any limit a cluster would read every message instead of counting.
     let (max_count, max_bytes) =
         if limited { (limits.max_messages, limits.max_bytes) } else { (u64::from(u32::MAX), u64::MAX) };
@@ -85,13 +90,13 @@ pub(crate) fn count_backlog(
 
 /// If the store failed, `lag` remains the distance in the log, which is an upper bound.
 pub(crate) fn backlog_counted(
-    plane: &mut Plane,
+    clients: &mut Clients,
     effects: &mut Vec<Effect>,
     token: u64,
     id: SessionId,
     result: ReadResult,
 ) {
-    let mut info = session_info(plane, id);
+    let mut info = session_info(clients, id);
     if let (Some(info), Some(Measured { kept, kept_bytes, .. })) = (&mut info, &reads::measured(result)) {
         info.lag = Some(*kept);
         info.queued = info.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
@@ -101,8 +106,8 @@ pub(crate) fn backlog_counted(
     effects.push(Effect::Answer { token, answer });
 }
 
-fn session_info(plane: &mut Plane, id: SessionId) -> Option<SessionInfo> {
-    let session = plane.sessions.get(id.idx, id.generation)?;
+fn session_info(clients: &mut Clients, id: SessionId) -> Option<SessionInfo> {
+    let session = clients.sessions.get(id.idx, id.generation)?;
     let conn = session.conn();
     let mut info = SessionInfo {
         client: Box::<str>::from(session.client_id()),
@@ -110,7 +115,7 @@ fn session_info(plane: &mut Plane, id: SessionId) -> Option<SessionInfo> {
         connection: None,
         away_since: session.away().map(|away| away.since),
         persistent: session.is_persistent(),
-        client_type: session.client_type(&plane.settings),
+        client_type: session.client_type(&clients.settings),
         expiry_secs: session.expiry_secs(),
         subscriptions: session.subscriptions().len() as u32,
         inflight: session.window().inflight().len() as u32,
@@ -118,12 +123,12 @@ fn session_info(plane: &mut Plane, id: SessionId) -> Option<SessionInfo> {
         inbound: session.inbound().accepted_count() as u32,
         queued: session.feed().pending().len() as u32,
         queued_bytes: session.feed().pending_bytes() as u64,
-        lag: session.feed().is_behind().then(|| session.feed().read_pos().distance_to(&plane.head)),
+        lag: session.feed().is_behind().then(|| session.feed().read_pos().distance_to(&clients.head)),
         will: session.will().is_some(),
         epoch: session.epoch(),
         last_disconnect: session.last_disconnect(),
     };
-    info.connection = conn.and_then(|id| plane.conn(id)).map(|conn| ConnectionInfo {
+    info.connection = conn.and_then(|id| clients.conn(id)).map(|conn| ConnectionInfo {
         id: conn.id(),
         version: conn.version(),
         keep_alive: conn.activity().keep_alive_secs(),
@@ -135,7 +140,7 @@ fn session_info(plane: &mut Plane, id: SessionId) -> Option<SessionInfo> {
 }
 
 pub(crate) fn list_subscriptions(
-    plane: &mut Plane,
+    clients: &mut Clients,
     tenants: &Tenants,
     tenant: TenantId,
     client: &str,
@@ -143,7 +148,7 @@ pub(crate) fn list_subscriptions(
     max: u32,
 ) -> Answer {
     let Some(id) = tenants.client(tenant, client) else { return Answer::Missing };
-    let Some(session) = plane.live_session(id) else { return Answer::Missing };
+    let Some(session) = clients.live_session(id) else { return Answer::Missing };
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let mut rest = session.subscriptions().range::<str, _>((from, Bound::Unbounded));
     let page = rest.by_ref().take(max as usize);
@@ -161,9 +166,9 @@ pub(crate) fn list_retained(
     mut cursor: Box<RetainedCursor>,
     max: u32,
 ) -> Option<Answer> {
-    let now = cx.plane.now.wall;
+    let now = cx.clients.now.wall;
     let Some(state) = cx.tenants.state_mut(tenant) else { return Some(Answer::Missing) };
-    let (mut budget, mut entries) = (NAMES_LOOKED_AT, Entries::default());
+    let (mut budget, mut entries) = (MAX_TOPICS_VISITED, Entries::default());
     let step = state.retained.scan_with(&mut cursor, &mut budget, |topic, retained| {
         if retained.expires > now {
             entries.push(topic, retained);

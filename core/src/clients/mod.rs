@@ -15,7 +15,7 @@ use crate::session::Session;
 use crate::settings::Settings;
 use crate::slab::Slab;
 use crate::store::position::Position;
-use crate::sys::drops::{DropLedger, Lost, Party, Role};
+use crate::sys::drops::{DropStats, Lost, Party, Role};
 use crate::sys::{Counters, Drop};
 use crate::time::Now;
 use alloc::boxed::Box;
@@ -43,7 +43,7 @@ pub(crate) enum Followup {
 
 /// Sessions, connections and their buffers.
 #[derive(Debug)]
-pub(crate) struct Plane {
+pub(crate) struct Clients {
     pub now: Now,
     pub settings: Box<Settings>,
     pub sessions: Slab<Session>,
@@ -53,7 +53,7 @@ pub(crate) struct Plane {
     pub head: Position,
     pub counters: Counters,
     /// Drop statistics per tenant.
-    pub drops: DropLedger,
+    pub drops: DropStats,
     pub followups: Vec<Followup>,
     /// PUBLISH packets sent that [`Shard::settle`](crate::shard::Shard::settle) has not counted yet.
     pub sent: Vec<(TenantId, u64)>,
@@ -61,7 +61,7 @@ pub(crate) struct Plane {
     pub rates: DeliveryRates,
 }
 
-impl Plane {
+impl Clients {
     /// `None` once the socket has closed, which is normal for a handle from a timer, a response or a queue.
     #[inline]
     pub fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
@@ -128,7 +128,7 @@ impl Plane {
         conn.traffic_mut().responded();
         let idx = id.idx as usize;
         if let Some(Some(conn)) = self.conns.get_mut(idx) {
-            Plane::mark(&mut self.dirty, conn);
+            Clients::mark(&mut self.dirty, conn);
         }
     }
 

@@ -2,7 +2,7 @@
 //! tenant's other sessions. If its queue fills, it is treated like any slow consumer: messages are left in
 //! the log, or dropped if they are QoS 0.
 
-use crate::clients::{Followup, Plane};
+use crate::clients::{Clients, Followup};
 use crate::conn::Conn;
 use crate::ids::{ConnId, TenantId};
 use crate::message::MessageParts;
@@ -89,7 +89,7 @@ pub(crate) fn take(
         for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
             match rate {
                 // A waiting message is checked repeatedly, so an observed rate counts it only when it passes.
-                Some(rate) if rate.observe => hit[1] += u64::from(!rate.watch(n, now)),
+                Some(rate) if rate.observe => hit[1] += u64::from(!rate.take_if_available(n, now)),
                 Some(rate) => rate.take(n),
                 None => {}
             }
@@ -102,7 +102,7 @@ pub(crate) fn take(
         conn.quota_mut().wait_for_delivery();
         own.waiting.push_back((conn.id(), amounts[1]));
     }
-    let asks = own.rates().into_iter().flatten().any(|r| r.leased && !r.asked && r.want > 0);
+    let asks = own.rates().into_iter().flatten().any(|r| r.leased && !r.lease_requested && r.want > 0);
     if joins || asks {
         followups.push(Followup::Tokens(own.tenant));
     }
@@ -116,7 +116,7 @@ pub(crate) fn charge(rates: &mut DeliveryRates, parts: &MessageParts<'_>, now: M
     let mut hits = own.hits;
     for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
         match rate {
-            Some(rate) if rate.observe => hit[1] += u64::from(!rate.watch(n, now)),
+            Some(rate) if rate.observe => hit[1] += u64::from(!rate.take_if_available(n, now)),
             Some(rate) => rate.take(n),
             None => {}
         }
@@ -124,7 +124,7 @@ pub(crate) fn charge(rates: &mut DeliveryRates, parts: &MessageParts<'_>, now: M
     own.hits = hits;
 }
 
-impl Plane {
+impl Clients {
     pub(crate) fn take_delivery_limits(&mut self, tenant: TenantId, limits: &TenantLimits, leased: bool) {
         let at = tenant.0 as usize;
         let now = self.now.mono;

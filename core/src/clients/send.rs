@@ -1,6 +1,6 @@
 //! The hot path of delivery: writes a message to a socket buffer, queues it or leaves it in the log.
 
-use crate::clients::{Followup, Plane, rates};
+use crate::clients::{Clients, Followup, rates};
 use crate::codec::{self, PublishHead, Version};
 use crate::conn::alias::AliasOut;
 use crate::conn::outbuf::SHARE_FROM;
@@ -10,8 +10,8 @@ use crate::invariant::DebugExpect;
 use crate::message::{Message, MessageParts, QoS};
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::{Queued, Source};
-use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::{Grant, Outgoing};
+use crate::session::window::{Inflight, Stage};
 use crate::store::position::{Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
@@ -19,11 +19,11 @@ use crate::time::{Now, Wall};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-impl Plane {
+impl Clients {
     /// Like `mark`, and also counts a PUBLISH for the connection's tenant.
     #[inline]
     fn mark_sent(dirty: &mut Vec<ConnId>, sent: &mut Vec<(TenantId, u64)>, conn: &mut Conn) {
-        Plane::mark(dirty, conn);
+        Clients::mark(dirty, conn);
         let tenant = conn.tenant();
         match sent.last_mut() {
             Some((last, count)) if *last == tenant => *count += 1,
@@ -32,7 +32,7 @@ impl Plane {
     }
 
     /// Advances the stored cursor past a matching message that is not for the session. A partitioned store would queue it.
-    pub fn pass_over(&mut self, id: SessionId, item: &Outgoing<'_>) {
+    pub fn skip_message(&mut self, id: SessionId, item: &Outgoing<'_>) {
         if item.pos.is_some_and(|(partition, _)| partition.0 > 0)
             && let Some(session) = self.session(id)
             && session.mark_cursor_moved()
@@ -55,7 +55,7 @@ impl Plane {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
             let counters = (&mut self.counters, self.now);
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);
-            return self.pass_over(id, item);
+            return self.skip_message(id, item);
         }
         let qos = item.parts.qos.min(grant.qos);
         // A QoS 0 message that was logged for a durable subscription is treated like other logged messages.
@@ -135,7 +135,7 @@ impl Plane {
                     pos: item.pos,
                 };
                 if put_publish(conn, &item.parts, item.shared.as_ref(), &head, self.now) {
-                    Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
+                    Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
                     // A clean session never resends, so it needs no body.
                     let message = session.is_persistent().then(|| item.message());
                     session.window_mut().push(Inflight {
@@ -238,7 +238,7 @@ impl Plane {
             item.message();
         }
         if put_publish(conn, &item.parts, item.shared.as_ref(), &head, self.now) {
-            Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
+            Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
         } else {
             self.dropped_of(id, Role::Receiver, Drop::TooLargeForClient, &lost);
         }
@@ -297,7 +297,7 @@ impl Plane {
                 };
                 let sent = put_publish(conn, &parts, Some(shared), &head, self.now);
                 if sent {
-                    Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
+                    Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
                 }
                 self.finish_front(id, if sent { None } else { Some(Drop::TooLargeForClient) });
                 continue;
@@ -317,7 +317,7 @@ impl Plane {
                     self.finish_front(id, Some(Drop::TooLargeForClient));
                     continue;
                 }
-                Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
+                Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
             }
             let Some(queued) = session.feed_mut().pop().debug_expect("the message was just sent") else {
                 return;
@@ -424,7 +424,7 @@ impl Plane {
             // It expired while its packet ID was being stored, before delivery had started [MQTT-3.3.2-5].
             Some(Drop::Expired)
         } else if put_publish(conn, &parts, Some(&message), &head, self.now) {
-            Plane::mark_sent(&mut self.dirty, &mut self.sent, conn);
+            Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
             None
         } else {
             // Too large for this connection, whose limit may be lower than before. Treat it as delivered
@@ -477,7 +477,7 @@ fn put_publish(
         return false;
     }
     let v5 = conn.version() == Version::V5;
-    let mut alias = if v5 { conn.aliases_out_mut().look(parts.topic) } else { AliasOut::None };
+    let mut alias = if v5 { conn.aliases_out_mut().lookup(parts.topic) } else { AliasOut::None };
     let (topic, alias_number) = match alias {
         AliasOut::None => (parts.topic, None),
         AliasOut::New(alias) => (parts.topic, Some(alias)),

@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_lost_letter_all_is_sent_again_as_fast_as_it_is_confirmed() {
+    fn after_a_loss_each_acknowledged_batch_triggers_the_next_retransmission() {
         let mut link = link(300);
         let (mut taken, mut again) = (0, link.retransmission());
         while let Some(last) = again.last() {
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_was_lost_nothing_more_is_sent_again() {
+    fn retransmission_stops_if_the_peer_already_has_later_messages() {
         let mut link = link(300);
         assert_eq!(link.retransmission().len(), RESEND_MAX);
         // The peer already had this batch and later messages.

@@ -190,7 +190,7 @@ impl Membership {
     }
 
     /// The node that takes over a client's session. All nodes with the same view choose the same one.
-    pub fn heir(&self, tenant: &str, client: &str) -> Option<NodeId> {
+    pub fn successor(&self, tenant: &str, client: &str) -> Option<NodeId> {
         let hasher = foldhash::fast::FixedState::with_seed(0);
         let rank =
             |(node, lease): &(&NodeId, &Lease)| (!lease.leaving, hasher.hash_one((node.0, tenant, client)));
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_is_not_a_partition() {
+    fn a_stalled_process_does_not_count_as_cut_off() {
         let mut view = pair();
         assert!(view.is_cut_off(second(60), 5000));
         view.resume(second(60));
@@ -252,7 +252,7 @@ mod tests {
     fn a_draining_node_inherits_nothing() {
         let mut view = pair();
         let heirs = |view: &Membership| {
-            BTreeSet::from_iter((0..50).filter_map(|n| view.heir("t", &alloc::format!("{n}"))))
+            BTreeSet::from_iter((0..50).filter_map(|n| view.successor("t", &alloc::format!("{n}"))))
         };
         assert_eq!(heirs(&view), [ME, PEER].into());
         view.renewed(PEER, Seq(3), true, second(1));

@@ -52,9 +52,9 @@ pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>>
             out.bytes(principal.as_deref().unwrap_or_default().as_bytes());
             out.u64(at.0);
         }
-        Mail::Cast(Cast::Used(told)) => {
+        Mail::Cast(Cast::Used(usage)) => {
             out.u8(3);
-            for (tenant, used) in told {
+            for (tenant, used) in usage {
                 // The tenant may have been deleted meanwhile.
                 let Some(name) = registry.name(*tenant) else { continue };
                 out.bytes(name.as_bytes());
@@ -110,7 +110,7 @@ pub fn decode(raw: &[u8], registry: &Registry) -> Option<(NodeId, Mail)> {
             Mail::Letter { from, to, letter: Letter { run, number, heard, places, msg } }
         }
         3 => {
-            let mut told = Vec::new();
+            let mut usage = Vec::new();
             while !input.0.is_empty() {
                 let name = input.str()?;
                 let mut used = Used::default();
@@ -118,9 +118,9 @@ pub fn decode(raw: &[u8], registry: &Registry) -> Option<(NodeId, Mail)> {
                     *n = input.u64()?;
                 }
                 // This node may not know a new tenant yet.
-                told.extend(registry.id(name).map(|tenant| (tenant, used)));
+                usage.extend(registry.id(name).map(|tenant| (tenant, used)));
             }
-            Mail::Cast(Cast::Used(told))
+            Mail::Cast(Cast::Used(usage))
         }
         _ => return None,
     };
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn mail_comes_back_as_it_was_and_a_part_of_it_never_does() {
+    fn messages_round_trip_and_truncated_ones_yield_no_payload() {
         let registry = registry();
         for mail in mails() {
             let raw = encode(NodeId(8), &mail, &registry).expect("known tenants");
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_that_is_not_served_here_gets_nothing() {
+    fn a_message_for_an_unknown_tenant_is_not_decoded() {
         let route = mails().into_iter().find(|mail| matches!(mail, Mail::Cast(Cast::Route(_))));
         let raw = encode(NodeId(8), &route.expect("a routed message"), &registry()).expect("known tenants");
         assert!(decode(&raw, &Registry::default()).is_none());

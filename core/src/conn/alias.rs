@@ -83,7 +83,7 @@ impl AliasesOut {
     }
 
     #[inline]
-    pub fn look(&self, topic: &str) -> AliasOut {
+    pub fn lookup(&self, topic: &str) -> AliasOut {
         if self.max == 0 {
             return AliasOut::None;
         }

@@ -161,7 +161,7 @@ enum State {
     /// Waiting for the whole CONNECT.
     Connect,
     /// Waiting for the authenticator's response.
-    Asked,
+    Authenticating,
     /// Waiting for the client's AUTH.
     Auth,
     Done,
@@ -229,7 +229,7 @@ impl Handshake {
         match self.state {
             State::Connect => self.try_connect(rng, out),
             State::Auth => self.try_auth(out),
-            State::Asked | State::Done => Progress::More,
+            State::Authenticating | State::Done => Progress::More,
         }
     }
 
@@ -289,7 +289,7 @@ impl Handshake {
             },
         };
         self.connect = body;
-        self.state = State::Asked;
+        self.state = State::Authenticating;
         Progress::Ask(question)
     }
 
@@ -297,8 +297,8 @@ impl Handshake {
     fn check_connect(&self, connect: &Connect<'_>) -> Result<(), Violation> {
         let settings = &self.config.settings;
         let violation = |reason, why, statement| Err(Violation { reason, why, statement });
-        let spoken = if connect.version == Version::V5 { settings.accept_v5 } else { settings.accept_v3 };
-        if !spoken {
+        let accepted = if connect.version == Version::V5 { settings.accept_v5 } else { settings.accept_v3 };
+        if !accepted {
             let why = "this protocol version is turned off";
             return violation(Reason::UNSUPPORTED_PROTOCOL_VERSION, why, "MQTT-3.1.2-2");
         }
@@ -366,7 +366,7 @@ impl Handshake {
 
     /// Continues with the authenticator's response to the last [`Progress::Ask`].
     pub fn authenticated(&mut self, answer: AuthAnswer, out: &mut Vec<u8>) -> Progress {
-        if !matches!(self.state, State::Asked) {
+        if !matches!(self.state, State::Authenticating) {
             return Progress::More;
         }
         match answer {
@@ -448,7 +448,7 @@ impl Handshake {
                 self.fail(violation)
             }
             Ok(data) => {
-                self.state = State::Asked;
+                self.state = State::Authenticating;
                 let connect_id = decode_connect(&self.connect).map(|c| Box::from(c.client_id));
                 Progress::Ask(AuthQuestion::Step {
                     client_id: connect_id.unwrap_or_default(),

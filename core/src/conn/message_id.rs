@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bit_survives() {
+    fn message_ids_round_trip_through_subscription_identifiers() {
         for (publisher, seq) in [(0, 1), (u64::MAX, u64::MAX), (0x8000_0400_0000_0001, 1 << 55 | 77)] {
             let identifiers = encode(SessionUid(publisher), Seq(seq));
             assert!(identifiers.iter().all(|id| (1..1 << 28).contains(id)));

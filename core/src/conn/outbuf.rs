@@ -188,7 +188,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn bytes_leave_in_order_whatever_the_write_sizes() {
+    fn output_stays_in_order_for_any_write_size() {
         for step in 1..40 {
             let mut buf = OutBuf::default();
             let mut want = Vec::new();

@@ -14,7 +14,7 @@ enum Wait {
 
 /// The home shard's response for a retained publish.
 #[derive(Clone, Debug)]
-pub(crate) struct Answered {
+pub(crate) struct RetainDecision {
     pub topic: Box<str>,
     pub size: u64,
     /// Quota was reserved.
@@ -47,7 +47,7 @@ pub(crate) struct ConnQuota {
     /// The number of new filters granted by the home shard.
     filters: Option<u32>,
     /// The home shard's response for the next retained publish.
-    retain: Option<Box<Answered>>,
+    retain: Option<Box<RetainDecision>>,
 }
 
 crate::field::fields! { ConnQuota { limited, out_limited, slot, session_slot, moved, checked, wait, turn, out_waiting, out_turn, filters, retain } }
@@ -58,7 +58,7 @@ pub(crate) struct Released {
     pub slot: bool,
     pub session_slot: bool,
     pub filters: u32,
-    pub retain: Option<Box<Answered>>,
+    pub retain: Option<Box<RetainDecision>>,
 }
 
 impl ConnQuota {
@@ -160,7 +160,7 @@ impl ConnQuota {
         self.filters.take().unwrap_or(0)
     }
 
-    pub fn retain_answered(&mut self, answer: Answered) {
+    pub fn retain_answered(&mut self, answer: RetainDecision) {
         (self.wait, self.retain) = (None, Some(Box::new(answer)));
     }
 
@@ -169,7 +169,7 @@ impl ConnQuota {
         self.retain.as_ref().is_some_and(|answer| *answer.topic == *topic && answer.size == size)
     }
 
-    pub const fn take_retain_answer(&mut self) -> Option<Box<Answered>> {
+    pub const fn take_retain_answer(&mut self) -> Option<Box<RetainDecision>> {
         self.retain.take()
     }
 

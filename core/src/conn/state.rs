@@ -36,7 +36,7 @@ const APPENDS_MAX: u32 = 1000;
 
 /// Output allowance for responses, in addition to that for messages, in bytes: about 250,000
 /// acknowledgements.
-const ANSWERS_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum number of unacknowledged publishes from a connector.
 const CONNECTOR_WINDOW: u16 = 1000;
@@ -306,7 +306,7 @@ impl Conn {
         let connector = self.is_connector();
         self.publishes = Publishes::new(if connector { CONNECTOR_WINDOW } else { terms.receive_maximum });
         self.activity.set_keep_alive(if connector { 0 } else { terms.keep_alive_secs });
-        self.out_max = terms.out_high_water.saturating_add(ANSWERS_MAX);
+        self.out_max = terms.out_high_water.saturating_add(RESPONSE_BYTES_MAX);
         self.max_packet_out = connect.props.maximum_packet_size().unwrap_or(u32::MAX);
         self.max_packet_in = terms.max_packet;
         self.problem_info = connect.props.request_problem_info().unwrap_or(true);

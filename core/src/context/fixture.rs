@@ -38,13 +38,13 @@ pub fn context(shards: u16) -> Context {
     };
     let mut cx = Context::new(config, Now { mono: Mono(1), wall: Wall(1) });
     cx.restoring = false;
-    cx.unheard.clear();
+    cx.restoring_shards.clear();
     cx
 }
 
 /// Adds a persistent, stored session with an online connection.
 pub fn connect(cx: &mut Context, client: &str) -> SessionId {
-    let id = ConnId { idx: cx.plane.conns.len() as u32, generation: 0 };
+    let id = ConnId { idx: cx.clients.conns.len() as u32, generation: 0 };
     let mut session =
         Session::new(Mount::new(TENANT), SessionUid(u64::from(id.idx) + 1), client.into(), None);
     session.attach(Login {
@@ -58,12 +58,12 @@ pub fn connect(cx: &mut Context, client: &str) -> SessionId {
         will: None,
     });
     session.stored_mut().confirm_revision(Some(Seq(1)));
-    let (idx, generation) = cx.plane.sessions.insert(session);
+    let (idx, generation) = cx.clients.sessions.insert(session);
     let session = SessionId { idx, generation };
-    let mut conn = Conn::new(id, Version::V5, Mount::new(TENANT), cx.plane.now);
+    let mut conn = Conn::new(id, Version::V5, Mount::new(TENANT), cx.clients.now);
     conn.bind(session);
     conn.go_online();
-    cx.plane.conns.push(Some(Box::new(conn)));
+    cx.clients.conns.push(Some(Box::new(conn)));
     session
 }
 
@@ -82,5 +82,5 @@ pub fn message(topic: &str) -> Arc<Message> {
 
 /// Takes the messages that the shard has sent to itself.
 pub fn sent(cx: &mut Context) -> Vec<PeerMsg> {
-    cx.own_mail.drain(..).collect()
+    cx.own_messages.drain(..).collect()
 }

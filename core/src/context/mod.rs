@@ -5,7 +5,7 @@
 pub(crate) mod fixture;
 mod tenants;
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::cluster::ClusterConfig;
 use crate::cluster::demand::Demand;
 use crate::cluster::links::{self, Links};
@@ -28,7 +28,7 @@ use crate::slab::Slab;
 use crate::store::port::{Durability, Read, Write};
 use crate::store::position::Position;
 use crate::sys::Counters;
-use crate::sys::drops::DropLedger;
+use crate::sys::drops::DropStats;
 use crate::tenant::Tenancy;
 use crate::tenant_state::Tenants;
 use crate::time::{Mono, Now};
@@ -39,7 +39,7 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 /// The interval at which operations are checked for timeouts.
-const SWEEP_MS: u64 = 500;
+const OP_TIMEOUT_CHECK_MS: u64 = 500;
 const RETRY_MS: u64 = 200;
 
 /// The parameters of a new shard.
@@ -69,7 +69,7 @@ pub(crate) struct Context {
     pub rng: Rng,
     pub hash_seed: u64,
     pub interest_seed: u64,
-    pub plane: Plane,
+    pub clients: Clients,
     pub tenants: Tenants,
     pub tenancy: Tenancy,
     /// Counts changes of settings and rules, starting at 1.
@@ -80,10 +80,10 @@ pub(crate) struct Context {
     pub demand: Demand,
     pub restoring: bool,
     /// Shards that have not reported their restored interest yet. Until they have, every message counts as wanted.
-    pub unheard: BTreeSet<ShardIx>,
+    pub restoring_shards: BTreeSet<ShardIx>,
     pub draining: bool,
     /// Connections whose buffered input can be processed again.
-    pub unheld: Vec<ConnId>,
+    pub resumable: Vec<ConnId>,
     /// Admitted connections whose session is no longer busy.
     pub readmit: Vec<(ConnId, Box<Admission>)>,
     pub effects: Vec<Effect>,
@@ -92,7 +92,7 @@ pub(crate) struct Context {
     pub ops: Ops,
     pub wheel: Wheel<Timer>,
     /// Messages from this shard to itself.
-    pub own_mail: VecDeque<PeerMsg>,
+    pub own_messages: VecDeque<PeerMsg>,
     /// Small unlogged messages for each other shard, collected until the next poll.
     batches: Vec<RouteBatch>,
     /// The pending timers that were set by [`Context::arm_once`].
@@ -102,8 +102,8 @@ pub(crate) struct Context {
 
 crate::field::fields! {
     Context {
-        me, shards, rng, hash_seed, interest_seed, plane, tenants, tenancy, rules_version, membership, links, demand, restoring,
-        unheard, draining, unheld, readmit, ops, wheel, own_mail, batches, armed, next_token;
+        me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, membership, links, demand, restoring,
+        restoring_shards, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         effects(put_none, take_new), lists(put_none, take_new)
     }
 }
@@ -120,7 +120,7 @@ impl Context {
             rng,
             hash_seed,
             interest_seed: config.interest_seed,
-            plane: Plane {
+            clients: Clients {
                 now,
                 settings: Box::new(config.settings),
                 sessions: Slab::default(),
@@ -131,7 +131,7 @@ impl Context {
                 followups: Vec::new(),
                 sent: Vec::new(),
                 rates: Vec::new(),
-                drops: DropLedger::new(hash_seed),
+                drops: DropStats::new(hash_seed),
             },
             tenants: Tenants::default(),
             tenancy: Tenancy::default(),
@@ -140,15 +140,15 @@ impl Context {
             links: Links::new(config.cluster.map(|cluster| cluster.node)),
             restoring: true,
             demand: Demand::default(),
-            unheard: (0..config.shards).map(ShardIx).filter(|s| *s != config.shard).collect(),
+            restoring_shards: (0..config.shards).map(ShardIx).filter(|s| *s != config.shard).collect(),
             draining: false,
-            unheld: Vec::new(),
+            resumable: Vec::new(),
             readmit: Vec::new(),
             effects: Vec::new(),
             lists: Vec::new(),
             ops: Ops::default(),
             wheel: Wheel::new(now.mono),
-            own_mail: VecDeque::new(),
+            own_messages: VecDeque::new(),
             batches: (0..config.shards).map(|_| RouteBatch::default()).collect(),
             armed: Vec::new(),
             next_token: 1,
@@ -175,15 +175,15 @@ impl Context {
     }
 
     pub(crate) fn begin(&mut self, op: Op) -> crate::ids::OpId {
-        let deadline = self.plane.now.mono.after_millis(self.plane.settings.gate_deadline_ms);
-        self.arm_sweep();
+        let deadline = self.clients.now.mono.after_millis(self.clients.settings.gate_deadline_ms);
+        self.arm_op_timeouts();
         self.ops.begin(deadline, op)
     }
 
     /// Sends to a shard, which may be this one.
     pub(crate) fn send(&mut self, to: ShardIx, msg: PeerMsg) {
         if to == self.me {
-            self.own_mail.push_back(msg);
+            self.own_messages.push_back(msg);
         } else if links::is_remote(to) {
             self.send_remote(to, Some(Box::new(msg)));
         } else {
@@ -194,17 +194,17 @@ impl Context {
 
     pub(crate) fn send_remote(&mut self, to: ShardIx, msg: Option<Box<PeerMsg>>) {
         if self.links.send(to, msg, &mut self.effects) {
-            self.arm_once(Timer::Letters, links::RESEND_MS);
+            self.arm_once(Timer::Retransmit, links::RESEND_MS);
         }
     }
 
     /// The local number of any node's shard.
     pub(crate) fn number_of(&mut self, node: NodeId, shard: ShardIx) -> ShardIx {
-        self.links.number_of(node, shard, self.plane.now.mono)
+        self.links.number_of(node, shard, self.clients.now.mono)
     }
 
     /// Requests a filter's messages from the cluster.
-    pub(crate) fn want(&mut self, tenant: TenantId, filter: &str) {
+    pub(crate) fn add_demand(&mut self, tenant: TenantId, filter: &str) {
         if self.is_clustered() {
             self.demand.add(tenant, filter);
         }
@@ -220,18 +220,18 @@ impl Context {
     }
 
     /// The durability class that acknowledgements wait for.
-    pub(crate) fn class(&self) -> Durability {
-        self.plane.settings.durability
+    pub(crate) fn durability(&self) -> Durability {
+        self.clients.settings.durability
     }
 
     /// Schedules a retry of failed session loads and group elections.
     pub(crate) fn arm_retry(&mut self) {
-        self.arm_once(Timer::Bring, RETRY_MS);
+        self.arm_once(Timer::RetryFailed, RETRY_MS);
     }
 
     /// Whether this node has lost contact with the store, which may still serve other nodes.
     pub(crate) fn is_cut_off(&self) -> bool {
-        let (now, timeout_ms) = (self.plane.now.mono, self.plane.settings.gate_deadline_ms);
+        let (now, timeout_ms) = (self.clients.now.mono, self.clients.settings.gate_deadline_ms);
         self.membership.as_ref().is_some_and(|membership| membership.is_cut_off(now, timeout_ms))
     }
 
@@ -247,12 +247,12 @@ impl Context {
     /// Whether the store is [partitioned](crate::store::partitioned).
     #[inline]
     pub(crate) fn is_partitioned(&self) -> bool {
-        self.plane.head.is_partitioned()
+        self.clients.head.is_partitioned()
     }
 
     /// The node that takes over a client's session.
-    pub(crate) fn heir_of(&self, (tenant, client): &ClientKey) -> Option<NodeId> {
-        self.membership.as_ref()?.heir(&self.tenants.get(tenant.0 as usize)?.name, client)
+    pub(crate) fn successor_for(&self, (tenant, client): &ClientKey) -> Option<NodeId> {
+        self.membership.as_ref()?.successor(&self.tenants.get(tenant.0 as usize)?.name, client)
     }
 
     /// This node's ID; `None` outside a cluster.
@@ -283,18 +283,18 @@ impl Context {
             AckKind::PubRec => reason.is_error(),
             AckKind::PubRel => false,
         };
-        if let (true, Some(conn)) = (ends, self.plane.conn(id)) {
+        if let (true, Some(conn)) = (ends, self.clients.conn(id)) {
             conn.publishes_mut().finish();
         }
-        self.plane
+        self.clients
             .write(id, |conn| codec::put_ack(kind, packet_id, reason, conn.version(), conn.out_mut().tail()));
     }
 
     /// Marks a connection whose held bytes may be processable again.
-    pub(crate) fn unhold(&mut self, id: ConnId) {
-        let Some(conn) = self.plane.conn(id) else { return };
+    pub(crate) fn resume_input(&mut self, id: ConnId) {
+        let Some(conn) = self.clients.conn(id) else { return };
         if conn.unblock() {
-            self.unheld.push(id);
+            self.resumable.push(id);
         }
     }
 
@@ -326,19 +326,19 @@ impl Context {
         self.next_token
     }
 
-    pub(crate) fn arm_sweep(&mut self) {
-        self.arm_once(Timer::Sweep, SWEEP_MS);
+    pub(crate) fn arm_op_timeouts(&mut self) {
+        self.arm_once(Timer::OpTimeouts, OP_TIMEOUT_CHECK_MS);
     }
 
     pub(crate) fn arm_flush(&mut self) {
-        self.arm_once(Timer::Flush, self.plane.settings.cursor_flush_ms);
+        self.arm_once(Timer::Flush, self.clients.settings.cursor_flush_ms);
     }
 
     /// Sets a timer unless it is already pending.
     pub(crate) fn arm_once(&mut self, timer: Timer, delay_ms: u64) {
         if !self.armed.contains(&timer) {
             self.armed.push(timer);
-            self.at(self.plane.now.mono.after_millis(delay_ms), timer);
+            self.set_timer(self.clients.now.mono.after_millis(delay_ms), timer);
         }
     }
 
@@ -347,7 +347,7 @@ impl Context {
         self.armed.retain(|armed| *armed != timer);
     }
 
-    pub(crate) fn at(&mut self, at: Mono, timer: Timer) {
+    pub(crate) fn set_timer(&mut self, at: Mono, timer: Timer) {
         self.wheel.insert(at, timer);
     }
 }

@@ -90,7 +90,7 @@ impl ExpirySweep {
 
     pub(crate) fn sweep_expired(&mut self, cx: &mut Context) {
         let reads = if cx.is_clustered() { CLUSTER_READS_PER_TICK } else { READS_PER_TICK };
-        self.tick(cx.plane.now.wall, reads);
+        self.tick(cx.clients.now.wall, reads);
         self.read_backlog_front(cx, false);
     }
 
@@ -99,9 +99,9 @@ impl ExpirySweep {
         if cx.draining {
             return;
         }
-        let Some(id) = self.next(&cx.plane.sessions, &cx.plane.head) else { return };
-        let epoch = cx.plane.session(id).map_or(0, |session| session.epoch());
-        let Some(read) = pages::log_read(&mut cx.plane, id).debug_expect("the session exists") else {
+        let Some(id) = self.next(&cx.clients.sessions, &cx.clients.head) else { return };
+        let epoch = cx.clients.session(id).map_or(0, |session| session.epoch());
+        let Some(read) = pages::log_read(&mut cx.clients, id).debug_expect("the session exists") else {
             return;
         };
 
@@ -116,8 +116,8 @@ impl ExpirySweep {
         epoch: u64,
         result: ReadResult,
     ) {
-        let now = cx.plane.now.wall;
-        let offline = cx.plane.session(id).filter(|s| s.epoch() == epoch && s.conn().is_none());
+        let now = cx.clients.now.wall;
+        let offline = cx.clients.session(id).filter(|s| s.epoch() == epoch && s.conn().is_none());
         let again = match (offline, reads::page(result)) {
             (Some(_), Some(page)) => self.skip_expired(cx, persistence, id, &page),
             (Some(session), _) => {
@@ -138,8 +138,8 @@ impl ExpirySweep {
         id: SessionId,
         page: &Page,
     ) -> bool {
-        let (now, clustered) = (cx.plane.now.wall, cx.is_clustered());
-        let Some(after) = cx.plane.live_session(id).map(|s| s.feed().read_pos().get(EMBEDDED)) else {
+        let (now, clustered) = (cx.clients.now.wall, cx.is_clustered());
+        let Some(after) = cx.clients.live_session(id).map(|s| s.feed().read_pos().get(EMBEDDED)) else {
             return false;
         };
         // Trimmed and damaged messages are counted when the client returns.
@@ -149,10 +149,13 @@ impl ExpirySweep {
         let expired = page.entries.iter().take_while(|entry| entry.message.is_expired(now)).count();
         for entry in &page.entries[..expired] {
             let pos = entry.seq.located();
-            if !cx.plane.session(id).is_some_and(|s| s.window().inflight().iter().any(|e| e.is_copy_of(pos)))
+            if !cx
+                .clients
+                .session(id)
+                .is_some_and(|s| s.window().inflight().iter().any(|e| e.is_copy_of(pos)))
             {
                 let lost = Lost::message(&entry.message, entry.message.qos);
-                cx.plane.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
+                cx.clients.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
             }
         }
         let front = page.entries.get(expired);
@@ -163,7 +166,7 @@ impl ExpirySweep {
         for entry in &page.entries[expired..] {
             upto.lower(entry.seq.partition(), Seq(entry.seq.0 - 1));
         }
-        let Some(session) = cx.plane.live_session(id) else { return false };
+        let Some(session) = cx.clients.live_session(id) else { return false };
         session.feed_mut().skip_to(&upto);
         // A single node trims its log by this position, so the stored cursor has to follow.
         if expired > 0 || upto.get(EMBEDDED) > after && !clustered {

@@ -28,10 +28,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// Interval between measurements of a full session's backlog, in ms.
-const LOOK_MS: u64 = 5_000;
+const MEASURE_INTERVAL_MS: u64 = 5_000;
 
 /// The session's durable filters, excluding shared subscriptions.
-fn kept_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {
+fn durable_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {
     session.durable_subscriptions().map(|(filter, s)| (filter.clone(), s.options())).collect()
 }
 
@@ -41,14 +41,14 @@ fn refuses_new(settings: &Settings) -> bool {
 
 /// Starts counting an offline session's backlog, if full backlogs refuse new messages.
 pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
-    if !refuses_new(&cx.plane.settings) {
+    if !refuses_new(&cx.clients.settings) {
         return;
     }
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     if !session.is_persistent() || session.conn().is_some() || session.tracks_backlog() {
         return;
     }
-    let filters = kept_filters(session);
+    let filters = durable_filters(session);
     if filters.is_empty() {
         return;
     }
@@ -63,14 +63,14 @@ pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
 
 /// Stops counting the backlog of a session that has reconnected or ended.
 pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.clients.session(id) else { return };
     if !session.tracks_backlog() {
         return;
     }
     announce_full(cx, id, false);
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     session.untrack_backlog();
-    let (tenant, filters) = (session.tenant(), kept_filters(session));
+    let (tenant, filters) = (session.tenant(), durable_filters(session));
     let Some(tenant) = cx.tenants.live_mut(tenant) else { return };
     for (filter, _) in filters {
         tenant.away.remove(&filter, SubKey::session(id));
@@ -79,13 +79,13 @@ pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
 
 /// Starts, stops or repeats the counting of backlogs after a change of settings.
 pub(crate) fn offline_limits_changed(cx: &mut Context) {
-    let refuses = refuses_new(&cx.plane.settings);
+    let refuses = refuses_new(&cx.clients.settings);
     let ids: Vec<SessionId> =
-        cx.plane.sessions.iter().map(|(idx, generation, _)| SessionId { idx, generation }).collect();
+        cx.clients.sessions.iter().map(|(idx, generation, _)| SessionId { idx, generation }).collect();
     for id in ids {
         if !refuses {
             unwatch_backlog(cx, id);
-        } else if cx.plane.session(id).is_some_and(|s| s.tracks_backlog()) {
+        } else if cx.clients.session(id).is_some_and(|s| s.tracks_backlog()) {
             measure_backlog(cx, id);
         } else {
             watch_backlog(cx, id);
@@ -95,13 +95,13 @@ pub(crate) fn offline_limits_changed(cx: &mut Context) {
 
 /// Asks the store for the size of the session's backlog.
 fn measure_backlog(cx: &mut Context, id: SessionId) {
-    if cx.plane.session(id).and_then(Session::backlog_mut).is_none_or(|b| b.is_measuring()) {
+    if cx.clients.session(id).and_then(Session::backlog_mut).is_none_or(|b| b.is_measuring()) {
         return;
     }
-    let Some(read) = pages::log_read(&mut cx.plane, id).debug_expect("the session exists") else { return };
+    let Some(read) = pages::log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };
     let read = read.bound(u64::MAX, u64::MAX);
     let op = cx.read(Op::Backlog { session: id }, read);
-    if let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) {
+    if let Some(backlog) = cx.clients.session(id).and_then(Session::backlog_mut) {
         backlog.begin_measurement(op);
     }
 }
@@ -113,34 +113,34 @@ pub(crate) fn backlog_read(
     id: SessionId,
     result: ReadResult,
 ) {
-    let limits = quotas.offline_limits(&cx.plane, id);
-    let again = cx.plane.now.mono.after_millis(LOOK_MS);
-    let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) else { return };
+    let limits = quotas.offline_limits(&cx.clients, id);
+    let again = cx.clients.now.mono.after_millis(MEASURE_INTERVAL_MS);
+    let Some(backlog) = cx.clients.session(id).and_then(Session::backlog_mut) else { return };
     let measured = reads::measured(result);
     if !backlog.end_measurement(op, measured.as_ref()) {
         return;
     }
-    let mut look_again = true;
+    let mut measure_again = true;
     if let Some(Measured { kept, kept_bytes, .. }) = measured {
         let full = backlog.is_over(&limits);
         let newly = full && !backlog.is_full();
         announce_full(cx, id, full);
-        look_again = full;
-        quotas.observe_backlog(&cx.plane, id, kept, kept_bytes);
+        measure_again = full;
+        quotas.observe_backlog(&cx.clients, id, kept, kept_bytes);
         if newly {
-            quotas.offline_hit(&cx.plane, id, kept);
+            quotas.offline_hit(&cx.clients, id, kept);
         }
     }
-    let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) else { return };
-    if look_again && backlog.plan_measurement(again) {
-        cx.at(again, Timer::Backlog(id));
+    let Some(backlog) = cx.clients.session(id).and_then(Session::backlog_mut) else { return };
+    if measure_again && backlog.plan_measurement(again) {
+        cx.set_timer(again, Timer::Backlog(id));
     }
 }
 
 /// Measures the backlog again, because the session may no longer be full.
 pub(crate) fn backlog_due(cx: &mut Context, id: SessionId) {
-    let now = cx.plane.now.mono;
-    let Some(backlog) = cx.plane.session(id).and_then(Session::backlog_mut) else { return };
+    let now = cx.clients.now.mono;
+    let Some(backlog) = cx.clients.session(id).and_then(Session::backlog_mut) else { return };
     if backlog.take_due(now) {
         measure_backlog(cx, id);
     }
@@ -162,8 +162,8 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
     let mut counted = None;
     for sub in subs {
         let Target::Session(id) = sub.key.target() else { continue };
-        let limits = quotas.offline_limits(&cx.plane, id);
-        let Some(session) = cx.plane.session(id) else { continue };
+        let limits = quotas.offline_limits(&cx.clients, id);
+        let Some(session) = cx.clients.session(id) else { continue };
         let own = sub.no_local() && session.uid() == message.publisher;
         let Some(backlog) = session.backlog_mut() else { continue };
         if own || counted == Some(id) || !backlog.add(seq, message.size()) {
@@ -174,7 +174,7 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
         if !backlog.is_full() && backlog.is_over(&limits) {
             let messages = backlog.messages();
             announce_full(cx, id, true);
-            quotas.offline_hit(&cx.plane, id, messages);
+            quotas.offline_hit(&cx.clients, id, messages);
             measure_backlog(cx, id);
         }
     }
@@ -182,7 +182,7 @@ pub(crate) fn count_backlogs(cx: &mut Context, quotas: &mut Quotas, message: &Me
 
 /// Notifies all shards that a session has become full or has room again.
 fn announce_full(cx: &mut Context, id: SessionId, full: bool) {
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     let Some(backlog) = session.backlog_mut().debug_expect("only a tracked backlog is announced") else {
         return;
     };
@@ -190,8 +190,8 @@ fn announce_full(cx: &mut Context, id: SessionId, full: bool) {
         return;
     }
     let (tenant, uid) = (session.tenant(), session.uid());
-    let filters: Arc<[Box<str>]> = kept_filters(session).into_iter().map(|(filter, _)| filter).collect();
-    let counters = &mut cx.plane.counters;
+    let filters: Arc<[Box<str>]> = durable_filters(session).into_iter().map(|(filter, _)| filter).collect();
+    let counters = &mut cx.clients.counters;
     counters.offline_full = if full { counters.offline_full + 1 } else { counters.offline_full - 1 };
     session_full(&mut cx.tenants, tenant, uid, &filters, full);
     for peer in cx.peers() {
@@ -226,6 +226,6 @@ pub(crate) fn is_offline_full(cx: &mut Context, topic: TenantTopic<'_>) -> bool 
     }
     cx.lists.clear();
     // If matching exceeds its budget, assume that a full session matches.
-    let budget = cx.plane.settings.max_match_nodes;
+    let budget = cx.clients.settings.max_match_nodes;
     tenant.full.matches_within(topic.local(), budget, &mut cx.lists) > budget || !cx.lists.is_empty()
 }

@@ -1,6 +1,6 @@
 //! Reads the log page by page for a session that has reconnected or fallen behind, until it is live again.
 
-use crate::clients::{Followup, Plane};
+use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::reads::{self, Page, Reader};
 use crate::delivery::{permissions, qos};
@@ -14,8 +14,8 @@ use crate::planted::{Planted, is_planted};
 use crate::quota::Quotas;
 use crate::session::SubKey;
 use crate::session::feed::{Queued, Source};
-use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::Grant;
+use crate::session::window::{Inflight, Stage};
 use crate::settings::WhenFull;
 use crate::store::partitioned::Measured;
 use crate::store::port::{Append, CommitResult, Durability, LogRead, ReadResult, Write};
@@ -40,7 +40,7 @@ const MATCH_ONE_BY_ONE: usize = 32;
 /// Resumes delivery to a session that came online: reloads missing bodies, resends in-flight messages, then
 /// reads the log.
 pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     session.window_mut().inherit();
     let retained = session.replays().missing_bodies();
     if !retained.is_empty() {
@@ -61,31 +61,32 @@ pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
         session.set_reloading(true);
         let mut seqs = missing;
         seqs.sort_unstable();
-        let (Some(reader), Some(session)) = (log_read(&mut cx.plane, id), cx.plane.live_session(id)) else {
+        let (Some(reader), Some(session)) = (log_read(&mut cx.clients, id), cx.clients.live_session(id))
+        else {
             return;
         };
         let read = reader.at(seqs, session.subscriptions().keys().map(|filter| &**filter));
-        let op = cx.read(Op::Revive { session: id }, read);
-        if let Some(session) = cx.plane.session(id) {
+        let op = cx.read(Op::Reload { session: id }, read);
+        if let Some(session) = cx.clients.session(id) {
             session.feed_mut().begin_read(op);
         }
         return;
     }
     qos::resend(cx, id);
     check_bound(cx, quotas, id);
-    cx.plane.pump(id);
+    cx.clients.pump(id);
 }
 
 /// Handles the result of reloading the bodies of in-flight messages.
 pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: SessionId, result: ReadResult) {
-    if !take_read(&mut cx.plane, op, id) {
+    if !take_read(&mut cx.clients, op, id) {
         return;
     }
-    let retry_at = cx.plane.now.mono.after_millis(RETRY_MS);
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let retry_at = cx.clients.now.mono.after_millis(RETRY_MS);
+    let Some(session) = cx.clients.live_session(id) else { return };
     let ReadResult::Page(page) = result else {
-        // `reviving` stays set, so the retry starts the reload again.
-        cx.at(retry_at, Timer::Retry(id));
+        // The session stays marked as reloading, so the retry starts the reload again.
+        cx.set_timer(retry_at, Timer::Retry(id));
         return;
     };
     session.set_reloading(false);
@@ -102,29 +103,29 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
             }
         }
     }
-    cx.plane.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(damaged, None));
+    cx.clients.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(damaged, None));
     qos::resend(cx, id);
     check_bound(cx, quotas, id);
-    cx.plane.pump(id);
+    cx.clients.pump(id);
 }
 
 /// Clears the session's pending read and returns true if that read is `op`.
-pub(crate) fn take_read(plane: &mut Plane, op: OpId, id: SessionId) -> bool {
-    plane.session(id).is_some_and(|session| session.feed_mut().end_read(op))
+pub(crate) fn take_read(clients: &mut Clients, op: OpId, id: SessionId) -> bool {
+    clients.session(id).is_some_and(|session| session.feed_mut().end_read(op))
 }
 
 /// Whether the session's filters have changed since it issued its read. The store may have run the read after
 /// the SUBACK, in which case the result skips messages that match the new subscription.
-pub(crate) fn subscribed_since(plane: &mut Plane, id: SessionId) -> bool {
-    plane.session(id).is_some_and(|s| s.have_log_filters_changed())
+pub(crate) fn subscribed_since(clients: &mut Clients, id: SessionId) -> bool {
+    clients.session(id).is_some_and(|s| s.have_log_filters_changed())
 }
 
 /// Applies the offline limits to the backlog, if the session is far enough behind to exceed them.
 fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
-    let head = cx.plane.head.clone();
-    let limits = quotas.offline_limits(&cx.plane, id);
-    let least = quotas.unchecked_messages(&cx.plane, id);
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let head = cx.clients.head.clone();
+    let limits = quotas.offline_limits(&cx.clients, id);
+    let least = quotas.unchecked_messages(&cx.clients, id);
+    let Some(session) = cx.clients.live_session(id) else { return };
     // Not `distance_to`: this has to be an upper bound even for packs.
     let behind = head
         .iter()
@@ -133,28 +134,28 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     if limits.when_full == WhenFull::RefuseNew || !session.feed().is_behind() || behind <= least {
         return;
     }
-    let Some(read) = log_read(&mut cx.plane, id).debug_expect("the session exists") else { return };
+    let Some(read) = log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };
     let read = read.bound(limits.max_messages, limits.max_bytes);
     let op = cx.read(Op::Bound { session: id }, read);
-    if let Some(session) = cx.plane.session(id) {
+    if let Some(session) = cx.clients.session(id) {
         session.feed_mut().begin_read(op);
     }
 }
 
 pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: SessionId, result: ReadResult) {
-    if !take_read(&mut cx.plane, op, id) {
+    if !take_read(&mut cx.clients, op, id) {
         return;
     }
-    if subscribed_since(&mut cx.plane, id) {
+    if subscribed_since(&mut cx.clients, id) {
         check_bound(cx, quotas, id);
     } else if let Some(Measured { floor, dropped, kept, kept_bytes, .. }) = reads::measured(result)
-        && let Some(session) = cx.plane.session(id)
+        && let Some(session) = cx.clients.session(id)
     {
         session.feed_mut().skip_to(&floor);
-        cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineLimit, &Lost::unseen(dropped, None));
-        quotas.observe_backlog(&cx.plane, id, kept, kept_bytes);
+        cx.clients.dropped_of(id, Role::Receiver, Drop::OfflineLimit, &Lost::unseen(dropped, None));
+        quotas.observe_backlog(&cx.clients, id, kept, kept_bytes);
         if dropped > 0 {
-            quotas.offline_hit(&cx.plane, id, kept);
+            quotas.offline_hit(&cx.clients, id, kept);
         }
     }
     // If the measurement failed, the whole backlog is kept: better to exceed the limit than to lose messages
@@ -162,11 +163,11 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     read_next(cx, quotas, id);
 }
 
-pub(crate) fn log_read(plane: &mut Plane, id: SessionId) -> Option<Reader> {
-    let (now, partitioned) = (plane.now.wall, plane.head.is_partitioned());
-    let settings = &plane.settings;
+pub(crate) fn log_read(clients: &mut Clients, id: SessionId) -> Option<Reader> {
+    let (now, partitioned) = (clients.now.wall, clients.head.is_partitioned());
+    let settings = &clients.settings;
     let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);
-    let session = plane.session(id)?;
+    let session = clients.session(id)?;
     let filters = session.log_filters();
     let room = max_messages.saturating_sub(session.feed().pending().len()).clamp(1, PAGE_MESSAGES);
     let bytes = max_bytes.saturating_sub(session.feed().pending_bytes()).clamp(1, PAGE_BYTES as usize);
@@ -185,13 +186,13 @@ pub(crate) fn log_read(plane: &mut Plane, id: SessionId) -> Option<Reader> {
 
 /// Requests the next page if the session is behind and its queue has room.
 pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
-    let settings = &cx.plane.settings;
+    let settings = &cx.clients.settings;
     let (max_messages, max_bytes) = (settings.queue_messages / 2, settings.queue_bytes / 2);
     // Before CONNACK the session is in no index, so it would miss messages if a read made it live now.
-    if !cx.plane.is_attached(id) {
+    if !cx.clients.is_attached(id) {
         return;
     }
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     if session.is_reloading() && !session.feed().is_reading() {
         resume_flow(cx, quotas, id);
         return;
@@ -199,35 +200,35 @@ pub(crate) fn read_next(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     if !session.feed().wants_page(max_messages, max_bytes) {
         return;
     }
-    let Some(read) = log_read(&mut cx.plane, id).debug_expect("the session exists") else { return };
+    let Some(read) = log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };
     let op = cx.read(Op::Page { session: id }, read.page());
-    if let Some(session) = cx.plane.session(id) {
+    if let Some(session) = cx.clients.session(id) {
         session.feed_mut().begin_read(op);
     }
 }
 
 /// Queues the messages of a page and requests the next one.
 pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: SessionId, result: ReadResult) {
-    if !take_read(&mut cx.plane, op, id) {
+    if !take_read(&mut cx.clients, op, id) {
         return;
     }
     let Some(page) = reads::page(result) else {
-        let retry_at = cx.plane.now.mono.after_millis(RETRY_MS);
-        cx.at(retry_at, Timer::Retry(id));
+        let retry_at = cx.clients.now.mono.after_millis(RETRY_MS);
+        cx.set_timer(retry_at, Timer::Retry(id));
         return;
     };
-    if subscribed_since(&mut cx.plane, id) {
+    if subscribed_since(&mut cx.clients, id) {
         read_next(cx, quotas, id);
         return;
     }
     take_page(cx, id, page, |cx, queued| {
-        cx.plane.counters.replayed += 1;
-        cx.plane.enqueue(id, queued);
+        cx.clients.counters.replayed += 1;
+        cx.clients.enqueue(id, queued);
     });
-    let head = cx.plane.head.clone();
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let head = cx.clients.head.clone();
+    let Some(session) = cx.clients.live_session(id) else { return };
     session.feed_mut().catch_up(&head);
-    cx.plane.pump(id);
+    cx.clients.pump(id);
     read_next(cx, quotas, id);
 }
 
@@ -238,26 +239,27 @@ pub(crate) fn take_page(
     page: Page,
     mut take: impl FnMut(&mut Context, Queued),
 ) {
-    cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
-    let Some(session) = cx.plane.live_session(id) else { return };
+    cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
+    let Some(session) = cx.clients.live_session(id) else { return };
     let after = session.feed().read_pos().get(EMBEDDED);
     if page.first.0 > after.0 + 1 && session.is_persistent() && !cx.is_clustered() {
         // The gap was trimmed by age or by the tenant's byte limit. In a cluster, gaps can also be other
         // records.
-        cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
+        cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
     }
     for lost in page.lost {
-        let Some(session) = cx.plane.live_session(id) else { return };
+        let Some(session) = cx.clients.live_session(id) else { return };
         if !session.window().inflight().iter().any(|e| e.is_copy_of((EMBEDDED, lost))) {
-            cx.plane.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(1, None));
+            cx.clients.dropped_of(id, Role::Receiver, Drop::StoreDamaged, &Lost::unseen(1, None));
         }
     }
     for entry in page.entries {
-        let Some(session) = cx.plane.live_session(id) else { return };
+        let Some(session) = cx.clients.live_session(id) else { return };
         let pos = entry.seq.located();
         let comes_as_overflow = !entry.spilled && session.feed().overflows(pos);
-        let careless = is_planted(Planted::DuplicateOnResume);
-        if comes_as_overflow || !careless && session.window().inflight().iter().any(|e| e.is_copy_of(pos)) {
+        let injected_bug = is_planted(Planted::DuplicateOnResume);
+        if comes_as_overflow || !injected_bug && session.window().inflight().iter().any(|e| e.is_copy_of(pos))
+        {
             continue;
         }
         let Some(grant) = grant_of(cx, id, &entry.message, entry.spilled, pos) else { continue };
@@ -267,7 +269,7 @@ pub(crate) fn take_page(
             continue;
         }
         // The store only matches filters, so permissions are checked here.
-        if !permissions::may_receive(&mut cx.plane, id, &entry.message, qos) {
+        if !permissions::may_receive(&mut cx.clients, id, &entry.message, qos) {
             continue;
         }
         take(
@@ -282,11 +284,11 @@ pub(crate) fn take_page(
             },
         );
     }
-    if let Some(session) = cx.plane.session(id) {
-        session.feed_mut().came_to(&page.upto);
+    if let Some(session) = cx.clients.session(id) {
+        session.feed_mut().page_ended(&page.upto);
         // Otherwise the next owner would count the same loss again.
         if page.trimmed > 0 && session.mark_cursor_moved() {
-            cx.plane.followups.push(Followup::Moved(id));
+            cx.clients.followups.push(Followup::Moved(id));
         }
     }
 }
@@ -299,7 +301,7 @@ fn grant_of(
     spilled: bool,
     pos: (Partition, Seq),
 ) -> Option<Grant> {
-    let session = cx.plane.session(id)?;
+    let session = cx.clients.session(id)?;
     let own = session.uid() == message.publisher;
     let mut grant: Option<Grant> = None;
     let mut add = |qos: QoS, no_local: bool, rap: bool, sub_id: u32| {
@@ -316,9 +318,9 @@ fn grant_of(
     // The index does not record where a subscription starts.
     let older = !spilled && session.may_predate_subscription(pos);
     if older || session.subscriptions().len() <= MATCH_ONE_BY_ONE {
-        let careless = spilled || is_planted(Planted::FilterStartIgnored);
+        let injected_bug = spilled || is_planted(Planted::FilterStartIgnored);
         for (filter, s) in session.subscriptions() {
-            if (careless || !s.start().covers(pos.0, pos.1)) && topic::matches(filter, message.topic()) {
+            if (injected_bug || !s.start().covers(pos.0, pos.1)) && topic::matches(filter, message.topic()) {
                 let no_local =
                     s.options().no_local || s.own_from().is_some_and(|from| from.covers(pos.0, pos.1));
                 add(s.options().qos, no_local, s.options().retain_as_published, s.id());
@@ -342,7 +344,7 @@ fn grant_of(
 
 /// Appends a message to the log for this session only, because the session is behind.
 pub(crate) fn spill(cx: &mut Context, id: SessionId, message: Arc<Message>) {
-    let uid = cx.plane.uid_of(id);
+    let uid = cx.clients.uid_of(id);
     let append =
         Append { message, partition: EMBEDDED, log: true, retain: false, spill: Some(Arc::from([uid])) };
     cx.commit(Op::Spill { session: id }, alloc::vec![Write::Append(append)], Durability::Memory);
@@ -350,10 +352,10 @@ pub(crate) fn spill(cx: &mut Context, id: SessionId, message: Arc<Message>) {
 
 pub(crate) fn spill_stored(cx: &mut Context, quotas: &Quotas, id: SessionId, result: &CommitResult) {
     if !matches!(result, CommitResult::Done { .. }) {
-        cx.plane.dropped_of(id, Role::Receiver, Drop::StoreRefused, &Lost::unseen(1, None));
+        cx.clients.dropped_of(id, Role::Receiver, Drop::StoreRefused, &Lost::unseen(1, None));
     }
-    let Some(session) = cx.plane.session(id) else { return };
-    session.feed_mut().spill_answered(result);
+    let Some(session) = cx.clients.session(id) else { return };
+    session.feed_mut().end_spill(result);
     if !session.feed().is_spilling() {
         read_next(cx, quotas, id);
     }
@@ -361,7 +363,7 @@ pub(crate) fn spill_stored(cx: &mut Context, quotas: &Quotas, id: SessionId, res
 
 /// Requests the bodies of in-flight retained messages from the home shard.
 fn request_retained_bodies(cx: &mut Context, id: SessionId, tenant: TenantId, names: Vec<Box<str>>) {
-    let fence = (EMBEDDED, cx.plane.head.get(EMBEDDED));
+    let fence = (EMBEDDED, cx.clients.head.get(EMBEDDED));
 
     let home = cx.home(tenant);
     cx.send(home, PeerMsg::RetainedGet { tenant, session: id, fence, names });
@@ -375,8 +377,8 @@ pub(crate) fn retained_bodies_read(
     id: SessionId,
     entries: &[(Seq, Arc<Message>)],
 ) {
-    let attached = cx.plane.is_attached(id);
-    let Some(session) = cx.plane.session(id) else { return };
+    let attached = cx.clients.is_attached(id);
+    let Some(session) = cx.clients.session(id) else { return };
     if !session.replays_mut().clear_missing_bodies() {
         return;
     }

@@ -3,7 +3,7 @@
 
 use crate::authz::denied::Attempt;
 use crate::authz::{Access, Denials, Policy, Principal, Verdict, Who};
-use crate::clients::{Followup, Plane};
+use crate::clients::{Clients, Followup};
 use crate::codec::{Property, PropsBuf};
 use crate::context::Context;
 use crate::delivery::sharing;
@@ -22,7 +22,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 /// Resolves a client's permissions; `None` if everything is allowed.
-pub(crate) fn rights_of(
+pub(crate) fn resolve(
     tenants: &Tenants,
     tenancy: &Tenancy,
     tenant: TenantId,
@@ -37,39 +37,40 @@ pub(crate) fn rights_of(
 }
 
 /// Resolves the permissions again for all sessions whose tenant's rules differ from `former`.
-pub(crate) fn refresh_rights(cx: &mut Context, former: &Rules) {
+pub(crate) fn refresh(cx: &mut Context, former: &Rules) {
     let tenants = cx.tenancy.rules.changed_since(former);
     if tenants.is_none() {
         return;
     }
     let mut changed = Vec::new();
-    let sessions = cx.plane.sessions.iter();
+    let sessions = cx.clients.sessions.iter();
     for (idx, generation, session) in sessions.filter(|(_, _, s)| tenants.has(s.tenant())) {
         let (tenant, user) = (session.tenant(), session.principal());
-        let rights = rights_of(&cx.tenants, &cx.tenancy, tenant, user, session.client_id(), session.claims());
-        if rights.is_some() || session.permissions().is_some() {
-            changed.push((SessionId { idx, generation }, rights));
+        let permissions =
+            resolve(&cx.tenants, &cx.tenancy, tenant, user, session.client_id(), session.claims());
+        if permissions.is_some() || session.permissions().is_some() {
+            changed.push((SessionId { idx, generation }, permissions));
         }
     }
-    for (id, rights) in changed {
-        give_rights(cx, id, rights);
+    for (id, permissions) in changed {
+        apply(cx, id, permissions);
     }
 }
 
 /// Applies new permissions to a session.
-pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Principal>>) {
-    let Some(session) = cx.plane.live_session(id) else { return };
-    session.set_permissions(rights);
+pub(crate) fn apply(cx: &mut Context, id: SessionId, permissions: Option<Box<Principal>>) {
+    let Some(session) = cx.clients.live_session(id) else { return };
+    session.set_permissions(permissions);
     let shares = session.subscriptions().values().any(|s| s.group().is_some());
     let online = session.conn().is_some();
     if let Some(conn) = session.conn()
-        && let Some(conn) = cx.plane.conn(conn)
+        && let Some(conn) = cx.clients.conn(conn)
     {
         // The cached verdict is based on the old permissions.
         drop(conn.take_route_cache());
     }
     if online {
-        withhold(&mut cx.plane, id);
+        withhold(&mut cx.clients, id);
     }
     if online && shares {
         sharing::report_presence(cx, id);
@@ -77,9 +78,9 @@ pub(crate) fn give_rights(cx: &mut Context, id: SessionId, rights: Option<Box<Pr
 }
 
 /// Removes the queued messages that the client may no longer receive.
-fn withhold(plane: &mut Plane, id: SessionId) {
+fn withhold(clients: &mut Clients, id: SessionId) {
     let Some(session) =
-        plane.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
+        clients.sessions.get_mut(id.idx, id.generation).debug_expect("the caller has found the session")
     else {
         return;
     };
@@ -89,7 +90,7 @@ fn withhold(plane: &mut Plane, id: SessionId) {
             settled.push(Followup::Settled { group, delivery, session: id, done: true });
         }
         let lost = Lost::message(&queued.message, queued.qos);
-        plane.drops.note((&mut plane.counters, plane.now), Drop::NotAuthorized, receiver, &lost);
+        clients.drops.note((&mut clients.counters, clients.now), Drop::NotAuthorized, receiver, &lost);
     });
     if !removed {
         return;
@@ -97,16 +98,16 @@ fn withhold(plane: &mut Plane, id: SessionId) {
     if session.mark_cursor_moved() {
         settled.push(Followup::Moved(id));
     }
-    plane.followups.append(&mut settled);
-    plane.pump(id);
+    clients.followups.append(&mut settled);
+    clients.pump(id);
 }
 
 /// Whether a session may receive a message. If not, counts it as dropped at `qos`.
-pub(crate) fn may_receive(plane: &mut Plane, session: SessionId, message: &Message, qos: QoS) -> bool {
-    let allowed = plane.session(session).is_none_or(|s| s.may_receive(message.topic()));
+pub(crate) fn may_receive(clients: &mut Clients, session: SessionId, message: &Message, qos: QoS) -> bool {
+    let allowed = clients.session(session).is_none_or(|s| s.may_receive(message.topic()));
     if !allowed {
         let lost = Lost::message(message, qos);
-        plane.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);
+        clients.dropped_of(session, Role::Receiver, Drop::NotAuthorized, &lost);
     }
     allowed
 }
@@ -131,7 +132,7 @@ pub(crate) fn note_denial(
         Requester::Connecting(tenant, client_id) => (tenant, client_id),
         Requester::Session(id) => {
             let Some(session) = cx
-                .plane
+                .clients
                 .sessions
                 .get(id.idx, id.generation)
                 .debug_expect("a request is denied while its session exists")
@@ -141,8 +142,8 @@ pub(crate) fn note_denial(
             (session.tenant(), session.client_id())
         }
     };
-    let most = usize::from(cx.plane.settings.denials_kept);
-    let (now, rules, seed) = (cx.plane.now.wall, cx.rules_version, cx.hash_seed);
+    let most = usize::from(cx.clients.settings.denials_kept);
+    let (now, rules, seed) = (cx.clients.now.wall, cx.rules_version, cx.hash_seed);
     let policy = cx.tenancy.rules.of(tenant).unwrap_or_default();
     let Some(tenant) = cx.tenants.get_mut(tenant.0 as usize).filter(|_| most > 0) else { return };
     let denials = tenant.denials.get_or_insert_with(|| Box::new(Denials::new(seed)));
@@ -157,10 +158,10 @@ pub(crate) fn reason_of_denial(tenancy: &Tenancy, tenant: TenantId, verdict: Ver
 
 /// Properties with `why` as the Reason String, if denials may be explained and the client accepts problem
 /// information [MQTT-3.1.2-29].
-pub(crate) fn explanation(plane: &mut Plane, id: ConnId, why: &str) -> PropsBuf {
+pub(crate) fn explanation(clients: &mut Clients, id: ConnId, why: &str) -> PropsBuf {
     let mut props = PropsBuf::new();
-    let wanted = plane.settings.explain_denials
-        && plane.conn(id).is_some_and(|c| c.version().is_v5() && c.wants_problem_info());
+    let wanted = clients.settings.explain_denials
+        && clients.conn(id).is_some_and(|c| c.version().is_v5() && c.wants_problem_info());
     if wanted && props.push(&Property::ReasonString(why)).is_err() {
         // Too long for a property, so omit it.
         return PropsBuf::new();

@@ -1,6 +1,6 @@
 //! QoS 1 and 2 flows: a client's acknowledgements of outbound messages, and its PUBREL for inbound ones.
 
-use crate::clients::{Followup, Plane};
+use crate::clients::{Clients, Followup};
 use crate::codec::{AckKind, Reason, Violation};
 use crate::conn::protocol_error;
 use crate::context::Context;
@@ -10,8 +10,8 @@ use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::persistence;
 use crate::session::feed::Source;
-use crate::session::outflow::{Inflight, Stage};
 use crate::session::record::inbound_tail;
+use crate::session::window::{Inflight, Stage};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
 use crate::sys::Drop;
@@ -30,7 +30,7 @@ const fn wrong_type(entry: &Inflight) -> Result<(), Violation> {
 /// Handles a PUBACK. An unknown packet ID is ignored, because the PUBACK may be a late one after a session
 /// resumed.
 pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
-    let Some(session) = cx.plane.live_session(id) else { return Ok(()) };
+    let Some(session) = cx.clients.live_session(id) else { return Ok(()) };
     let Some(index) = session.window().find(packet_id) else { return Ok(()) };
     let entry = &session.window().inflight()[index];
     if entry.qos != QoS::AtLeastOnce {
@@ -50,7 +50,7 @@ pub(crate) fn pubrec(
     packet_id: u16,
     reason: Reason,
 ) -> Result<(), Violation> {
-    let Some(session) = cx.plane.live_session(id) else { return Ok(()) };
+    let Some(session) = cx.clients.live_session(id) else { return Ok(()) };
     let persistent = session.is_persistent();
     let Some(index) = session.window().find(packet_id) else {
         // The exchange has ended on this side, and PUBREL lets the client end it too (MQTT 5, 3.6.2.1). A
@@ -76,7 +76,7 @@ pub(crate) fn pubrec(
     match entry.stage {
         Stage::Sent if persistent => {
             if session.begin_release(index) {
-                cx.plane.followups.push(Followup::Store(id));
+                cx.clients.followups.push(Followup::Store(id));
             }
         }
         Stage::Sent => {
@@ -92,7 +92,7 @@ pub(crate) fn pubrec(
 
 /// Handles a PUBCOMP. An unknown packet ID is ignored.
 pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
-    let Some(session) = cx.plane.live_session(id) else { return Ok(()) };
+    let Some(session) = cx.clients.live_session(id) else { return Ok(()) };
     let Some(index) = session.window().find(packet_id) else { return Ok(()) };
     let entry = &session.window().inflight()[index];
     match entry.stage {
@@ -105,13 +105,13 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
 
 /// Completes an in-flight message and frees its slot in the window.
 fn finish(cx: &mut Context, id: SessionId, index: usize) {
-    forget_inflight(&mut cx.plane, id, index);
-    if cx.plane.session(id).is_some_and(|s| s.window().unsent()) {
+    forget_inflight(&mut cx.clients, id, index);
+    if cx.clients.session(id).is_some_and(|s| s.window().unsent()) {
         resend(cx, id);
     }
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     if session.has_more_to_send() {
-        cx.plane.pump(id);
+        cx.clients.pump(id);
     }
 }
 
@@ -119,9 +119,9 @@ fn finish(cx: &mut Context, id: SessionId, index: usize) {
 /// [MQTT-4.6.0-1]. Stops at the client's Receive Maximum and continues as acknowledgements arrive.
 pub(super) fn resend(cx: &mut Context, id: SessionId) {
     let mut index = 0;
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     let mut under_way = session.window_mut().begin_resend();
-    while let Some(session) = cx.plane.sessions.get_mut(id.idx, id.generation) {
+    while let Some(session) = cx.clients.sessions.get_mut(id.idx, id.generation) {
         let Some(conn) = session.conn() else { return };
         let quota = session.window().size() as usize;
         let Some(entry) = session.window().inflight().get(index) else {
@@ -140,12 +140,12 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
             // The permission was revoked after the first send, so the message is not resent.
             if let Some(message) = &entry.message {
                 let who = session.receiver();
-                let counters = (&mut cx.plane.counters, cx.plane.now);
+                let counters = (&mut cx.clients.counters, cx.clients.now);
                 let lost = Lost::message(message, entry.qos);
-                cx.plane.drops.note(counters, Drop::NotAuthorized, &who, &lost);
+                cx.clients.drops.note(counters, Drop::NotAuthorized, &who, &lost);
             }
             if entry.qos == QoS::AtLeastOnce {
-                forget_inflight(&mut cx.plane, id, index);
+                forget_inflight(&mut cx.clients, id, index);
                 continue;
             }
         }
@@ -161,8 +161,8 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 entry.sent = true;
                 under_way += 1;
                 let before = session.window().inflight().len();
-                cx.plane.send_inflight(id, index, true);
-                if cx.plane.session(id).is_some_and(|s| s.window().inflight().len() < before) {
+                cx.clients.send_inflight(id, index, true);
+                if cx.clients.session(id).is_some_and(|s| s.window().inflight().len() < before) {
                     under_way -= 1;
                     continue;
                 }
@@ -170,7 +170,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
             Stage::Sent if entry.qos == QoS::AtLeastOnce => {
                 session.window_mut().remove(index);
                 let lost = Lost::unseen(1, Some(QoS::AtLeastOnce));
-                cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &lost);
+                cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &lost);
                 continue;
             }
             Stage::Sent => {
@@ -179,10 +179,10 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 entry.sent = true;
                 under_way += 1;
                 if session.begin_release(index) {
-                    cx.plane.followups.push(Followup::Store(id));
+                    cx.clients.followups.push(Followup::Store(id));
                 }
                 if !barred && cx.is_partitioned() {
-                    cx.plane.dropped_of(
+                    cx.clients.dropped_of(
                         id,
                         Role::Receiver,
                         Drop::LogTrimmed,
@@ -203,23 +203,23 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
 }
 
 /// Removes a message from the window, and reports that to the cursor flush and to the message's group.
-fn forget_inflight(plane: &mut Plane, id: SessionId, index: usize) {
-    let Some(session) = plane.live_session(id) else { return };
+fn forget_inflight(clients: &mut Clients, id: SessionId, index: usize) {
+    let Some(session) = clients.live_session(id) else { return };
     let Some(entry) = session.window_mut().remove(index).debug_expect("the caller has found the entry")
     else {
         return;
     };
     if session.mark_cursor_moved() {
-        plane.followups.push(Followup::Moved(id));
+        clients.followups.push(Followup::Moved(id));
     }
     if let Source::Group { group, delivery } = entry.source {
-        plane.followups.push(Followup::Settled { group, delivery, session: id, done: true });
+        clients.followups.push(Followup::Settled { group, delivery, session: id, done: true });
     }
 }
 
 /// Handles a PUBREL. The packet ID can be reused once its release is stored [MQTT-4.3.3-11].
 pub(crate) fn pubrel(cx: &mut Context, conn: ConnId, id: SessionId, packet_id: u16) {
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     if !session.inbound().is_accepted(packet_id) {
         cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
         return;
@@ -232,7 +232,7 @@ pub(crate) fn pubrel(cx: &mut Context, conn: ConnId, id: SessionId, packet_id: u
     let (tenant, client_id) = session.client_key();
     let tail = inbound_tail(session.uid(), packet_id);
     let key = cx.tenants.key(tenant, Space::Inbound, &[client_id.as_bytes(), &tail]);
-    if let Some(conn) = cx.plane.conn(conn) {
+    if let Some(conn) = cx.clients.conn(conn) {
         conn.pipeline_mut().begin_release();
     }
     persistence::commit_for(

@@ -1,13 +1,13 @@
 //! The member side of shared subscriptions: accepts a leader's deliveries into a session and returns them.
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::context::Context;
 use crate::delivery::permissions;
 use crate::ids::{SessionId, SessionUid};
 use crate::message::{Message, QoS};
 use crate::peer::{GroupRef, MemberRef, PeerMsg, Settled};
 use crate::session::feed::{Queued, Source};
-use crate::session::outflow::{Inflight, Stage};
+use crate::session::window::{Inflight, Stage};
 use crate::settings::Settings;
 use crate::store::position::{Partition, Seq};
 use crate::topic;
@@ -27,16 +27,16 @@ pub(crate) fn deliver(
     qos: QoS,
 ) {
     let id = member.session;
-    let here = cx.plane.is_attached(id) && cx.plane.session(id).is_some_and(|s| s.uid() == member.uid);
+    let here = cx.clients.is_attached(id) && cx.clients.session(id).is_some_and(|s| s.uid() == member.uid);
     if !here {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Returned });
         return;
     }
-    if !permissions::may_receive(&mut cx.plane, id, &message, qos) {
+    if !permissions::may_receive(&mut cx.clients, id, &message, qos) {
         cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome: Settled::Done });
         return;
     }
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     let subscription = session.subscriptions().values().find(|s| s.group() == Some(group));
     let mut sub_ids = SmallVec::new();
     if let Some(sub_id) = subscription.map(|s| s.id()).filter(|i| *i != 0) {
@@ -45,8 +45,8 @@ pub(crate) fn deliver(
     let retain = message.retain && subscription.is_some_and(|s| s.options().retain_as_published);
     let queued =
         Queued { message, pos: seq, source: Source::Group { group, delivery }, qos, retain, sub_ids };
-    cx.plane.enqueue(id, queued);
-    cx.plane.pump(id);
+    cx.clients.enqueue(id, queued);
+    cx.clients.pump(id);
 }
 
 /// Returns a session's queued deliveries to their leaders. When it ends, [`return_inflight`] also returns its unacknowledged
@@ -58,7 +58,7 @@ pub(crate) fn return_queued(cx: &mut Context, id: SessionId) {
 /// Like [`return_queued`], for one group, or for all if `only` is `None`.
 pub(crate) fn return_queued_of(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
     let me = cx.me;
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: me, session: id, uid: session.uid() };
     let mut returned = Vec::new();
     session.feed_mut().retain(|queued| match queued.source {
@@ -77,19 +77,24 @@ pub(crate) fn return_queued_of(cx: &mut Context, id: SessionId, only: Option<Gro
 
 /// Returns in-flight QoS 1 messages to their leaders when the session ends or has been offline too long.
 pub(crate) fn return_inflight(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
-    hand_back(cx, id, Settled::Returned, |entry, group| {
+    return_matching(cx, id, Settled::Returned, |entry, group| {
         entry.qos == QoS::AtLeastOnce && only.is_none_or(|o| o == group)
     });
 }
 
 /// Returns QoS 2 messages whose PUBLISH was never sent. `outcome` indicates whether they may be stored as started.
 pub(crate) fn return_unsent(cx: &mut Context, id: SessionId, outcome: Settled) {
-    hand_back(cx, id, outcome, |entry, _| entry.stage == Stage::Reserving);
+    return_matching(cx, id, outcome, |entry, _| entry.stage == Stage::Reserving);
 }
 
-fn hand_back(cx: &mut Context, id: SessionId, outcome: Settled, which: impl Fn(&Inflight, GroupRef) -> bool) {
+fn return_matching(
+    cx: &mut Context,
+    id: SessionId,
+    outcome: Settled,
+    which: impl Fn(&Inflight, GroupRef) -> bool,
+) {
     let me = cx.me;
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: me, session: id, uid: session.uid() };
     let mut returned = Vec::new();
     session.window_mut().retain(|entry| match entry.source {
@@ -105,21 +110,21 @@ fn hand_back(cx: &mut Context, id: SessionId, outcome: Settled, which: impl Fn(&
 }
 
 /// How many of a group's messages a session may hold. The larger window of a clean session would let a slow member hoard them.
-pub(crate) fn window_of(plane: &mut Plane, id: SessionId) -> u16 {
-    let Settings { max_inflight_out, max_inflight_clean, .. } = *plane.settings;
-    let Some(session) = plane.session(id) else { return 0 };
+pub(crate) fn window_of(clients: &mut Clients, id: SessionId) -> u16 {
+    let Settings { max_inflight_out, max_inflight_clean, .. } = *clients.settings;
+    let Some(session) = clients.session(id) else { return 0 };
     let widened = !session.is_persistent() && session.window().size() <= max_inflight_clean;
     session.window().size().min(if widened { max_inflight_out } else { u16::MAX })
 }
 
 /// The revision of a session's record.
-pub(crate) fn revision_of(plane: &mut Plane, id: SessionId) -> Seq {
-    plane.session(id).and_then(|s| s.stored().revision()).unwrap_or_default()
+pub(crate) fn revision_of(clients: &mut Clients, id: SessionId) -> Seq {
+    clients.session(id).and_then(|s| s.stored().revision()).unwrap_or_default()
 }
 
 /// The QoS 2 group messages that a session has started. They stay with the session, even if it moves.
-pub(crate) fn held_of_groups(plane: &mut Plane, id: SessionId) -> Vec<(Partition, Seq)> {
-    let inflight = plane.session(id).into_iter().flat_map(|s| s.window().inflight());
+pub(crate) fn started_group_deliveries(clients: &mut Clients, id: SessionId) -> Vec<(Partition, Seq)> {
+    let inflight = clients.session(id).into_iter().flat_map(|s| s.window().inflight());
     // After a restart, a group delivery is restored as a live copy.
     let of_group = |e: &&Inflight| matches!(e.source, Source::Group { .. } | Source::Live);
     inflight.filter(|e| e.qos == QoS::ExactlyOnce).filter(of_group).filter_map(|e| e.pos).collect()
@@ -130,7 +135,7 @@ pub(crate) fn held_of_groups(plane: &mut Plane, id: SessionId) -> Vec<(Partition
 /// this shard, which will return it.
 pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId, only: Option<GroupRef>) {
     let me = cx.me;
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: me, session: id, uid: session.uid() };
     let kept: Vec<(GroupRef, u64)> = session
         .window()
@@ -148,7 +153,8 @@ pub(crate) fn keep_inflight(cx: &mut Context, id: SessionId, only: Option<GroupR
 
 /// Handles a leader's request to return an offline member's deliveries.
 pub(crate) fn recall(cx: &mut Context, group: GroupRef, member: MemberRef) {
-    let away = cx.plane.session(member.session).is_some_and(|s| s.uid() == member.uid && s.conn().is_none());
+    let away =
+        cx.clients.session(member.session).is_some_and(|s| s.uid() == member.uid && s.conn().is_none());
     if away {
         return_inflight(cx, member.session, Some(group));
     }
@@ -157,7 +163,7 @@ pub(crate) fn recall(cx: &mut Context, group: GroupRef, member: MemberRef) {
 /// Handles a duplicate response to a join that was sent to two leaders, or twice to one. If the session has left since, it
 /// leaves again. Otherwise it reports its presence, which the leader has just reset to the state in the join.
 pub(crate) fn joined_again(cx: &mut Context, id: SessionId, group: GroupRef) {
-    let session = cx.plane.session(id);
+    let session = cx.clients.session(id);
     if session.is_some_and(|s| s.subscriptions().values().any(|s| s.group() == Some(group))) {
         report_presence(cx, id);
     } else {
@@ -179,9 +185,9 @@ pub(crate) fn report_presence_for(cx: &mut Context, id: SessionId, filter: &str)
 fn report_window(cx: &mut Context, id: SessionId, filters: (Bound<&str>, Bound<&str>)) {
     let me = cx.me;
     // A connection that is waiting for its CONNACK accepts no deliveries yet.
-    let attached = cx.plane.is_attached(id);
-    let window = if attached { window_of(&mut cx.plane, id) } else { 0 };
-    let Some(session) = cx.plane.session(id) else { return };
+    let attached = cx.clients.is_attached(id);
+    let window = if attached { window_of(&mut cx.clients, id) } else { 0 };
+    let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: me, session: id, uid: session.uid() };
     // A member that currently may read nothing under a group's filter must not take messages from members that may.
     let reads = |filter: &str, qos| {

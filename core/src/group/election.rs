@@ -24,7 +24,7 @@ const RETRY_MS: u64 = 1000;
 
 /// The last known state of a group's record.
 #[derive(Clone, Debug)]
-pub(crate) struct Led {
+pub(crate) struct LeaderRecord {
     pub leader: NodeId,
     pub shard: ShardIx,
     pub revision: Seq,
@@ -37,16 +37,16 @@ pub(crate) struct Led {
 #[derive(Debug, Default)]
 pub(crate) struct Candidacy {
     joins: Vec<GroupJoin>,
-    asked: bool,
+    campaigning: bool,
 }
 
-crate::field::fields! { Candidacy { joins, asked } }
+crate::field::fields! { Candidacy { joins, campaigning } }
 
 impl Groups {
     /// The shard that leads a group, if its node holds a lease.
     fn live_leader(&self, membership: Option<&Membership>, name: &GroupName) -> Option<(NodeId, ShardIx)> {
-        let led = self.led.get(name)?;
-        membership?.is_live(led.leader).then_some((led.leader, led.shard))
+        let known = self.records.get(name)?;
+        membership?.is_live(known.leader).then_some((known.leader, known.shard))
     }
 
     /// Handles a local session's join for a group that this shard does not lead: forwards it to the live leader, or starts
@@ -74,15 +74,15 @@ impl Groups {
     /// Tries to become a group's leader with a conditional write of its record.
     fn campaign(&mut self, cx: &mut Context, name: GroupName) {
         let shard = cx.me;
-        let Some(candidacy) = self.candidacies.get_mut(&name).filter(|c| !c.asked) else { return };
-        candidacy.asked = true;
-        let known = self.led.get(&name);
-        let expect = known.map_or(Expect::Absent, |led| Expect::Revision(led.revision));
-        let cursor = known.map(|led| led.cursor.clone()).unwrap_or_default();
+        let Some(candidacy) = self.candidacies.get_mut(&name).filter(|c| !c.campaigning) else { return };
+        candidacy.campaigning = true;
+        let known = self.records.get(&name);
+        let expect = known.map_or(Expect::Absent, |known| Expect::Revision(known.revision));
+        let cursor = known.map(|known| known.cursor.clone()).unwrap_or_default();
         let value = GroupRecord { leader: cx.node().unwrap_or_default(), shard, cursor }.encode();
         let key = cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
-        let class = cx.class();
-        cx.commit(Op::Lead { name }, alloc::vec![Write::Put { key, value, expect }], class);
+        let durability = cx.durability();
+        cx.commit(Op::Lead { name }, alloc::vec![Write::Put { key, value, expect }], durability);
     }
 
     pub(crate) fn election_stored(
@@ -95,16 +95,22 @@ impl Groups {
         let (me, own) = (cx.me, cx.node().unwrap_or_default());
         if let CommitResult::Done { last } = result {
             let joins = self.candidacies.remove(&name).map(|c| c.joins).unwrap_or_default();
-            let before = self.led.remove(&name);
-            let cursor = before.as_ref().map(|led| led.cursor.clone()).unwrap_or_default();
-            let led = Led { leader: own, shard: me, revision: *last, cursor: cursor.clone(), writing: false };
-            self.led.insert(name.clone(), led);
+            let before = self.records.remove(&name);
+            let cursor = before.as_ref().map(|known| known.cursor.clone()).unwrap_or_default();
+            let known = LeaderRecord {
+                leader: own,
+                shard: me,
+                revision: *last,
+                cursor: cursor.clone(),
+                writing: false,
+            };
+            self.records.insert(name.clone(), known);
             let inherited = before.is_some();
-            let before = before.filter(|led| led.cursor != CursorRecord::default());
+            let before = before.filter(|known| known.cursor != CursorRecord::default());
             if before.is_some() {
                 self.restored.insert(name.clone(), cursor);
             }
-            let taken_over = before.is_some_and(|led| led.leader != own);
+            let taken_over = before.is_some_and(|known| known.leader != own);
             for join in joins {
                 // The first join may be a new subscriber's. Refusing it for the limit on groups would delete the cursor.
                 if taken_over {
@@ -113,7 +119,7 @@ impl Groups {
                     self.join_local(cx, quotas, join.member.shard, join);
                 }
             }
-            let now = cx.plane.now.mono;
+            let now = cx.clients.now.mono;
             if let Some(id) = self.by_name.get(&name).copied().filter(|_| inherited)
                 && let Some(group) = self.get(id)
             {
@@ -122,7 +128,7 @@ impl Groups {
             return;
         }
         if let Some(candidacy) = self.candidacies.get_mut(&name) {
-            candidacy.asked = false;
+            candidacy.campaigning = false;
         }
         // If another node won, join it now; otherwise its members would get the whole backlog.
         if self.live_leader(cx.membership.as_ref(), &name).is_some_and(|(node, _)| node != own) {
@@ -137,7 +143,7 @@ impl Groups {
     /// Retries the joins that are waiting for a leader.
     pub(crate) fn retry_elections(&mut self, cx: &mut Context) {
         let idle: Vec<GroupName> =
-            self.candidacies.iter().filter(|(_, c)| !c.asked).map(|(name, _)| name.clone()).collect();
+            self.candidacies.iter().filter(|(_, c)| !c.campaigning).map(|(name, _)| name.clone()).collect();
         for name in idle {
             let candidacy = self.candidacies.remove(&name);
             for join in candidacy.map(|c| c.joins).unwrap_or_default() {
@@ -148,7 +154,7 @@ impl Groups {
 
     /// Builds the leader's write of a group's cursor. Returns `None` if a write is in flight or another node leads the
     /// group.
-    pub(super) fn led_cursor(
+    pub(super) fn leader_cursor_write(
         &mut self,
         cx: &mut Context,
         name: &GroupName,
@@ -157,22 +163,22 @@ impl Groups {
         let (shard, key) =
             (cx.me, cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]));
         let leader = cx.node()?;
-        let led = self.led.get_mut(name).filter(|led| !led.writing && led.leader == leader)?;
-        led.writing = true;
-        led.cursor = cursor.clone();
+        let known = self.records.get_mut(name).filter(|known| !known.writing && known.leader == leader)?;
+        known.writing = true;
+        known.cursor = cursor.clone();
         let value = GroupRecord { leader, shard, cursor }.encode();
-        Some(Write::Put { key, value, expect: Expect::Revision(led.revision) })
+        Some(Write::Put { key, value, expect: Expect::Revision(known.revision) })
     }
 
     /// Handles the result of the leader's cursor write. Returns false if the group now has another leader.
-    pub(crate) fn led_cursor_stored(&mut self, name: &GroupName, result: &CommitResult) -> bool {
-        let Some(led) = self.led.get_mut(name) else { return true };
-        led.writing = false;
+    pub(crate) fn leader_cursor_stored(&mut self, name: &GroupName, result: &CommitResult) -> bool {
+        let Some(known) = self.records.get_mut(name) else { return true };
+        known.writing = false;
         match result {
-            CommitResult::Done { last } => led.revision = led.revision.max(*last),
+            CommitResult::Done { last } => known.revision = known.revision.max(*last),
             // An earlier write with an unknown outcome was applied.
             CommitResult::Refused(Refusal::Conflict { current: Some(current), .. })
-                if *current == led.revision => {}
+                if *current == known.revision => {}
             CommitResult::Refused(Refusal::Conflict { .. }) => return false,
             CommitResult::Refused(_) | CommitResult::Unknown => {}
         }
@@ -182,34 +188,34 @@ impl Groups {
     /// Deletes a group's record after its last member has left.
     pub(super) fn resign(&mut self, cx: &mut Context, name: GroupName) {
         let key = cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
-        let Some(led) = self.led.get(&name) else { return };
-        let expect = Expect::Revision(led.revision);
-        let class = cx.class();
-        cx.commit(Op::Unlead { name }, alloc::vec![Write::Delete { key, expect }], class);
+        let Some(known) = self.records.get(&name) else { return };
+        let expect = Expect::Revision(known.revision);
+        let durability = cx.durability();
+        cx.commit(Op::Resign { name }, alloc::vec![Write::Delete { key, expect }], durability);
     }
 
     pub(crate) fn resignation_stored(&mut self, cx: &mut Context, name: GroupName, result: &CommitResult) {
         let (own, here) = (cx.node(), self.by_name.contains_key(&name));
-        let Some(led) = self.led.get_mut(&name) else { return };
-        if matches!(result, CommitResult::Done { .. }) || here || Some(led.leader) != own {
+        let Some(known) = self.records.get_mut(&name) else { return };
+        if matches!(result, CommitResult::Done { .. }) || here || Some(known.leader) != own {
             // The record is deleted, in use again or owned by another node.
             return;
         }
         if let CommitResult::Refused(Refusal::Conflict { current: Some(current), .. }) = result {
             // The last cursor write was still in flight.
-            led.revision = led.revision.max(*current);
+            known.revision = known.revision.max(*current);
             self.resign(cx, name);
             return;
         }
-        self.unleading.push(name);
-        if self.unleading.len() == 1 {
-            cx.at(cx.plane.now.mono.after_millis(RETRY_MS), Timer::Unlead);
+        self.resigning.push(name);
+        if self.resigning.len() == 1 {
+            cx.set_timer(cx.clients.now.mono.after_millis(RETRY_MS), Timer::Resign);
         }
     }
 
     /// Retries record deletions that failed because of a store error.
     pub(crate) fn retry_resignations(&mut self, cx: &mut Context) {
-        let names = core::mem::take(&mut self.unleading);
+        let names = core::mem::take(&mut self.resigning);
         for name in names {
             if !self.by_name.contains_key(&name) {
                 self.resign(cx, name);
@@ -235,13 +241,13 @@ impl Groups {
         };
         let name: GroupName = (tenant, Box::from(group), Box::from(filter));
         let (me, own) = (cx.me, cx.node());
-        let before = self.led.get(&name);
-        if before.is_some_and(|led| led.revision >= seq) {
+        let before = self.records.get(&name);
+        if before.is_some_and(|known| known.revision >= seq) {
             return;
         }
-        let former = before.map(|led| (led.leader, led.shard));
+        let former = before.map(|known| (known.leader, known.shard));
         let Some(value) = value else {
-            self.led.remove(&name);
+            self.records.remove(&name);
             return;
         };
         let Some(record) = GroupRecord::decode(value) else {
@@ -249,8 +255,8 @@ impl Groups {
             return;
         };
         let GroupRecord { leader, shard, cursor } = record;
-        let writing = before.is_some_and(|led| led.writing);
-        self.led.insert(name.clone(), Led { leader, shard, revision: seq, cursor, writing });
+        let writing = before.is_some_and(|known| known.writing);
+        self.records.insert(name.clone(), LeaderRecord { leader, shard, revision: seq, cursor, writing });
         if former == Some((leader, shard)) {
             return;
         }
@@ -275,23 +281,23 @@ impl Groups {
         }
     }
 
-    /// Handles the loss of a node, of the groups it led and of its members in groups led here. `last_sign` is the position
+    /// Handles the loss of a node, of the groups it led and of its members in groups led here. `last_heartbeat` is the position
     /// of its last heartbeat.
     pub(crate) fn forget_node(
         &mut self,
         cx: &mut Context,
         quotas: &mut Quotas,
         node: NodeId,
-        last_sign: &Position,
+        last_heartbeat: &Position,
     ) {
         let numbers: Vec<ShardIx> = cx.links.numbers_of(node);
-        for id in self.suspend_members(cx.plane.now.mono, &numbers) {
+        for id in self.suspend_members(cx.clients.now.mono, &numbers) {
             // A persistent member's session is taken over by another node and rejoins from there.
             self.remove_members(cx, quotas, id, |m| !m.persistent && numbers.contains(&m.at.shard));
         }
         quotas.forget_node(node);
         cx.links.close(Some(node));
-        self.rejoin(cx, Some(last_sign), |m| m.node == Some(node));
+        self.rejoin(cx, Some(last_heartbeat), |m| m.node == Some(node));
         self.resend_joins(cx);
     }
 
@@ -299,20 +305,20 @@ impl Groups {
     /// record, but nodes may disagree on which after one was disconnected or leaves, so all recheck until it is deleted.
     pub(crate) fn delete_abandoned(&mut self, cx: &mut Context, quotas: &Quotas) {
         let Some(membership) = &cx.membership else { return };
-        let (now, grace) = (cx.plane.now.mono, membership.config().grace_ms);
+        let (now, grace) = (cx.clients.now.mono, membership.config().grace_ms);
         // After an outage, give members time to resume from the record first.
-        let settled = membership.is_stable(now, cx.plane.settings.gate_deadline_ms);
+        let settled = membership.is_stable(now, cx.clients.settings.gate_deadline_ms);
         let last = membership.first_grace_end().is_none();
 
-        let led = self.led.iter().filter(|(_, led)| membership.is_gone(led.leader));
-        let names: Vec<GroupName> = led.map(|(name, _)| name.clone()).collect();
+        let known = self.records.iter().filter(|(_, known)| membership.is_gone(known.leader));
+        let names: Vec<GroupName> = known.map(|(name, _)| name.clone()).collect();
         self.drop_lost_members(cx, quotas);
         if last && !names.is_empty() {
-            cx.at(now.after_millis(grace), Timer::Inherit);
+            cx.set_timer(now.after_millis(grace), Timer::Inherit);
         }
         for name in names.into_iter().filter(|_| settled) {
             let client = (name.0, name.2.clone());
-            if cx.leader_of(name.0, &name.1, &name.2) == cx.me && cx.heir_of(&client) == cx.node() {
+            if cx.leader_of(name.0, &name.1, &name.2) == cx.me && cx.successor_for(&client) == cx.node() {
                 self.resign(cx, name);
             }
         }
@@ -340,7 +346,7 @@ impl Groups {
 }
 
 /// The deadline for members to arrive from former leaders, for a group taken over at `since`. `None` once all have arrived.
-pub(super) fn members_come_until(membership: &Membership, since: Mono, now: Mono) -> Option<Mono> {
+pub(super) fn rejoin_deadline(membership: &Membership, since: Mono, now: Mono) -> Option<Mono> {
     let soon = now.after_millis(RETRY_MS);
     let heard = since.after_millis(membership.config().grace_ms);
     // Sessions of dead nodes join only after another node has taken them over.

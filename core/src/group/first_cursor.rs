@@ -8,13 +8,13 @@ use alloc::vec::Vec;
 
 /// Whether a group's cursor has reached the store, and the joins that wait for it.
 #[derive(Debug, Default)]
-pub(crate) struct Start {
+pub(crate) struct FirstCursor {
     stored: bool,
     /// At most one per member and SUBSCRIBE. Empty once `stored` is set.
     held: Vec<HeldJoin>,
 }
 
-crate::field::fields! { Start { stored, held } }
+crate::field::fields! { FirstCursor { stored, held } }
 
 /// A join whose response is held back.
 #[derive(Debug)]
@@ -30,9 +30,9 @@ pub(super) struct HeldJoin {
 
 crate::field::fields! { HeldJoin { response, token, member, window } }
 
-impl Start {
-    pub(super) fn new(stored: bool) -> Start {
-        Start { stored, held: Vec::new() }
+impl FirstCursor {
+    pub(super) fn new(stored: bool) -> FirstCursor {
+        FirstCursor { stored, held: Vec::new() }
     }
 
     pub(super) fn is_stored(&self) -> bool {
@@ -59,7 +59,7 @@ impl Groups {
     /// Responds to the held joins, because the cursor is stored or the group is ending.
     pub(super) fn release_joins(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.get(id) else { return };
-        let held = core::mem::replace(&mut group.start, Start::new(true)).held;
+        let held = core::mem::replace(&mut group.start, FirstCursor::new(true)).held;
         for join in &held {
             let present = group.members.iter_mut().find(|m| m.at == join.member && m.away_since.is_none());
             if let Some(member) = present {

@@ -3,7 +3,7 @@
 use crate::codec::SubOptions;
 use crate::context::Context;
 use crate::group::deliveries::Deliveries;
-use crate::group::first_cursor::{HeldJoin, Start};
+use crate::group::first_cursor::{FirstCursor, HeldJoin};
 use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, rejoin};
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
@@ -106,7 +106,7 @@ impl Groups {
         join: GroupJoin,
         taken_over: bool,
     ) {
-        let max = cx.plane.settings.max_group_members as usize;
+        let max = cx.clients.settings.max_group_members as usize;
         let key = (join.tenant, join.group.clone(), join.filter.clone());
         let known = self.by_name.get(&key).copied();
         let id = known.unwrap_or_else(|| self.create(cx, quotas, &join, taken_over));
@@ -122,14 +122,14 @@ impl Groups {
             };
             entry.insert(Sub::new(SubKey::group(id.0, id.1), options, 0));
             changes.extend(entry.add_live());
-            cx.want(join.tenant, &join.filter);
+            cx.add_demand(join.tenant, &join.filter);
         }
         // The link to the member's shard may have restarted while the join waited for the election.
         let cut_off = cx.links.closed_at(join.member.shard).is_some();
         if cut_off {
             rejoin::arm_joins(cx);
         }
-        let now = cx.plane.now.mono;
+        let now = cx.clients.now.mono;
         let Some(group) = self.live(id) else { return };
         if group.start.holds(join.member, join.token) {
             return;
@@ -167,7 +167,7 @@ impl Groups {
             }
             None => false,
         };
-        group.settle_doubts(join.member.uid);
+        group.resolve_unsure(join.member.uid);
         changes.extend(self.refresh_durable(cx, id));
         let group = group_ref(cx.me, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
@@ -195,7 +195,7 @@ impl Groups {
         taken_over: bool,
     ) -> (u32, u32) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        let start = Start::new(self.restored.contains_key(&key));
+        let start = FirstCursor::new(self.restored.contains_key(&key));
         let mut feed = Feed::default();
         let mut finished = Finished::default();
         let mut uid = SessionUid(cx.rng.next_u64() | 1);
@@ -297,7 +297,7 @@ impl Groups {
         leaves: impl Fn(&Member) -> bool,
     ) {
         let Some(group) = self.get(id) else { return };
-        group.part(leaves);
+        group.remove_members(leaves);
         group.moved = true;
         let changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
         cx.announce(changes);
@@ -310,9 +310,9 @@ impl Groups {
         let Some(group) = self.get(id).filter(|g| g.members.is_empty()) else { return };
         let inherited = group.inherited;
         match inherited
-            .and_then(|since| election::members_come_until(cx.membership.as_ref()?, since, cx.plane.now.mono))
+            .and_then(|since| election::rejoin_deadline(cx.membership.as_ref()?, since, cx.clients.now.mono))
         {
-            Some(at) => cx.at(at, Timer::EmptyGroup(id)),
+            Some(at) => cx.set_timer(at, Timer::EmptyGroup(id)),
             None => self.end(cx, quotas, id, true),
         }
     }
@@ -352,8 +352,8 @@ impl Groups {
     /// Handles a member's report of its window, which is 0 while it cannot receive.
     pub(crate) fn set_window(&mut self, cx: &mut Context, at: GroupRef, member: MemberRef, window: u16) {
         let id = (at.idx, at.generation);
-        let now = cx.plane.now.mono;
-        let absence = cx.plane.settings.share_absence_ms;
+        let now = cx.clients.now.mono;
+        let absence = cx.clients.settings.share_absence_ms;
         let members = self.get(id).map(|group| &mut group.members);
         if cx.is_clustered()
             && members.as_ref().is_none_or(|members| members.iter().all(|m| m.at.uid != member.uid))
@@ -370,7 +370,7 @@ impl Groups {
         if window == 0 {
             known.away_since = Some(now);
             let uid = member.uid.0;
-            cx.at(now.after_millis(absence), Timer::Absence { group: id, member: uid });
+            cx.set_timer(now.after_millis(absence), Timer::OfflineMember { group: id, member: uid });
         } else {
             known.away_since = None;
         }
@@ -378,9 +378,9 @@ impl Groups {
     }
 
     /// Recalls a member's unacknowledged QoS 1 messages if it has been offline for too long.
-    pub(crate) fn absence_due(&mut self, cx: &mut Context, id: (u32, u32), uid: u64) {
-        let absence = cx.plane.settings.share_absence_ms * 1000;
-        let now = cx.plane.now.mono;
+    pub(crate) fn offline_member_due(&mut self, cx: &mut Context, id: (u32, u32), uid: u64) {
+        let absence = cx.clients.settings.share_absence_ms * 1000;
+        let now = cx.clients.now.mono;
         let at = group_ref(cx.me, id);
         let Some(group) = self.get(id) else { return };
         let Some(member) = group.members.iter().find(|m| m.at.uid.0 == uid) else { return };
@@ -393,12 +393,12 @@ impl Groups {
 
     /// Offers a message that matches the group's filter.
     pub(crate) fn offer(&mut self, cx: &mut Context, id: (u32, u32), item: &mut Outgoing<'_>) {
-        let settings = &cx.plane.settings;
+        let settings = &cx.clients.settings;
         let (max_messages, max_bytes) = (settings.queue_messages, settings.queue_bytes);
-        let head = &cx.plane.head;
+        let head = &cx.clients.head;
         let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
         if group.tenant != item.parts.tenant {
-            cx.plane.counters.canary += 1;
+            cx.clients.counters.canary += 1;
             return;
         }
         let source = if item.pos.is_some() { Source::Log } else { Source::Live };
@@ -407,7 +407,7 @@ impl Groups {
             // An unlogged QoS 0 message is dropped unless a member is online.
             if group.members.iter().all(|m| m.window == 0) {
                 let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
-                cx.plane.dropped(Drop::GroupUnavailable, &group.party(), &lost);
+                cx.clients.dropped(Drop::GroupUnavailable, &group.party(), &lost);
                 return;
             }
         } else if let Some((partition, seq)) = item.pos
@@ -424,7 +424,7 @@ impl Groups {
         if group.feed.is_behind() || group.feed.is_full(max_messages, max_bytes) {
             if live_only {
                 let lost = Lost::parts(&item.parts, QoS::AtMostOnce);
-                cx.plane.dropped(Drop::SlowConsumerQos0, &group.party(), &lost);
+                cx.clients.dropped(Drop::SlowConsumerQos0, &group.party(), &lost);
                 return;
             }
             group.feed.fall_behind(head);
@@ -458,7 +458,7 @@ impl Groups {
 
     /// Drops expired messages of groups in which no member is receiving.
     pub(crate) fn expire_backlogs(&mut self, cx: &mut Context) {
-        let now = cx.plane.now.wall;
+        let now = cx.clients.now.wall;
         let expired = |group: &Group| group.feed.pending().front().is_some_and(|q| q.message.is_expired(now));
         let groups = self.slab.iter().filter(|(_, _, group)| expired(group));
         for id in groups.map(|(idx, generation, _)| (idx, generation)).collect::<Vec<_>>() {
@@ -469,8 +469,8 @@ impl Groups {
     /// Assigns the queued messages to members with room in their windows.
     pub(super) fn assign(&mut self, cx: &mut Context, id: (u32, u32)) {
         let at = group_ref(cx.me, id);
-        let strategy = cx.plane.settings.share_strategy;
-        let wall = cx.plane.now.wall;
+        let strategy = cx.clients.settings.share_strategy;
+        let wall = cx.clients.now.wall;
         loop {
             let random =
                 if strategy == crate::settings::ShareStrategy::Random { cx.rng.next_u64() } else { 0 };
@@ -479,7 +479,7 @@ impl Groups {
             if first.message.is_expired(wall) {
                 let Some(next) = group.feed.pop().debug_expect("the message was just seen") else { break };
                 let lost = Lost::message(&next.message, next.qos);
-                cx.plane.dropped(Drop::Expired, &group.party(), &lost);
+                cx.clients.dropped(Drop::Expired, &group.party(), &lost);
                 if group.stores_cursor {
                     group.moved = true;
                     cx.arm_flush();
@@ -527,7 +527,7 @@ impl Groups {
             let member = group.members.iter().find(|m| m.at.uid == by.uid);
             let waits = member.is_some_and(|m| (m.at.shard, m.at.session) == (by.shard, by.session));
             if !waits {
-                group.settle_doubts(by.uid);
+                group.resolve_unsure(by.uid);
                 self.assign(cx, id);
             }
             return;

@@ -1,7 +1,7 @@
 //! A group's use of the store: it reads the log while it is behind, spills unlogged messages that do not fit its queue, and
 //! writes its cursor.
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::context::Context;
 use crate::delivery::reads::{self, Reader};
 use crate::group::{Group, Groups};
@@ -21,12 +21,13 @@ use alloc::vec::Vec;
 use smallvec::SmallVec;
 
 /// Maximum number of messages requested per page.
-const PAGE: usize = 256;
+const PAGE_MESSAGES: usize = 256;
 
 impl Group {
-    pub(crate) fn reader(&self, plane: &Plane) -> Reader {
-        let (feed, now) = (&self.feed, plane.now.wall);
-        let (max_messages, max_bytes) = (plane.settings.queue_messages / 2, plane.settings.queue_bytes / 2);
+    pub(crate) fn reader(&self, clients: &Clients) -> Reader {
+        let (feed, now) = (&self.feed, clients.now.wall);
+        let (max_messages, max_bytes) =
+            (clients.settings.queue_messages / 2, clients.settings.queue_bytes / 2);
         // The filter needs no start position, because the feed's read position is never before the group's start.
         let filters = [LogFilter { filter: self.filter.clone(), start: Position::start() }];
         let read = LogRead {
@@ -35,11 +36,11 @@ impl Group {
             spill_of: Some(self.uid),
             partition: EMBEDDED,
             after: feed.read_pos().get(EMBEDDED),
-            max_entries: (max_messages.saturating_sub(feed.pending().len())).clamp(1, PAGE) as u32,
+            max_entries: (max_messages.saturating_sub(feed.pending().len())).clamp(1, PAGE_MESSAGES) as u32,
             max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
             now,
         };
-        Reader::new(read, feed.read_pos(), plane.head.is_partitioned(), false)
+        Reader::new(read, feed.read_pos(), clients.head.is_partitioned(), false)
     }
 }
 
@@ -48,8 +49,8 @@ impl Groups {
     pub(crate) fn read_missed(&mut self, cx: &mut Context) {
         for id in self.by_name.values().copied().collect::<Vec<_>>() {
             let Some(group) = self.live(id) else { continue };
-            group.feed.fall_behind(&cx.plane.head);
-            cx.plane.dropped(
+            group.feed.fall_behind(&cx.clients.head);
+            cx.clients.dropped(
                 Drop::LogTrimmed,
                 &group.party(),
                 &Lost::unseen(u64::from(!group.durable), None),
@@ -83,13 +84,13 @@ impl Groups {
     /// Requests the next page if the group is behind, has room and has a member that can receive.
     pub(super) fn read_next(&mut self, cx: &mut Context, id: (u32, u32)) {
         let (max_messages, max_bytes) =
-            (cx.plane.settings.queue_messages / 2, cx.plane.settings.queue_bytes / 2);
+            (cx.clients.settings.queue_messages / 2, cx.clients.settings.queue_bytes / 2);
         let Some(group) = self.get(id) else { return };
         let nobody = group.members.iter().all(|m| m.window == 0);
         if nobody || !group.feed.wants_page(max_messages, max_bytes) {
             return;
         }
-        let read = group.reader(&cx.plane).page();
+        let read = group.reader(&cx.clients).page();
         let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, read);
         if let Some(group) = self.get(id) {
             group.feed.begin_read(op);
@@ -97,7 +98,7 @@ impl Groups {
     }
 
     pub(crate) fn page_read(&mut self, cx: &mut Context, op: OpId, id: (u32, u32), result: ReadResult) {
-        let head = cx.plane.head.clone();
+        let head = cx.clients.head.clone();
         let Some(group) = self.get(id) else { return };
         if !group.feed.end_read(op) {
             return;
@@ -133,11 +134,11 @@ impl Groups {
                 sub_ids: SmallVec::new(),
             });
         }
-        group.feed.came_to(&page.upto);
-        cx.plane.dropped(Drop::LogTrimmed, &group.party(), &Lost::unseen(page.trimmed, None));
+        group.feed.page_ended(&page.upto);
+        cx.clients.dropped(Drop::LogTrimmed, &group.party(), &Lost::unseen(page.trimmed, None));
         group.feed.catch_up(&head);
-        cx.plane.counters.replayed += replayed;
-        cx.plane.dropped(Drop::StoreDamaged, &group.party(), &Lost::unseen(lost as u64, None));
+        cx.clients.counters.replayed += replayed;
+        cx.clients.dropped(Drop::StoreDamaged, &group.party(), &Lost::unseen(lost as u64, None));
         self.assign(cx, id);
         self.read_next(cx, id);
     }
@@ -145,7 +146,7 @@ impl Groups {
     pub(super) fn spill(&mut self, cx: &mut Context, id: (u32, u32), message: Arc<Message>) {
         let Some(group) = self.live(id) else { return };
         let uid = group.uid;
-        cx.plane.counters.spilled += 1;
+        cx.clients.counters.spilled += 1;
         let append =
             Append { message, partition: EMBEDDED, log: true, retain: false, spill: Some(Arc::from([uid])) };
         cx.commit(
@@ -158,9 +159,9 @@ impl Groups {
     pub(crate) fn spill_stored(&mut self, cx: &mut Context, id: (u32, u32), result: &CommitResult) {
         let Some(group) = self.get(id) else { return };
         if !matches!(result, CommitResult::Done { .. }) {
-            cx.plane.dropped(Drop::StoreRefused, &group.party(), &Lost::unseen(1, None));
+            cx.clients.dropped(Drop::StoreRefused, &group.party(), &Lost::unseen(1, None));
         }
-        group.feed.spill_answered(result);
+        group.feed.end_spill(result);
         self.read_next(cx, id);
     }
 
@@ -198,11 +199,11 @@ impl Groups {
                 })
             })
             .collect();
-        let base = group.feed.floor(&cx.plane.head);
+        let base = group.feed.floor(&cx.clients.head);
         let owner = if group.uid.0.is_multiple_of(2) { group.uid } else { SessionUid(0) };
         let record = CursorRecord { owner, base, inflight, ..CursorRecord::default() };
         if cx.is_clustered() {
-            self.flush_led(cx, id, record);
+            self.write_cursor_as_leader(cx, id, record);
             return;
         }
         let Some(key) = self.key(&cx.tenants, id).debug_expect("the group exists") else { return };
@@ -210,12 +211,12 @@ impl Groups {
         cx.commit(Op::GroupCursor { idx: id.0, generation: id.1 }, alloc::vec![put], Durability::Stored);
     }
 
-    fn flush_led(&mut self, cx: &mut Context, id: (u32, u32), record: CursorRecord) {
+    fn write_cursor_as_leader(&mut self, cx: &mut Context, id: (u32, u32), record: CursorRecord) {
         let Some(group) = self.live(id) else { return };
         let name = (group.tenant, group.name.clone(), group.filter.clone());
-        match self.led_cursor(cx, &name, record) {
+        match self.leader_cursor_write(cx, &name, record) {
             Some(put) => {
-                let op = Op::LedCursor { idx: id.0, generation: id.1, name };
+                let op = Op::LeaderCursor { idx: id.0, generation: id.1, name };
                 cx.commit(op, alloc::vec![put], Durability::Stored);
             }
             None => {
@@ -243,7 +244,7 @@ impl Groups {
     /// Deletes the stored groups that no restored session has joined. Their delete was lost, and their cursors would keep
     /// the log from being trimmed.
     pub(crate) fn delete_memberless(&mut self, cx: &mut Context) {
-        if cx.restoring || !cx.unheard.is_empty() || self.restored.is_empty() {
+        if cx.restoring || !cx.restoring_shards.is_empty() || self.restored.is_empty() {
             return;
         }
         let restored = core::mem::take(&mut self.restored);

@@ -95,7 +95,7 @@ pub(crate) struct Group {
     pub moved: bool,
     /// When this shard took the group over from another leader's record.
     pub inherited: Option<Mono>,
-    pub start: first_cursor::Start,
+    pub start: first_cursor::FirstCursor,
 }
 
 impl Group {
@@ -135,7 +135,7 @@ impl Group {
 
     /// Requeues the deliveries to members that can no longer be reached. A QoS 2 delivery to a persistent session is only
     /// marked as unsure, because the session may have started it.
-    pub fn take_back(&mut self, gone: impl Fn(&MemberRef) -> bool) {
+    pub fn reclaim(&mut self, gone: impl Fn(&MemberRef) -> bool) {
         let members = &self.members;
         for outstanding in self.outstanding.values_mut().filter(|o| gone(&o.to)) {
             let member = members.iter().find(|m| m.at.uid == outstanding.to.uid);
@@ -147,7 +147,7 @@ impl Group {
     }
 
     /// Resolves the unsure deliveries of a member that has joined from its new location.
-    pub fn settle_doubts(&mut self, uid: SessionUid) {
+    pub fn resolve_unsure(&mut self, uid: SessionUid) {
         self.resolve(|o| o.unsure && o.to.uid == uid);
     }
 
@@ -174,7 +174,7 @@ impl Group {
     }
 
     /// Removes members and requeues their unsure deliveries.
-    pub fn part(&mut self, leaves: impl Fn(&Member) -> bool) {
+    pub fn remove_members(&mut self, leaves: impl Fn(&Member) -> bool) {
         let gone: Vec<SessionUid> = self.members.iter().filter(|m| leaves(m)).map(|m| m.at.uid).collect();
         self.members.retain(|m| !gone.contains(&m.at.uid));
         self.resolve(|o| o.unsure && gone.contains(&o.to.uid));
@@ -209,16 +209,16 @@ pub(crate) struct Groups {
     /// Filters of existing subscriptions that are joining again, by token.
     rejoining: BTreeMap<u64, Box<str>>,
     /// The records of all groups in the cluster.
-    led: BTreeMap<GroupName, election::Led>,
+    records: BTreeMap<GroupName, election::LeaderRecord>,
     candidacies: BTreeMap<GroupName, election::Candidacy>,
     /// Empty groups whose record could not be deleted yet.
-    unleading: Vec<GroupName>,
+    resigning: Vec<GroupName>,
     /// Joins without a response, by token. They are repeated in a cluster.
     joins: BTreeMap<u64, GroupJoin>,
     orphans: orphans::Orphans,
 }
 
-crate::field::fields! { Groups { slab, by_name, waiting, restored, rejoining, led, candidacies, unleading, joins, orphans } }
+crate::field::fields! { Groups { slab, by_name, waiting, restored, rejoining, records, candidacies, resigning, joins, orphans } }
 
 impl Groups {
     pub fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = &Group> {
@@ -237,7 +237,7 @@ impl Groups {
 
     /// The nodes that group records name as leaders.
     pub fn leaders(&self) -> impl Iterator<Item = NodeId> {
-        self.led.values().map(|led| led.leader)
+        self.records.values().map(|record| record.leader)
     }
 
     /// The filters of the groups led here.
@@ -278,9 +278,9 @@ impl Groups {
         }
         self.by_name.retain(|name, _| name.0 != tenant);
         self.restored.retain(|name, _| name.0 != tenant);
-        self.led.retain(|name, _| name.0 != tenant);
+        self.records.retain(|name, _| name.0 != tenant);
         self.candidacies.retain(|name, _| name.0 != tenant);
-        self.unleading.retain(|name| name.0 != tenant);
+        self.resigning.retain(|name| name.0 != tenant);
         self.joins.retain(|_, join| join.tenant != tenant);
         self.orphans.forget_tenant(tenant);
     }

@@ -12,7 +12,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 /// How long an orphan is tracked, in ms. Much longer than the other node needs to take over the membership.
-const KEPT_MS: u64 = 60_000;
+const ORPHAN_TTL_MS: u64 = 60_000;
 
 /// An orphaned membership, or a pending join for one.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Orphans {
     /// Removes and returns the expired orphans.
     fn prune(&mut self, now: Mono) -> Vec<Orphan> {
         let mut gone = Vec::new();
-        let is_old = |left: Mono| now.micros_since(left) >= KEPT_MS * 1000;
+        let is_old = |left: Mono| now.micros_since(left) >= ORPHAN_TTL_MS * 1000;
         while self.left.front().is_some_and(|(left, _)| is_old(*left))
             && let Some((_, client)) = self.left.pop_front()
         {
@@ -114,7 +114,7 @@ impl Groups {
     /// Removes memberships that were not taken over in time: the session on the other node had left the group before this
     /// node's join reached the leader.
     pub(crate) fn expire_orphans(&mut self, cx: &mut Context) {
-        let now = cx.plane.now.mono;
+        let now = cx.clients.now.mono;
         let old = self.orphans.prune(now);
         remove_orphans(cx, old);
     }

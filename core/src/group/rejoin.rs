@@ -17,7 +17,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// Delay before resending a pending join, in ms. It may have been forwarded to a dead node that still appeared live.
-const JOIN_MS: u64 = 2000;
+const JOIN_RETRY_MS: u64 = 2000;
 
 /// A group membership of a session on this shard.
 pub(crate) struct LocalMember {
@@ -42,7 +42,7 @@ impl Groups {
     /// Like [`Groups::lease_lost`], for one remote shard. `shard` is the local number of the replaced link.
     pub(crate) fn link_reset(&mut self, cx: &mut Context, quotas: &Quotas, shard: ShardIx) {
         self.rejoin(cx, None, |m| m.group.leader == shard);
-        for id in self.suspend_members(cx.plane.now.mono, &[shard]) {
+        for id in self.suspend_members(cx.clients.now.mono, &[shard]) {
             self.assign(cx, id);
         }
         self.resend_joins(cx);
@@ -60,7 +60,7 @@ impl Groups {
         let found: Vec<(u32, u32)> = groups.map(|(idx, generation, _)| (idx, generation)).collect();
         for id in &found {
             let Some(group) = self.live(*id) else { continue };
-            group.take_back(gone);
+            group.reclaim(gone);
             for member in group.members.iter_mut().filter(|m| gone(&m.at)) {
                 member.window = 0;
                 member.away_since = Some(now);
@@ -75,7 +75,7 @@ impl Groups {
         let mut numbers = cx.links.numbers_of(node);
         // Some members may have rejoined already.
         numbers.retain(|number| cx.links.closed_at(*number).is_some());
-        for id in self.suspend_members(cx.plane.now.mono, &numbers) {
+        for id in self.suspend_members(cx.clients.now.mono, &numbers) {
             self.assign(cx, id);
         }
         self.probe_members(cx, quotas);
@@ -85,17 +85,18 @@ impl Groups {
     /// removed after the grace period.
     fn probe_members(&mut self, cx: &mut Context, quotas: &Quotas) {
         let members = self.slab.iter().flat_map(|(_, _, group)| &group.members);
-        let cut = members.filter(|m| m.away_since.is_none() && cx.links.closed_at(m.at.shard).is_some());
-        let numbers: Vec<ShardIx> = cut.map(|m| m.at.shard).collect();
+        let unreachable =
+            members.filter(|m| m.away_since.is_none() && cx.links.closed_at(m.at.shard).is_some());
+        let numbers: Vec<ShardIx> = unreachable.map(|m| m.at.shard).collect();
         if !numbers.is_empty() {
-            for id in self.suspend_members(cx.plane.now.mono, &numbers) {
+            for id in self.suspend_members(cx.clients.now.mono, &numbers) {
                 self.assign(cx, id);
             }
         }
         let Some(membership) = &cx.membership else { return };
-        let (now, grace) = (cx.plane.now.mono, membership.config().grace_ms * 1000);
+        let (now, grace) = (cx.clients.now.mono, membership.config().grace_ms * 1000);
         let mut lost: Vec<((u32, u32), SessionUid)> = Vec::new();
-        let mut asked: Vec<(NodeId, ShardIx, PeerMsg)> = Vec::new();
+        let mut probes: Vec<(NodeId, ShardIx, PeerMsg)> = Vec::new();
         for (idx, generation, group) in self.slab.iter() {
             for member in &group.members {
                 // Skip dead nodes: other nodes take over their sessions and rejoin for them.
@@ -108,31 +109,31 @@ impl Groups {
                     lost.push(((idx, generation), member.at.uid));
                 } else {
                     let group = GroupRef { leader: cx.me, idx, generation };
-                    asked.push((node, shard, PeerMsg::GroupAsk { group, member: member.at }));
+                    probes.push((node, shard, PeerMsg::GroupAsk { group, member: member.at }));
                 }
             }
         }
         for (id, uid) in lost {
             self.remove_members(cx, quotas, id, |m| m.at.uid == uid);
         }
-        if !asked.is_empty() {
+        if !probes.is_empty() {
             arm_joins(cx);
         }
-        for (node, shard, ask) in asked {
+        for (node, shard, probe) in probes {
             let to = cx.number_of(node, shard);
-            cx.send(to, ask);
+            cx.send(to, probe);
         }
     }
 
     /// Handles a probe from a leader that could not reach a local session. Many probes may arrive at once, so only that
     /// session is examined.
     pub(crate) fn join_if_member(&mut self, cx: &mut Context, group: GroupRef, member: MemberRef) {
-        let Some(session) = cx.plane.session(member.session).filter(|s| s.uid() == member.uid) else {
+        let Some(session) = cx.clients.session(member.session).filter(|s| s.uid() == member.uid) else {
             return;
         };
         let of_group = session.subscriptions().iter().filter(|(_, s)| s.group() == Some(group));
         let found: Vec<(Box<str>, QoS)> = of_group.map(|(f, s)| (f.clone(), s.options().qos)).collect();
-        let start = cx.plane.head.clone();
+        let start = cx.clients.head.clone();
         for (filter, qos) in found {
             self.rejoin_session(cx, member.session, filter, qos, start.clone());
         }
@@ -170,12 +171,12 @@ impl Groups {
         from: Option<&Position>,
         again: impl Fn(&LocalMember) -> bool,
     ) {
-        let mut start = cx.plane.head.clone();
+        let mut start = cx.clients.head.clone();
         if let Some(from) = from {
             start.lower_to(from);
         }
         let mut found: Vec<LocalMember> = Vec::new();
-        for (idx, generation, session) in cx.plane.sessions.iter() {
+        for (idx, generation, session) in cx.clients.sessions.iter() {
             for (filter, subscription) in session.subscriptions() {
                 let Some(group) = subscription.group() else { continue };
                 found.push(LocalMember {
@@ -201,9 +202,9 @@ impl Groups {
         leader: NodeId,
     ) {
         let raw = alloc::format!("$share/{group}/{filter}");
-        let start = cx.plane.head.clone();
+        let start = cx.clients.head.clone();
         let mut found = Vec::new();
-        for (idx, generation, session) in cx.plane.sessions.iter() {
+        for (idx, generation, session) in cx.clients.sessions.iter() {
             if session.tenant() == *tenant
                 && let Some(subscription) = session.subscriptions().get(&*raw)
                 && subscription.group().is_some_and(|group| cx.links.node_at(group.leader) != Some(leader))
@@ -225,7 +226,7 @@ impl Groups {
         start: Position,
     ) {
         let Ok(Some(shared)) = topic::split_share(&filter) else { return };
-        if let Some(subscription) = cx.plane.session(id).and_then(|s| s.subscription_mut(&filter)) {
+        if let Some(subscription) = cx.clients.session(id).and_then(|s| s.subscription_mut(&filter)) {
             subscription.forget_group();
         }
         let token = self.request_join(cx, id, shared, qos, Some(start));
@@ -244,11 +245,13 @@ impl Groups {
     ) -> u64 {
         let token = cx.new_token();
         let me = cx.me;
-        let attached = cx.plane.is_attached(id);
-        let (holds, since) =
-            (sharing::held_of_groups(&mut cx.plane, id), sharing::revision_of(&mut cx.plane, id));
-        let window = sharing::window_of(&mut cx.plane, id);
-        let Some(session) = cx.plane.live_session(id) else { return token };
+        let attached = cx.clients.is_attached(id);
+        let (holds, since) = (
+            sharing::started_group_deliveries(&mut cx.clients, id),
+            sharing::revision_of(&mut cx.clients, id),
+        );
+        let window = sharing::window_of(&mut cx.clients, id);
+        let Some(session) = cx.clients.live_session(id) else { return token };
         let tenant = session.tenant();
         // A member that may read nothing under the filter gets no deliveries, because it would drop them.
         let takes = attached && session.may_share(shared.filter, qos);
@@ -272,6 +275,6 @@ impl Groups {
 
 pub(super) fn arm_joins(cx: &mut Context) {
     if cx.is_clustered() {
-        cx.arm_once(Timer::Joins, JOIN_MS);
+        cx.arm_once(Timer::Joins, JOIN_RETRY_MS);
     }
 }

@@ -133,7 +133,7 @@ mod tests {
     use crate::message::{MessageParts, QoS};
 
     #[test]
-    fn what_goes_in_comes_out_in_order() {
+    fn a_batch_yields_its_messages_in_order() {
         let part = |n: u64, topic, props, payload| MessageParts {
             tenant: TenantId(n as u32),
             qos: QoS::AtLeastOnce,

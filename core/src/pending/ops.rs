@@ -35,7 +35,7 @@ pub(crate) struct InboundId {
 }
 
 /// The tenant and topic of a retained publish that has reserved quota.
-pub(crate) type HeldRoom = (TenantId, Box<str>);
+pub(crate) type RetainReservation = (TenantId, Box<str>);
 
 /// The purpose of a pending operation.
 #[derive(Debug)]
@@ -49,12 +49,12 @@ pub(crate) enum Op {
         number: Option<u64>,
         key: u64,
         inbound: Option<InboundId>,
-        retained: Option<HeldRoom>,
+        retained: Option<RetainReservation>,
     },
     /// Deletes a packet ID after PUBREL, before PUBCOMP is sent.
     Release { conn: ConnId, session: SessionId, packet_id: u16 },
     /// A commit that a pending SUBACK or UNSUBACK waits for.
-    Gate { idx: u32, generation: u32 },
+    Subscription { idx: u32, generation: u32 },
     /// Writes a session's cursor and window as of `version`. With `flush`, the watermark waits for it.
     Cursor { session: SessionId, version: u64, flush: bool },
     /// Appends a spilled message for a session.
@@ -70,15 +70,15 @@ pub(crate) enum Op {
     /// Counts a session's backlog for the admin request with this token.
     Count { session: SessionId, token: u64 },
     /// Reloads the bodies of in-flight messages after a restart.
-    Revive { session: SessionId },
+    Reload { session: SessionId },
     /// Writes the record of an offline session.
-    Away {
+    Offline {
         session: SessionId,
         /// The commit includes the cursor.
         cursor: bool,
     },
     /// Rewrites filters whose stored state is unknown.
-    Amend { session: SessionId, filters: Vec<Box<str>> },
+    RewriteFilters { session: SessionId, filters: Vec<Box<str>> },
     /// Deletes an ended session's records and publishes its will.
     End {
         /// Published by this commit or not at all.
@@ -95,21 +95,21 @@ pub(crate) enum Op {
     /// Writes the position that this shard's idle live sessions have reached.
     Watermark,
     /// A read barrier: waits until this shard has seen everything written before a CONNECT was admitted.
-    Arrive { conn: ConnId, admission: Box<Admission> },
+    ConnectBarrier { conn: ConnId, admission: Box<Admission> },
     /// A read barrier for a SUBSCRIBE.
     Fence { conn: ConnId },
     /// Reads or claims a session that this node is taking over.
-    Bring { client: ClientKey },
+    Takeover { client: ClientKey },
     /// Claims the leadership of a group for this shard.
     Lead { name: GroupName },
     /// Removes the record of a group that this shard led and that has ended.
-    Unlead { name: GroupName },
+    Resign { name: GroupName },
     /// Writes a group's cursor as its leader in a cluster.
-    LedCursor { idx: u32, generation: u32, name: GroupName },
+    LeaderCursor { idx: u32, generation: u32, name: GroupName },
     /// Renews this node's lease, or deletes another node's expired lease.
     Lease,
     /// Commits the writes of an admin request.
-    Asked { token: u64, then: Asked },
+    Admin { token: u64, purpose: AdminCommit },
     /// Re-authenticates a connection.
     Auth { conn: ConnId },
     /// Reads a page of a departed node's sessions.
@@ -121,7 +121,7 @@ pub(crate) enum Op {
     /// Waits for this shard's earlier commits, and then reports its low-water marks.
     LowWater { request: u64 },
     /// A read for an admin request.
-    Inspect { token: u64, then: Then },
+    Inspect { token: u64, purpose: AdminRead },
     /// The append of a client event.
     Event { message: Arc<Message> },
     /// Reads the retained messages of a page that are not in memory.
@@ -175,7 +175,7 @@ impl Ops {
 
 /// Selects the response to an admin request once its commit succeeds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum AdminCommit {
     /// The request is complete.
     Once,
     /// One step of this tenant's deletion is complete.
@@ -184,11 +184,11 @@ pub(crate) enum Asked {
 
 /// The purpose of a read for an admin request.
 #[derive(Clone, Debug)]
-pub(crate) enum Then {
+pub(crate) enum AdminRead {
     Count,
     Peek(SessionId),
     /// Includes the position at which the purge ends, and the number of messages dropped so far.
     Purge(SessionId, Position, u64),
 }
 
-crate::field::variants! { Then { 0 Count, 1 Peek(session), 2 Purge(session, end, count) } }
+crate::field::variants! { AdminRead { 0 Count, 1 Peek(session), 2 Purge(session, end, count) } }

@@ -8,7 +8,7 @@ pub(crate) enum Timer {
     /// Checks a connection's timeouts.
     Idle(ConnId),
     /// Fails the operations that have timed out.
-    Sweep,
+    OpTimeouts,
     /// Writes the cursors that have moved.
     Flush,
     /// Reports the log's low-water marks and runs periodic maintenance.
@@ -20,29 +20,29 @@ pub(crate) enum Timer {
     /// Ends an empty group's wait for the members that it had under another leader.
     EmptyGroup((u32, u32)),
     /// Reports tenant usage to the other nodes.
-    Sharing,
+    UsageReport,
     /// Checks a session that was loaded for a connection, which may since have been refused.
-    Brought(SessionId),
+    LoadedSession(SessionId),
     /// Checks for group joins that got no response.
     Joins,
     /// Rewrites a session's filters whose stored state is unknown.
-    Amend(SessionId),
+    RewriteFilters(SessionId),
     /// Measures an offline session's backlog again.
     Backlog(SessionId),
     /// Reassigns the messages of a group member that has been offline for too long.
-    Absence { group: (u32, u32), member: u64 },
+    OfflineMember { group: (u32, u32), member: u64 },
     /// Resumes work that is waiting for a tenant's rate tokens.
     Rates(TenantId),
     /// Retries failed session loads, group elections and retained scans.
-    Bring,
+    RetryFailed,
     /// Renews this node's lease.
     Lease,
     /// Takes over the sessions of departed nodes.
     Inherit,
     /// Retries deleting the records of groups that ended on this shard.
-    Unlead,
+    Resign,
     /// Retransmits unacknowledged messages to other nodes.
-    Letters,
+    Retransmit,
     /// Redirects the next batch of clients to other nodes.
     Move,
 }

@@ -1,7 +1,7 @@
 //! Builds the writes of a session's filter records. If a SUBSCRIBE or UNSUBSCRIBE times out in the store, its write may
 //! still have been applied. Its filters are then uncertain, and are rewritten from memory until a write succeeds.
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::context::Context;
 use crate::ids::SessionId;
 use crate::pending::ops::Op;
@@ -18,18 +18,18 @@ const RETRY_MS: u64 = 1000;
 
 /// Marks the stored state of some filters as unknown, and starts rewriting them.
 pub(crate) fn mark_uncertain(cx: &mut Context, id: SessionId, filters: Vec<Box<str>>) {
-    let Some(session) = cx.plane.session(id).filter(|_| !filters.is_empty()) else { return };
+    let Some(session) = cx.clients.session(id).filter(|_| !filters.is_empty()) else { return };
     session.stored_mut().mark_uncertain(filters);
-    amend(cx, id);
+    rewrite(cx, id);
 }
 
 /// Rewrites the uncertain filters: stores those that the session subscribes to, and deletes the others.
-pub(crate) fn amend(cx: &mut Context, id: SessionId) {
-    let Some(session) = cx.plane.session(id).filter(|s| !s.stored().is_rewriting()) else { return };
+pub(crate) fn rewrite(cx: &mut Context, id: SessionId) {
+    let Some(session) = cx.clients.session(id).filter(|s| !s.stored().is_rewriting()) else { return };
     let names: Vec<Box<str>> = session.stored().uncertain_filters().cloned().collect();
     let (mut writes, mut written, mut forget) = (Vec::new(), Vec::new(), Vec::new());
     for filter in names {
-        let Some(state) = cx.plane.session(id) else { return };
+        let Some(state) = cx.clients.session(id) else { return };
         let write = match state.subscription_mut(&filter) {
             // An UNSUBSCRIBE is in flight, so leave the filter for the next attempt.
             Some(subscription) if subscription.is_leaving() => continue,
@@ -40,9 +40,9 @@ pub(crate) fn amend(cx: &mut Context, id: SessionId) {
             }
             Some(_) => {
                 let replay = state.replays().latest_of(&filter);
-                filter_put(&mut cx.plane, &cx.tenants, id, &filter, replay)
+                filter_put(&mut cx.clients, &cx.tenants, id, &filter, replay)
             }
-            None => filter_delete(&mut cx.plane, &cx.tenants, id, &filter),
+            None => filter_delete(&mut cx.clients, &cx.tenants, id, &filter),
         };
         match write {
             Some(write) => {
@@ -52,41 +52,41 @@ pub(crate) fn amend(cx: &mut Context, id: SessionId) {
             None => forget.push(filter),
         }
     }
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     session.stored_mut().forget_uncertain(&forget);
     if writes.is_empty() {
-        amend_later(cx, id);
+        schedule_rewrite(cx, id);
         return;
     }
     session.stored_mut().begin_rewrite();
-    persistence::commit_for(cx, id, Op::Amend { session: id, filters: written }, writes);
+    persistence::commit_for(cx, id, Op::RewriteFilters { session: id, filters: written }, writes);
 }
 
-pub(crate) fn amended(cx: &mut Context, id: SessionId, written: &[Box<str>], result: &CommitResult) {
-    let Some(session) = cx.plane.session(id) else { return };
+pub(crate) fn rewritten(cx: &mut Context, id: SessionId, written: &[Box<str>], result: &CommitResult) {
+    let Some(session) = cx.clients.session(id) else { return };
     // A conflict is retried too: it means that a reconnect has updated the session's record.
     session.stored_mut().end_rewrite(if matches!(result, CommitResult::Done { .. }) { written } else { &[] });
-    amend_later(cx, id);
+    schedule_rewrite(cx, id);
 }
 
-fn amend_later(cx: &mut Context, id: SessionId) {
-    let at = cx.plane.now.mono.after_millis(RETRY_MS);
-    let Some(session) = cx.plane.session(id) else { return };
+fn schedule_rewrite(cx: &mut Context, id: SessionId) {
+    let at = cx.clients.now.mono.after_millis(RETRY_MS);
+    let Some(session) = cx.clients.session(id) else { return };
     if session.stored_mut().needs_rewrite() {
-        cx.at(at, Timer::Amend(id));
+        cx.set_timer(at, Timer::RewriteFilters(id));
     }
 }
 
 /// The write of a subscription's record; `None` if the session is not stored. `replay` is the number of its retained replay.
 pub(crate) fn filter_put(
-    plane: &mut Plane,
+    clients: &mut Clients,
     tenants: &Tenants,
     id: SessionId,
     filter: &str,
     replay: u64,
 ) -> Option<Write> {
-    let written = plane.head.is_partitioned().then(|| plane.head.clone());
-    let session = plane.session(id)?;
+    let written = clients.head.is_partitioned().then(|| clients.head.clone());
+    let session = clients.session(id)?;
     session.stored().revision()?;
     let subscription = session.subscriptions().get(filter)?;
     let record = subscription.to_record(session.uid(), replay, written);
@@ -97,12 +97,12 @@ pub(crate) fn filter_put(
 
 /// The delete of a filter's record; `None` if the session is not stored.
 pub(crate) fn filter_delete(
-    plane: &mut Plane,
+    clients: &mut Clients,
     tenants: &Tenants,
     id: SessionId,
     filter: &str,
 ) -> Option<Write> {
-    let session = plane.session(id)?;
+    let session = clients.session(id)?;
     session.stored().revision()?;
     let (tenant, client_id) = session.client_key();
     let key = tenants.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);

@@ -12,8 +12,8 @@ use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
-use crate::session::outflow::{Inflight, Stage};
 use crate::session::record::{CursorRecord, StoredInflight, encode_watermark};
+use crate::session::window::{Inflight, Stage};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use crate::store::position::{EMBEDDED, Position, Seq};
@@ -87,20 +87,20 @@ impl Persistence {
         flush: bool,
         result: &CommitResult,
     ) -> Result<(), Fenced> {
-        let retry_at = cx.plane.now.mono.after_millis(RETRY_MS);
+        let retry_at = cx.clients.now.mono.after_millis(RETRY_MS);
         if flush {
             self.flushing.pending -= 1;
             self.flushing.failed |= !matches!(result, CommitResult::Done { .. });
             self.write_watermark(cx);
         }
-        let Some(session) = cx.plane.session(id) else { return Ok(()) };
+        let Some(session) = cx.clients.session(id) else { return Ok(()) };
         session.stored_mut().end_cursor_write(version, matches!(result, CommitResult::Done { .. }));
         match result {
             CommitResult::Done { .. } => {
                 cursor_reached(cx, id, version);
                 // Retained messages may have been blocked by a reserved message.
-                cx.plane.pump(id);
-                if cx.plane.session(id).is_some_and(|s| s.stored().is_cursor_wanted()) {
+                cx.clients.pump(id);
+                if cx.clients.session(id).is_some_and(|s| s.stored().is_cursor_wanted()) {
                     store_cursor(cx, id);
                 }
             }
@@ -117,9 +117,9 @@ impl Persistence {
             CommitResult::Refused(_) | CommitResult::Unknown => {
                 session.stored_mut().retry_cursor_at(retry_at);
                 if session.stored_mut().mark_moved() {
-                    cx.plane.followups.push(Followup::Moved(id));
+                    cx.clients.followups.push(Followup::Moved(id));
                 }
-                cx.at(retry_at, Timer::Retry(id));
+                cx.set_timer(retry_at, Timer::Retry(id));
             }
         }
         Ok(())
@@ -136,9 +136,9 @@ impl Persistence {
         }
         let deferred = core::mem::take(&mut self.flushing.deferred);
         if deferred.is_empty() {
-            self.flushing = Flushing { position: cx.plane.head.clone(), ..Flushing::default() };
+            self.flushing = Flushing { position: cx.clients.head.clone(), ..Flushing::default() };
             for id in core::mem::take(&mut self.moved) {
-                let version = cx.plane.session(id).map_or(0, |s| s.stored().version());
+                let version = cx.clients.session(id).map_or(0, |s| s.stored().version());
                 self.flushing.todo.push((id, version));
             }
             on_start(cx);
@@ -169,8 +169,8 @@ impl Persistence {
     /// Ensures that a session's stored state is no older than the start of the flush. `version` is the number of cursor
     /// writes it had issued by then.
     fn flush_session(&mut self, cx: &mut Context, id: SessionId, version: u64) {
-        let attached = cx.plane.is_attached(id);
-        let Some(session) = cx.plane.session(id) else { return };
+        let attached = cx.clients.is_attached(id);
+        let Some(session) = cx.clients.session(id) else { return };
         let busy = session.is_busy();
         let stored = session.stored_mut();
         if !stored.has_moved() {
@@ -212,7 +212,7 @@ impl Persistence {
             return;
         }
         if is_planted(Planted::CursorPastWatermark) {
-            self.flushing.position = cx.plane.head.clone();
+            self.flushing.position = cx.clients.head.clone();
         }
         self.watermark = Some(self.flushing.position.clone());
         let value = encode_watermark(cx.hash_seed | 1, &self.flushing.position);
@@ -243,26 +243,26 @@ impl Persistence {
     /// Writes the cursor and record of a session that went offline. Until they are stored, a restart would treat the session
     /// as caught up, so `leaving` keeps the watermark from passing it.
     pub(crate) fn store_offline(&mut self, cx: &mut Context, id: SessionId) {
-        let listed = cx.plane.session(id).is_some_and(|s| s.stored().has_moved());
+        let listed = cx.clients.session(id).is_some_and(|s| s.stored().has_moved());
         let mut writes = cursor_writes(cx, id);
         // Last, so that the commit's sequence is the record's revision.
         writes.push(session_write(cx, id));
-        let class = cx.class();
+        let durability = cx.durability();
         // This write changes the record's revision. Until it completes, a new connection's writes would be conditional on
         // the old revision, so `busy` delays the next CONNECT.
-        if let Some(session) = cx.plane.session(id) {
+        if let Some(session) = cx.clients.session(id) {
             session.begin_record_write();
             session.stored_mut().begin_leaving();
             if !listed {
                 self.cursor_moved(cx, id);
             }
         }
-        cx.commit(Op::Away { session: id, cursor: true }, writes, class);
+        cx.commit(Op::Offline { session: id, cursor: true }, writes, durability);
     }
 
     /// Stores a cursor that the sweep has advanced, unless the session's record is being written.
     pub(crate) fn store_swept(&mut self, cx: &mut Context, id: SessionId) {
-        let idle = cx.plane.session(id).filter(|s| s.conn().is_none() && !s.is_busy() && s.is_stored());
+        let idle = cx.clients.session(id).filter(|s| s.conn().is_none() && !s.is_busy() && s.is_stored());
         if idle.is_some_and(|session| session.stored_mut().take_swept()) {
             self.store_offline(cx, id);
         }
@@ -271,9 +271,9 @@ impl Persistence {
 
 /// Builds the writes for a session's current cursor. Empty if the session is not stored.
 fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
-    let head = cx.plane.head.clone();
+    let head = cx.clients.head.clone();
     let run = cx.hash_seed | 1;
-    let Some(session) = cx.plane.live_session(id) else { return Vec::new() };
+    let Some(session) = cx.clients.live_session(id) else { return Vec::new() };
     let Some(revision) = session.stored().revision() else { return Vec::new() };
     session.stored_mut().clear_moved();
 
@@ -310,8 +310,8 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
     let record = CursorRecord { owner: session.uid(), base, live, inflight, replays_upto, replays };
     let (tenant, client_id) = session.client_key();
     let client = client_id.as_bytes();
-    let careless = is_planted(Planted::EpochUnchecked);
-    let expect = if careless { Expect::Any } else { Expect::Revision(revision) };
+    let injected_bug = is_planted(Planted::EpochUnchecked);
+    let expect = if injected_bug { Expect::Any } else { Expect::Revision(revision) };
     alloc::vec![
         Write::Check { key: cx.tenants.key(tenant, Space::Session, &[client]), expect },
         Write::Put {
@@ -328,12 +328,12 @@ pub(crate) fn store_cursor(cx: &mut Context, id: SessionId) {
 }
 
 fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
-    let class = cx.class();
-    if !cx.plane.is_attached(id) {
+    let durability = cx.durability();
+    if !cx.clients.is_attached(id) {
         // The revision may be changing. Pending state is written once the session is attached again.
         return;
     }
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     if !session.stored().may_write_cursor() {
         return;
     }
@@ -346,19 +346,19 @@ fn write_cursor(cx: &mut Context, id: SessionId, flush: bool) {
 
     let moved_before = session.stored().has_moved();
     let writes = cursor_writes(cx, id);
-    if !flush && let Some(session) = cx.plane.session(id) {
+    if !flush && let Some(session) = cx.clients.session(id) {
         // This write may fail unnoticed by a flush that starts meanwhile. The session counts as moved until a flush has seen
         // it stored, so that the watermark cannot pass it.
         session.stored_mut().mark_moved();
         if !moved_before {
-            cx.plane.followups.push(Followup::Moved(id));
+            cx.clients.followups.push(Followup::Moved(id));
         }
     }
-    cx.commit(Op::Cursor { session: id, version, flush }, writes, class);
+    cx.commit(Op::Cursor { session: id, version, flush }, writes, durability);
 }
 
 pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
-    let Some(session) = cx.plane.session(id) else { return };
+    let Some(session) = cx.clients.session(id) else { return };
     if session.stored_mut().take_retry() {
         store_cursor(cx, id);
     }
@@ -366,7 +366,7 @@ pub(crate) fn retry_store(cx: &mut Context, id: SessionId) {
 
 /// After a reconnect, stores the cursor if packets are waiting for a write that was never issued or never completed.
 pub(crate) fn store_pending(cx: &mut Context, id: SessionId) {
-    let Some(session) = cx.plane.live_session(id) else { return };
+    let Some(session) = cx.clients.live_session(id) else { return };
     let waits = |e: &Inflight| matches!(e.stage, Stage::Reserving | Stage::Releasing);
     if session.stored().is_cursor_wanted() || session.window().inflight().iter().any(waits) {
         session.stored_mut().want_cursor();
@@ -380,8 +380,8 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
     let mut made_room = false;
     // Send nothing before the CONNACK. Packets that become due meanwhile are sent with the other unfinished deliveries once
     // the connection is online.
-    let conn = cx.plane.session(id).and_then(|s| s.conn()).filter(|c| cx.plane.is_online(*c));
-    while let Some(session) = cx.plane.session(id) {
+    let conn = cx.clients.session(id).and_then(|s| s.conn()).filter(|c| cx.clients.is_online(*c));
+    while let Some(session) = cx.clients.session(id) {
         let Some(entry) = session.window_mut().get_mut(index) else { break };
         if entry.needs <= version {
             match entry.stage {
@@ -390,8 +390,8 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
                     if conn.is_some() {
                         entry.sent = true;
                         let before = session.window().inflight().len();
-                        cx.plane.send_inflight(id, index, false);
-                        if cx.plane.session(id).is_some_and(|s| s.window().inflight().len() < before) {
+                        cx.clients.send_inflight(id, index, false);
+                        if cx.clients.session(id).is_some_and(|s| s.window().inflight().len() < before) {
                             made_room = true;
                             continue;
                         }
@@ -413,12 +413,12 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
         index += 1;
     }
     if made_room {
-        cx.plane.pump(id);
+        cx.clients.pump(id);
     }
 }
 
 /// Makes a session's writes conditional on its record, so that a former owner's writes fail.
-pub(crate) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
+pub(crate) fn make_conditional(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
     if !cx.is_clustered() || is_planted(Planted::EpochUnchecked) {
         return;
     }
@@ -428,7 +428,7 @@ pub(crate) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
     if !writes.iter().any(lasts) {
         return;
     }
-    let Some(revision) = cx.plane.session(id).and_then(|s| s.stored().revision()) else { return };
+    let Some(revision) = cx.clients.session(id).and_then(|s| s.stored().revision()) else { return };
     let Some((tenant, client)) = cx.client_of(id) else { return };
     let key = cx.tenants.key(tenant, Space::Session, &[client.as_bytes()]);
     if !writes.iter().any(|w| key_of(w) == Some(&key)) {
@@ -438,15 +438,15 @@ pub(crate) fn guard(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
 
 /// Commits writes of a session. In a cluster they are conditional on the session's record.
 pub(crate) fn commit_for(cx: &mut Context, session: SessionId, op: Op, mut writes: Vec<Write>) {
-    guard(cx, session, &mut writes);
-    cx.commit(op, writes, cx.class());
+    make_conditional(cx, session, &mut writes);
+    cx.commit(op, writes, cx.durability());
 }
 
 /// Builds the write of a session's current record.
 pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
     let (owner, node) = (cx.me, cx.node().unwrap_or_default());
     let absent = if cx.is_clustered() { Expect::Absent } else { Expect::Any };
-    let Some(session) = cx.plane.live_session(id) else {
+    let Some(session) = cx.clients.live_session(id) else {
         return Write::Check { key: Key::new(Space::Session, "-", &[]), expect: Expect::Any };
     };
     let record = session.to_record(owner, node);
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn the_watermark_follows_only_cursors_that_are_stored() {
+    fn the_watermark_is_written_only_after_the_cursors_are_stored() {
         let conflict = CommitResult::Refused(Refusal::Conflict { part: 0, current: Some(Seq(7)) });
         for (result, outcome, watermark) in [
             (CommitResult::Done { last: Seq(9) }, Ok(()), Some(Space::Watermark)),
@@ -492,7 +492,7 @@ mod tests {
             let (mut persistence, mut cx) = (Persistence::default(), context(1));
             let (busy, _idle) = (connect(&mut cx, "busy"), connect(&mut cx, "idle"));
             cx.tenants[0].counters.sessions = 2;
-            cx.plane.session(busy).unwrap().mark_cursor_moved();
+            cx.clients.session(busy).unwrap().mark_cursor_moved();
             persistence.cursor_moved(&mut cx, busy);
             persistence.flush(&mut cx, |_| {});
             assert_eq!(written(&mut cx.effects), [Space::Cursor]);

@@ -4,12 +4,12 @@
 //! Each shard reports its full usage whenever the tenant rules change (`era`). A response from an earlier era is therefore
 //! discarded, and its request repeated.
 
-use crate::conn::quota::Answered;
+use crate::conn::quota::RetainDecision;
 use crate::context::Context;
 use crate::ids::{ShardIx, TenantId};
 use crate::peer::PeerMsg;
 use crate::peer::quota::{Answer, Ask, QuotaMsg, Wants};
-use crate::quota::{Asking, Quotas, Unblocked, connect};
+use crate::quota::{PendingRequest, Quotas, Unblocked, connect};
 use crate::rate::Rate;
 use crate::tenant::limits::Row;
 use crate::time::Mono;
@@ -35,7 +35,7 @@ fn counted(row: Row) -> Option<usize> {
 
 /// The home shard's accounting for one spread tenant.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct Accounting {
     held: BTreeMap<ShardIx, [u64; 4]>,
     /// The rates that are leased.
     pub masters: [Option<Rate>; 4],
@@ -45,9 +45,9 @@ pub(crate) struct Ledger {
     early: Vec<(ShardIx, QuotaMsg)>,
 }
 
-crate::field::fields! { Ledger { held, masters, leases, early } }
+crate::field::fields! { Accounting { held, masters, leases, early } }
 
-impl Ledger {
+impl Accounting {
     /// Usage summed over all shards.
     pub fn totals(&self) -> [u64; 4] {
         [0, 1, 2, 3].map(|index| self.held(index))
@@ -85,14 +85,16 @@ impl Quotas {
 
     pub(crate) fn receive(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) -> Option<Unblocked> {
         match msg {
-            QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. } if !cx.unheard.is_empty() || cx.restoring => {
+            QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. }
+                if !cx.restoring_shards.is_empty() || cx.restoring =>
+            {
                 let tenant = match &msg {
                     QuotaMsg::Ask(ask) => ask.tenant,
                     QuotaMsg::RetainAsk { tenant, .. } => *tenant,
                     _ => return None,
                 };
                 match self.quota(tenant) {
-                    Some(quota) => quota.ledger.early.push((from, msg)),
+                    Some(quota) => quota.accounting.early.push((from, msg)),
                     None => self.answer(cx, from, msg),
                 }
             }
@@ -100,13 +102,13 @@ impl Quotas {
             QuotaMsg::Answer(answer) => return self.answered(cx, &answer),
             QuotaMsg::Give { tenant, row, n } => {
                 if let (Some(index), Some(quota)) = (counted(row), self.quota(tenant)) {
-                    let held = quota.ledger.held.entry(from).or_default();
+                    let held = quota.accounting.held.entry(from).or_default();
                     held[index] = held[index].saturating_sub(n);
                 }
             }
             QuotaMsg::Took { tenant, row, n } => {
                 if let (Some(index), Some(quota)) = (counted(row), self.quota(tenant)) {
-                    quota.ledger.held.entry(from).or_default()[index] += n;
+                    quota.accounting.held.entry(from).or_default()[index] += n;
                 }
             }
             QuotaMsg::Use { tenant, used } => {
@@ -115,7 +117,7 @@ impl Quotas {
                     .tenants
                     .get_mut(tenant.0 as usize)?
                     .get_or_insert_with(|| Box::new(super::Quota::new()));
-                quota.ledger.held.insert(from, used);
+                quota.accounting.held.insert(from, used);
                 self.expire_early_requests(cx, from, tenant);
             }
             QuotaMsg::LeaseAsk { tenant, rate, want } => self.lease_requested(cx, from, tenant, rate, want),
@@ -123,19 +125,21 @@ impl Quotas {
                 return self.leased(cx, tenant, rate, tokens, over);
             }
             QuotaMsg::RetainAnswer { token, held, refused } => self.retain_answered(cx, token, held, refused),
-            QuotaMsg::RetainGive { tenant, topic } => self.unretain(&mut cx.tenants, tenant, &topic),
+            QuotaMsg::RetainGive { tenant, topic } => {
+                self.end_retain_reservation(&mut cx.tenants, tenant, &topic)
+            }
         }
         None
     }
 
     /// Responds to deferred requests once all shards have reported their restored state.
     pub(crate) fn answer_early_requests(&mut self, cx: &mut Context) {
-        if cx.restoring || !cx.unheard.is_empty() {
+        if cx.restoring || !cx.restoring_shards.is_empty() {
             return;
         }
         let mut early = Vec::new();
         for quota in self.tenants.iter_mut().flatten() {
-            early.append(&mut quota.ledger.early);
+            early.append(&mut quota.accounting.early);
         }
         for (from, msg) in early {
             self.answer(cx, from, msg);
@@ -145,7 +149,7 @@ impl Quotas {
     /// Expires a shard's deferred requests when it reports its full usage after a rule change. The shard repeats each
     /// request on receiving a response from the old era, so these responses must not charge any quota.
     fn expire_early_requests(&mut self, cx: &mut Context, from: ShardIx, tenant: TenantId) {
-        let Some(early) = self.quota(tenant).map(|q| &mut q.ledger.early) else { return };
+        let Some(early) = self.quota(tenant).map(|q| &mut q.accounting.early) else { return };
         let of_shard =
             |(asker, msg): &mut (ShardIx, QuotaMsg)| *asker == from && matches!(msg, QuotaMsg::Ask(_));
         let outdated: Vec<(ShardIx, QuotaMsg)> = early.extract_if(.., of_shard).collect();
@@ -158,7 +162,7 @@ impl Quotas {
 
     fn answer(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) {
         let answer = match msg {
-            QuotaMsg::Ask(ask) => QuotaMsg::Answer(self.decide(cx.plane.now.mono, from, ask)),
+            QuotaMsg::Ask(ask) => QuotaMsg::Answer(self.decide(cx.clients.now.mono, from, ask)),
             QuotaMsg::RetainAsk { tenant, token, topic, size } => {
                 let (held, refused) = self.hold_retained(&mut cx.tenants, tenant, &topic, size);
                 QuotaMsg::RetainAnswer { token, held, refused }
@@ -173,16 +177,17 @@ impl Quotas {
         let mut answer = Answer { tenant, token, era, wants, granted: partial, refused: None };
         let rows: SmallVec<[Row; 3]> = answer.wants.rows().collect();
         for row in &rows {
-            let there = match (counted(*row), self.quota(tenant)) {
+            let allowed = match (counted(*row), self.quota(tenant)) {
                 (Some(index), Some(quota)) => {
-                    let elsewhere = if moved && *row == Row::Connections { 0 } else { quota.elsewhere(*row) };
-                    let held = quota.ledger.held(index) + elsewhere;
+                    let elsewhere =
+                        if moved && *row == Row::Connections { 0 } else { quota.used_on_other_nodes(*row) };
+                    let held = quota.accounting.held(index) + elsewhere;
                     !quota.over(*row, held + 1)
                 }
                 (Some(_), None) => true,
                 (None, _) => self.take_connect(now, tenant),
             };
-            if !there {
+            if !allowed {
                 answer.refused = Some(*row);
                 return answer;
             }
@@ -190,7 +195,7 @@ impl Quotas {
         let Some(quota) = self.quota(tenant) else { return answer };
         if partial > 0 {
             let index = counted(Row::Subscriptions).unwrap_or_default();
-            let held = quota.ledger.held(index) + quota.elsewhere(Row::Subscriptions);
+            let held = quota.accounting.held(index) + quota.used_on_other_nodes(Row::Subscriptions);
             for n in 1..=partial {
                 if quota.over(Row::Subscriptions, held + u64::from(n)) {
                     answer.granted = n - 1;
@@ -201,10 +206,10 @@ impl Quotas {
             for _ in answer.granted + 1..partial {
                 quota.over(Row::Subscriptions, u64::MAX);
             }
-            quota.ledger.held.entry(from).or_default()[index] += u64::from(answer.granted);
+            quota.accounting.held.entry(from).or_default()[index] += u64::from(answer.granted);
         }
         for index in rows.into_iter().filter_map(counted) {
-            quota.ledger.held.entry(from).or_default()[index] += 1;
+            quota.accounting.held.entry(from).or_default()[index] += 1;
         }
         answer
     }
@@ -215,8 +220,8 @@ impl Quotas {
         let current = answer.era == cx.rules_version;
         let granted = answer.refused.is_none() && current;
         match asking {
-            Asking::Connect { conn, admission } => {
-                let waits = cx.plane.conn(conn).is_some_and(|c| !c.is_closing());
+            PendingRequest::Connect { conn, admission } => {
+                let waits = cx.clients.conn(conn).is_some_and(|c| !c.is_closing());
                 if !waits {
                     if granted {
                         answer.wants.rows().for_each(|row| self.release(cx, answer.tenant, row, 1));
@@ -224,27 +229,29 @@ impl Quotas {
                 } else if let (Some(row), true) = (answer.refused, current) {
                     return Some(Unblocked::Refuse(conn, super::connect::refusal_of(row)));
                 } else {
-                    if let Some(c) = cx.plane.conn(conn) {
+                    if let Some(c) = cx.clients.conn(conn) {
                         c.quota_mut().connect_answered();
                     }
                     if granted {
-                        connect::occupy(&mut cx.plane, &mut cx.tenants, conn, answer.tenant, &answer.wants);
+                        connect::occupy(&mut cx.clients, &mut cx.tenants, conn, answer.tenant, &answer.wants);
                     }
                     cx.readmit.push((conn, admission));
                 }
             }
-            Asking::Filters { conn } => match cx.plane.conn(conn) {
+            PendingRequest::Filters { conn } => match cx.clients.conn(conn) {
                 Some(c) if !c.is_closing() => {
                     c.quota_mut().filters_answered(current.then_some(answer.granted));
-                    cx.unheld.push(conn);
+                    cx.resumable.push(conn);
                 }
                 Some(_) | None if current => {
                     self.release(cx, answer.tenant, Row::Subscriptions, u64::from(answer.granted));
                 }
                 Some(_) | None => {}
             },
-            Asking::Group { from, join } => return Some(Unblocked::Join { from, join, granted, current }),
-            Asking::Retain { .. } => {}
+            PendingRequest::Group { from, join } => {
+                return Some(Unblocked::Join { from, join, granted, current });
+            }
+            PendingRequest::Retain { .. } => {}
         }
         None
     }
@@ -255,7 +262,7 @@ impl Quotas {
         let token = cx.new_token();
         let mut wants = Wants::default();
         wants.push(Row::SharedGroups, true);
-        self.pending.insert(token, Asking::Group { from, join: Box::new(join) });
+        self.pending.insert(token, PendingRequest::Group { from, join: Box::new(join) });
         let era = cx.rules_version;
         super::send_home(
             cx,
@@ -269,26 +276,26 @@ impl Quotas {
             lease(cx, from, tenant, rate, want, 0);
             return;
         };
-        quota.ledger.leases.push_back((from, rate, want));
+        quota.accounting.leases.push_back((from, rate, want));
         self.serve_leases(cx, tenant);
     }
 
     /// Leases the available tokens in request order.
     pub(super) fn serve_leases(&mut self, cx: &mut Context, tenant: TenantId) {
-        let now = cx.plane.now.mono;
+        let now = cx.clients.now.mono;
         let Some(quota) = self.quota(tenant) else { return };
-        let ledger = &mut quota.ledger;
+        let accounting = &mut quota.accounting;
         let mut served: SmallVec<[(ShardIx, u8, u64, u64); 4]> = SmallVec::new();
         let mut blocked = [false; 4];
         let mut wait = u64::MAX;
-        ledger.leases.retain(|(to, rate, want)| {
+        accounting.leases.retain(|(to, rate, want)| {
             let index = usize::from(*rate).min(3);
-            match &mut ledger.masters[index] {
+            match &mut accounting.masters[index] {
                 None => served.push((*to, *rate, *want, 0)),
                 Some(master) if master.observe => {
-                    let there = master.tokens(now).min(*want);
-                    master.take(there);
-                    served.push((*to, *rate, *want, *want - there));
+                    let allowed = master.tokens(now).min(*want);
+                    master.take(allowed);
+                    served.push((*to, *rate, *want, *want - allowed));
                 }
                 Some(master) => {
                     if blocked[index] || !master.is_ready(*want, now) {
@@ -327,7 +334,7 @@ impl Quotas {
             quota.hits.observed[row as usize] += if bytes { 1 } else { over };
         }
         let target =
-            if deliveries { cx.plane.delivery_rate(tenant, row) } else { self.publish_rate(tenant, row) };
+            if deliveries { cx.clients.delivery_rate(tenant, row) } else { self.publish_rate(tenant, row) };
         if let Some(rate) = target {
             rate.add(tokens);
         }
@@ -343,10 +350,15 @@ impl Quotas {
     pub(crate) fn request_leases(&mut self, cx: &mut Context, tenant: TenantId) {
         for (number, row) in (0u8..).zip(LEASED) {
             let deliveries = number > 1;
-            let target =
-                if deliveries { cx.plane.delivery_rate(tenant, row) } else { self.publish_rate(tenant, row) };
-            let Some(rate) = target.filter(|r| r.leased && !r.asked && r.want > 0) else { continue };
-            rate.asked = true;
+            let target = if deliveries {
+                cx.clients.delivery_rate(tenant, row)
+            } else {
+                self.publish_rate(tenant, row)
+            };
+            let Some(rate) = target.filter(|r| r.leased && !r.lease_requested && r.want > 0) else {
+                continue;
+            };
+            rate.lease_requested = true;
             let want = rate.want;
             super::send_home(cx, tenant, QuotaMsg::LeaseAsk { tenant, rate: number, want });
         }
@@ -359,14 +371,14 @@ impl Quotas {
 
     /// Handles the home shard's response for a retained publish.
     fn retain_answered(&mut self, cx: &mut Context, token: u64, held: bool, refused: bool) {
-        let Some(Asking::Retain { conn, tenant, topic, size }) = self.pending.remove(&token) else {
+        let Some(PendingRequest::Retain { conn, tenant, topic, size }) = self.pending.remove(&token) else {
             return;
         };
-        let answered = Answered { topic, size, held, refused };
-        match cx.plane.conn(conn) {
+        let answered = RetainDecision { topic, size, held, refused };
+        match cx.clients.conn(conn) {
             Some(c) if !c.is_closing() => {
                 c.quota_mut().retain_answered(answered);
-                cx.unheld.push(conn);
+                cx.resumable.push(conn);
             }
             Some(_) | None => self.release_retained(cx, tenant, &answered),
         }

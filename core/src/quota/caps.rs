@@ -60,12 +60,12 @@ impl Caps {
     /// The granted keep alive in seconds, within the configured bounds. A client that requests none gets the
     /// maximum. An MQTT 3.x client cannot be informed of a shorter value, so it keeps its own (3.1.1,
     /// [MQTT-3.1.2-24]) unless the maximum is strict, as a tenant's limit always is.
-    pub fn keep_alive(&self, version: Version, asked: u16) -> u16 {
-        let granted = match (asked, self.keep_alive_max) {
-            (asked, 0) => asked,
+    pub fn keep_alive(&self, version: Version, requested: u16) -> u16 {
+        let granted = match (requested, self.keep_alive_max) {
+            (requested, 0) => requested,
             (0, max) => max,
-            (asked, max) if version.is_v5() || self.strict_keep_alive => asked.min(max),
-            (asked, _) => asked,
+            (requested, max) if version.is_v5() || self.strict_keep_alive => requested.min(max),
+            (requested, _) => requested,
         };
         if granted == 0 { 0 } else { granted.max(self.keep_alive_min) }
     }
@@ -92,9 +92,9 @@ pub(crate) fn asked_expiry(connect: &Connect<'_>, v3_expiry: u32) -> u32 {
 }
 
 /// Whether a requested keep alive violates a limit. A value of 0 counts as infinite.
-pub(crate) fn keep_alive_over(row: Row, limit: Limit, asked: u16) -> bool {
+pub(crate) fn keep_alive_over(row: Row, limit: Limit, requested: u16) -> bool {
     match row {
-        Row::KeepAliveMin => asked != 0 && u64::from(asked) < limit.value,
-        _ => asked == 0 || u64::from(asked) > limit.value,
+        Row::KeepAliveMin => requested != 0 && u64::from(requested) < limit.value,
+        _ => requested == 0 || u64::from(requested) > limit.value,
     }
 }

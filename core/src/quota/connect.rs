@@ -1,6 +1,6 @@
 //! Checks a CONNECT against its tenant's limits, before the session is changed.
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
 use crate::conn::quota::Released;
@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::ids::{ConnId, TenantId};
 use crate::peer::quota::{Ask, QuotaMsg, Wants};
 use crate::quota::caps::{asked_expiry, keep_alive_over};
-use crate::quota::{Asking, Quotas};
+use crate::quota::{PendingRequest, Quotas};
 use crate::settings::Settings;
 use crate::tenant::limits::Row;
 use crate::tenant_state::Tenants;
@@ -17,49 +17,52 @@ use crate::topic;
 use alloc::boxed::Box;
 
 /// The result of a CONNECT's quota check.
-pub(crate) enum Room {
+pub(crate) enum QuotaCheck {
     /// The CONNECT can proceed.
-    There,
+    Granted,
     /// A request to the home shard is pending. The CONNECT is retried after the response.
-    Asked,
+    Pending,
     /// Refuse it with this reason code.
     Refused(Reason),
 }
 
 impl Quotas {
-    /// Acquires quota for a connection, and for its persistent session if it creates one. `succeeds` is the
+    /// Acquires quota for a connection, and for its persistent session if it creates one. `predecessor` is the
     /// connection that it takes over. `persistent` is true if a persistent session already exists.
-    pub(crate) fn room_for(
+    pub(crate) fn acquire_connect(
         &mut self,
         cx: &mut Context,
         id: ConnId,
         connect: &Connect<'_>,
         admission: &Admission,
-        succeeds: Option<ConnId>,
+        predecessor: Option<ConnId>,
         persistent: bool,
-    ) -> Room {
+    ) -> QuotaCheck {
         let tenant = admission.identity.tenant;
-        let makes = self.caps(&cx.plane.settings, tenant).expiry(connect, admission, &cx.plane.settings) > 0;
-        let Some(conn) = cx.plane.live_conn(id) else { return Room::Asked };
+        let makes =
+            self.caps(&cx.clients.settings, tenant).expiry(connect, admission, &cx.clients.settings) > 0;
+        let Some(conn) = cx.clients.live_conn(id) else { return QuotaCheck::Pending };
         let first = conn.quota_mut().begin_check();
         if first && let Err(reason) = self.check_will(tenant, connect) {
-            return Room::Refused(reason);
+            return QuotaCheck::Refused(reason);
         }
         if first {
-            self.count_connect(&cx.plane.settings, tenant, connect);
+            self.count_connect(&cx.clients.settings, tenant, connect);
         }
         if persistent
-            && let Some(conn) = cx.plane.conn(id)
+            && let Some(conn) = cx.clients.conn(id)
             && conn.quota_mut().take_session_slot()
         {
             // The session was created while this connection waited, so its reservation is not needed.
             self.release_session(cx, tenant);
         }
-        let has_place = cx.plane.conn(id).is_some_and(|c| c.quota().has_slot());
+        let has_place = cx.clients.conn(id).is_some_and(|c| c.quota().has_slot());
         // A connection that waited may already hold a slot. The displaced connection then releases its own.
         let inherits = !has_place
-            && succeeds.and_then(|loser| cx.plane.conn(loser)).is_some_and(|c| c.quota().has_slot());
-        let Some(conn) = cx.plane.live_conn(id) else { return Room::Asked };
+            && predecessor
+                .and_then(|displaced| cx.clients.conn(displaced))
+                .is_some_and(|c| c.quota().has_slot());
+        let Some(conn) = cx.clients.live_conn(id) else { return QuotaCheck::Pending };
         let moved = conn.quota().is_moved();
         let mut wants = Wants::default();
         // Clients must not be able to keep their tenant's connectors from starting or resuming.
@@ -70,38 +73,39 @@ impl Quotas {
         if cx.is_spread(tenant) && wants.rows().any(|row| self.limit(tenant, row).is_some()) {
             wants.retain(|row| self.limit(tenant, row).is_some());
             let token = cx.new_token();
-            if let Some(conn) = cx.plane.conn(id) {
+            if let Some(conn) = cx.clients.conn(id) {
                 conn.quota_mut().wait_for_home();
             }
-            self.pending.insert(token, Asking::Connect { conn: id, admission: Box::new(admission.clone()) });
+            self.pending
+                .insert(token, PendingRequest::Connect { conn: id, admission: Box::new(admission.clone()) });
             let era = cx.rules_version;
             super::send_home(cx, tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial: 0, moved }));
-            return Room::Asked;
+            return QuotaCheck::Pending;
         }
         for row in wants.rows() {
-            let there = match row {
-                Row::ConnectsPerSecond => self.take_connect(cx.plane.now.mono, tenant),
+            let allowed = match row {
+                Row::ConnectsPerSecond => self.take_connect(cx.clients.now.mono, tenant),
                 Row::Connections if moved => {
                     !self.over(tenant, row, cx.tenants.usage(tenant).connections + 1)
                 }
                 row => self.acquire_local(&cx.tenants, tenant, row),
             };
-            if !there {
-                return Room::Refused(refusal_of(row));
+            if !allowed {
+                return QuotaCheck::Refused(refusal_of(row));
             }
         }
-        occupy(&mut cx.plane, &mut cx.tenants, id, tenant, &wants);
-        if let Some(loser) = succeeds.filter(|_| inherits) {
-            inherit(&mut cx.plane, loser, id);
+        occupy(&mut cx.clients, &mut cx.tenants, id, tenant, &wants);
+        if let Some(displaced) = predecessor.filter(|_| inherits) {
+            inherit(&mut cx.clients, displaced, id);
         }
-        Room::There
+        QuotaCheck::Granted
     }
 
     /// Takes a token from the CONNECT rate. Returns false if the limit refuses it.
     pub(super) fn take_connect(&mut self, now: Mono, tenant: TenantId) -> bool {
         let Some(quota) = self.quota(tenant) else { return true };
         let Some(rate) = &mut quota.connects else { return true };
-        if rate.watch(1, now) {
+        if rate.take_if_available(1, now) {
             return true;
         }
         let observe = rate.observe;
@@ -110,7 +114,7 @@ impl Quotas {
 
     /// Releases all quota that a connection holds.
     pub(crate) fn release_conn(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId) {
-        let Some(conn) = cx.plane.live_conn(id) else { return };
+        let Some(conn) = cx.clients.live_conn(id) else { return };
         let Released { slot, session_slot: session, filters, retain } = conn.quota_mut().release();
         if let Some(state) = cx.tenants.state_mut(tenant) {
             let usage = &mut state.usage;
@@ -135,7 +139,7 @@ impl Quotas {
 
     /// Charges a session that has become persistent, using its connection's reservation if there is one.
     pub(crate) fn session_persists(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
-        let had = cx.plane.conn(id).is_some_and(|c| c.quota_mut().take_session_slot());
+        let had = cx.clients.conn(id).is_some_and(|c| c.quota_mut().take_session_slot());
         if had {
             return;
         }
@@ -178,9 +182,15 @@ impl Quotas {
 }
 
 /// Assigns the granted slots to the connection.
-pub(super) fn occupy(plane: &mut Plane, tenants: &mut Tenants, id: ConnId, tenant: TenantId, wants: &Wants) {
+pub(super) fn occupy(
+    clients: &mut Clients,
+    tenants: &mut Tenants,
+    id: ConnId,
+    tenant: TenantId,
+    wants: &Wants,
+) {
     let (mut connections, mut sessions) = (0, 0);
-    if let Some(conn) = plane.conn(id) {
+    if let Some(conn) = clients.conn(id) {
         connections = u64::from(wants.has(Row::Connections) && conn.quota_mut().occupy_slot());
         sessions = u64::from(wants.has(Row::PersistentSessions) && conn.quota_mut().reserve_session());
     }
@@ -191,11 +201,11 @@ pub(super) fn occupy(plane: &mut Plane, tenants: &mut Tenants, id: ConnId, tenan
 }
 
 /// Transfers the slot of a displaced connection to its successor.
-fn inherit(plane: &mut Plane, loser: ConnId, id: ConnId) {
-    if let Some(conn) = plane.conn(loser) {
+fn inherit(clients: &mut Clients, displaced: ConnId, id: ConnId) {
+    if let Some(conn) = clients.conn(displaced) {
         conn.quota_mut().hand_over_slot();
     }
-    if let Some(conn) = plane.conn(id) {
+    if let Some(conn) = clients.conn(id) {
         conn.quota_mut().occupy_slot();
     }
 }

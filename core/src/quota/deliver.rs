@@ -1,6 +1,6 @@
 //! Refills the delivery rates of [`crate::clients::rates`] and counts their limit hits.
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::context::Context;
 use crate::ids::TenantId;
 use crate::quota::Quotas;
@@ -9,8 +9,8 @@ use crate::tenant::limits::Row;
 impl Quotas {
     /// Schedules a wake-up for sessions that wait for tokens, and requests any leases that are needed.
     pub(crate) fn tokens_missed(&mut self, cx: &mut Context, tenant: TenantId) {
-        let now = cx.plane.now.mono;
-        let Some(Some(own)) = cx.plane.rates.get_mut(tenant.0 as usize) else { return };
+        let now = cx.clients.now.mono;
+        let Some(Some(own)) = cx.clients.rates.get_mut(tenant.0 as usize) else { return };
         let (hits, wait) = (own.take_hits(), own.next_wait(now));
         if let Some(quota) = self.quota(tenant) {
             for (row, [enforced, observed]) in hits {
@@ -26,14 +26,14 @@ impl Quotas {
 
     /// Resumes the sessions that wait for tokens, and schedules the next turn for those that remain.
     pub(crate) fn wake_deliveries(&mut self, cx: &mut Context, tenant: TenantId) {
-        if cx.plane.wake_deliveries(tenant) {
+        if cx.clients.wake_deliveries(tenant) {
             self.tokens_missed(cx, tenant);
         }
     }
 }
 
 /// Delivery limit hits not yet added to the tenant's counters.
-pub(super) fn delivery_hits(plane: &Plane, tenant: TenantId) -> impl Iterator<Item = (Row, [u64; 2])> {
-    let own = plane.rates.get(tenant.0 as usize).and_then(Option::as_ref);
+pub(super) fn delivery_hits(clients: &Clients, tenant: TenantId) -> impl Iterator<Item = (Row, [u64; 2])> {
+    let own = clients.rates.get(tenant.0 as usize).and_then(Option::as_ref);
     own.into_iter().flat_map(|own| own.hits())
 }

@@ -11,7 +11,7 @@ mod deliver;
 mod packet;
 pub(crate) mod retained;
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::codec::Reason;
 use crate::conn::handshake::Admission;
 use crate::context::Context;
@@ -19,7 +19,7 @@ use crate::ids::{ConnId, ShardIx, TenantId};
 use crate::peer::quota::QuotaMsg;
 use crate::peer::{GroupJoin, PeerMsg};
 use crate::pending::timer::Timer;
-use crate::quota::accounting::Ledger;
+use crate::quota::accounting::Accounting;
 use crate::rate::Rate;
 use crate::sys::Hits;
 use crate::tenant::limits::{Limit, Row, TenantLimits};
@@ -43,7 +43,7 @@ pub(crate) struct Quota {
     /// When the rate timer fires.
     pub armed: Option<Mono>,
     /// Usage per shard. Used on the home shard of a spread tenant.
-    pub ledger: Ledger,
+    pub accounting: Accounting,
     /// Usage on other nodes. Used on the home shard in a cluster.
     pub nodes: nodes::Nodes,
     /// Retained messages that are being committed, by topic.
@@ -64,7 +64,7 @@ impl Quota {
             publish_bytes: None,
             waiting: VecDeque::new(),
             armed: None,
-            ledger: Ledger::default(),
+            accounting: Accounting::default(),
             nodes: nodes::Nodes::default(),
             retaining: BTreeMap::new(),
             retaining_total: (0, 0),
@@ -82,7 +82,7 @@ impl Quota {
 
     /// The totals over all shards of the counted rows that have a limit.
     pub fn held(&self) -> [Option<u64>; 4] {
-        let mut held = self.ledger.totals().map(Some);
+        let mut held = self.accounting.totals().map(Some);
         for (held, row) in held.iter_mut().zip(accounting::COUNTED) {
             *held = held.filter(|_| self.limits.get(row).is_some());
         }
@@ -114,7 +114,7 @@ impl Quota {
         renew(&mut self.publish_bytes, Row::PublishBytesPerSecond, leased);
         for (index, row) in accounting::LEASED.into_iter().enumerate() {
             if leased {
-                renew(&mut self.ledger.masters[index], row, false);
+                renew(&mut self.accounting.masters[index], row, false);
             }
         }
         let concerns = [
@@ -140,7 +140,7 @@ impl Quota {
 
 /// An operation that is waiting for a home shard's response.
 #[derive(Debug)]
-pub(crate) enum Asking {
+pub(crate) enum PendingRequest {
     Connect { conn: ConnId, admission: Box<Admission> },
     Filters { conn: ConnId },
     Group { from: ShardIx, join: Box<GroupJoin> },
@@ -152,7 +152,7 @@ pub(crate) enum Asking {
 pub(crate) struct Quotas {
     /// By tenant ID; `None` for a tenant that has never had a limit.
     tenants: Vec<Option<Box<Quota>>>,
-    pending: BTreeMap<u64, Asking>,
+    pending: BTreeMap<u64, PendingRequest>,
 }
 
 crate::field::fields! { Quotas { tenants, pending } }
@@ -196,13 +196,13 @@ impl Quotas {
 
     /// Applies the limits of all tenants.
     pub(crate) fn apply_limits(&mut self, cx: &mut Context) {
-        let now = cx.plane.now.mono;
+        let now = cx.clients.now.mono;
         self.tenants.resize_with(cx.tenants.len(), || None);
         for number in 0..cx.tenants.len() as u32 {
             let id = TenantId(number);
             let limits = cx.tenancy.limits.of(id);
             let leased = cx.is_spread(id);
-            cx.plane.take_delivery_limits(id, &limits, leased);
+            cx.clients.take_delivery_limits(id, &limits, leased);
             let (tenant, quota) = (&cx.tenants[number as usize], &mut self.tenants[number as usize]);
             if quota.is_none() && (limits.is_empty() || tenant.name.is_empty()) {
                 continue;
@@ -213,10 +213,10 @@ impl Quotas {
             // Recheck waiting work: the limit may have been changed or removed.
             self.arm_rates(cx, id, 1);
         }
-        for conn in cx.plane.conns.iter_mut().flatten() {
+        for conn in cx.clients.conns.iter_mut().flatten() {
             let at = conn.tenant().0 as usize;
             let packets = self.limits_packets(conn.tenant());
-            conn.quota_mut().apply_limits(packets, cx.plane.rates.get(at).is_some_and(Option::is_some));
+            conn.quota_mut().apply_limits(packets, cx.clients.rates.get(at).is_some_and(Option::is_some));
         }
     }
 
@@ -237,24 +237,24 @@ impl Quotas {
     /// Checks locally whether one more unit of a counted row is allowed. Returns false if the limit refuses it.
     pub(crate) fn acquire_local(&mut self, tenants: &Tenants, tenant: TenantId, row: Row) -> bool {
         let used = tenants.usage(tenant).of(row).unwrap_or(0);
-        let elsewhere = self.quota(tenant).map_or(0, |q| q.elsewhere(row));
+        let elsewhere = self.quota(tenant).map_or(0, |q| q.used_on_other_nodes(row));
         !self.over(tenant, row, used + elsewhere + 1)
     }
 
     /// Schedules a recheck of work that is waiting for tokens, after `micros` microseconds.
     fn arm_rates(&mut self, cx: &mut Context, tenant: TenantId, micros: u64) {
         // Waking for every token would cost more than allowing a small burst.
-        let at = cx.plane.now.mono.after_micros(micros.clamp(5_000, 1_000_000));
+        let at = cx.clients.now.mono.after_micros(micros.clamp(5_000, 1_000_000));
         let Some(quota) = self.quota(tenant) else { return };
         if quota.armed.is_none_or(|armed| at < armed) {
             quota.armed = Some(at);
-            cx.at(at, Timer::Rates(tenant));
+            cx.set_timer(at, Timer::Rates(tenant));
         }
     }
 
     /// Handles the rate timer. Returns false if it is outdated.
     pub(crate) fn refill(&mut self, cx: &mut Context, tenant: TenantId) -> bool {
-        let now = cx.plane.now.mono;
+        let now = cx.clients.now.mono;
         let due = self.quota(tenant).is_some_and(|quota| quota.armed.take_if(|at| *at <= now).is_some());
         if due {
             self.serve_leases(cx, tenant);
@@ -265,13 +265,13 @@ impl Quotas {
     /// The limits, usage and limit hits of one tenant on this shard.
     pub(crate) fn usage_of(
         &self,
-        plane: &Plane,
+        clients: &Clients,
         tenants: &Tenants,
         id: crate::ids::TenantId,
     ) -> Option<crate::sys::TenantUsage> {
         let quota = self.tenants.get(id.0 as usize)?;
         let mut hits = quota.as_ref().map(|q| q.hits.clone()).unwrap_or_default();
-        for (row, [enforced, observed]) in deliver::delivery_hits(plane, id) {
+        for (row, [enforced, observed]) in deliver::delivery_hits(clients, id) {
             hits.enforced[row as usize] += enforced;
             hits.observed[row as usize] += observed;
         }
@@ -307,7 +307,7 @@ mod tests {
             cx.tenants[0].usage.connections = 1;
             assert_eq!(quotas.acquire_local(&cx.tenants, TENANT, Row::Connections), observe);
             assert_eq!(
-                quotas.usage_of(&cx.plane, &cx.tenants, TENANT).unwrap().hits.observed
+                quotas.usage_of(&cx.clients, &cx.tenants, TENANT).unwrap().hits.observed
                     [Row::Connections as usize],
                 u64::from(observe)
             );

@@ -2,7 +2,7 @@
 //! the other nodes leave. It takes the part of a rate that the others do not use, and never less than an
 //! equal share.
 //!
-//! Other nodes learn of new usage after [`TELL_MS`] plus the network delay. A count can exceed its limit only
+//! Other nodes learn of new usage after `REPORT_INTERVAL_MS` plus the network delay. A count can exceed its limit only
 //! by what several nodes admit within that time, and a rate only until the nodes have received each other's
 //! reports.
 
@@ -24,27 +24,27 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// Interval at which nodes report changed usage, in ms.
-const TELL_MS: u64 = 250;
+const REPORT_INTERVAL_MS: u64 = 250;
 /// Interval at which unchanged usage is repeated, in µs. A node without a report counts as using nothing.
-const AGAIN: u64 = 2_000_000;
+const REPEAT_MICROS: u64 = 2_000_000;
 /// A report that is not repeated expires after this many µs.
-const FORGET: u64 = 5_000_000;
+const REPORT_TTL_MICROS: u64 = 5_000_000;
 /// Maximum number of tenants in one broadcast.
-const AT_ONCE: usize = 512;
+const TENANTS_PER_REPORT: usize = 512;
 
 /// A tenant's usage as reported by the other nodes, and this node's last report.
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
     others: BTreeMap<NodeId, (Mono, Used)>,
-    told: Used,
-    told_at: Mono,
+    reported: Used,
+    reported_at: Mono,
 }
 
-crate::field::fields! { Nodes { others, told, told_at } }
+crate::field::fields! { Nodes { others, reported, reported_at } }
 
 impl Quota {
     /// The other nodes' total usage of a counted row.
-    pub fn elsewhere(&self, row: Row) -> u64 {
+    pub fn used_on_other_nodes(&self, row: Row) -> u64 {
         let index = COUNTED.iter().position(|r| *r == row);
         index.map_or(0, |index| self.nodes.others.values().map(|(_, used)| used.counted[index]).sum())
     }
@@ -62,9 +62,9 @@ impl Quotas {
         let spread = cx.is_spread(tenant);
         match (row, leased) {
             (Row::ConnectsPerSecond, _) => self.quota(tenant)?.connects.as_mut(),
-            (_, Some(index)) if spread => self.quota(tenant)?.ledger.masters[index].as_mut(),
+            (_, Some(index)) if spread => self.quota(tenant)?.accounting.masters[index].as_mut(),
             (Row::DeliveriesPerSecond | Row::DeliveryBytesPerSecond, _) => {
-                cx.plane.delivery_rate(tenant, row)
+                cx.clients.delivery_rate(tenant, row)
             }
             _ => self.publish_rate(tenant, row),
         }
@@ -72,24 +72,24 @@ impl Quotas {
 
     /// Broadcasts this node's usage, and adjusts its rates to what the other nodes leave.
     pub(crate) fn report_due(&mut self, cx: &mut Context) {
-        let now = cx.plane.now.mono;
+        let now = cx.clients.now.mono;
         let Some(membership) = cx.membership.as_ref().debug_expect("only a cluster node reports its usage")
         else {
             return;
         };
         let nodes = (membership.nodes().len() as u64).max(1);
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for number in 0..cx.tenants.len() as u32 {
             let tenant = TenantId(number);
             if self.quota(tenant).is_none() || cx.home(tenant) != cx.me {
                 continue;
             }
             if let Some(used) = self.share_limits(cx, tenant, nodes, now) {
-                told.push((tenant, used));
+                reported.push((tenant, used));
             }
         }
         if nodes > 1 {
-            for part in told.chunks(AT_ONCE) {
+            for part in reported.chunks(TENANTS_PER_REPORT) {
                 cx.effects.push(Effect::Cast(Cast::Used(part.to_vec())));
             }
         }
@@ -109,26 +109,29 @@ impl Quotas {
             let part = limit.value.div_ceil(nodes).max(limit.value.saturating_sub(others));
             rate.change(part, limit.observe, now);
         }
-        let ledgered = cx.is_spread(tenant);
+        let spread = cx.is_spread(tenant);
         let usage = cx.tenants.usage(tenant);
         let quota = self.quota(tenant)?;
         if COUNTED.into_iter().any(|row| quota.limits.get(row).is_some()) {
-            used.counted =
-                if ledgered { quota.ledger.totals() } else { COUNTED.map(|row| usage.of(row).unwrap_or(0)) };
+            used.counted = if spread {
+                quota.accounting.totals()
+            } else {
+                COUNTED.map(|row| usage.of(row).unwrap_or(0))
+            };
         }
-        quota.nodes.others.retain(|_, (heard, _)| now.micros_since(*heard) < FORGET);
-        let again = used != Used::default() && now.micros_since(quota.nodes.told_at) >= AGAIN;
-        if used == quota.nodes.told && !again {
+        quota.nodes.others.retain(|_, (received_at, _)| now.micros_since(*received_at) < REPORT_TTL_MICROS);
+        let again = used != Used::default() && now.micros_since(quota.nodes.reported_at) >= REPEAT_MICROS;
+        if used == quota.nodes.reported && !again {
             return None;
         }
-        (quota.nodes.told, quota.nodes.told_at) = (used, now);
+        (quota.nodes.reported, quota.nodes.reported_at) = (used, now);
         Some(used)
     }
 
     /// Records another node's usage report.
-    pub(crate) fn usage_reported(&mut self, cx: &mut Context, from: NodeId, told: &[(TenantId, Used)]) {
-        let now = cx.plane.now.mono;
-        for (tenant, used) in told {
+    pub(crate) fn usage_reported(&mut self, cx: &mut Context, from: NodeId, reported: &[(TenantId, Used)]) {
+        let now = cx.clients.now.mono;
+        for (tenant, used) in reported {
             if cx.home(*tenant) == cx.me
                 && let Some(quota) = self.quota(*tenant)
             {
@@ -140,7 +143,7 @@ impl Quotas {
     /// A node has joined: the next report includes usage that has not changed.
     pub(crate) fn repeat_usage(&mut self) {
         for quota in self.tenants.iter_mut().flatten() {
-            quota.nodes.told.counted = [u64::MAX; 4];
+            quota.nodes.reported.counted = [u64::MAX; 4];
         }
     }
 
@@ -154,5 +157,5 @@ impl Quotas {
 
 /// Schedules the next usage report.
 pub(crate) fn schedule_report(cx: &mut Context) {
-    cx.at(cx.plane.now.mono.after_millis(TELL_MS), Timer::Sharing);
+    cx.set_timer(cx.clients.now.mono.after_millis(REPORT_INTERVAL_MS), Timer::UsageReport);
 }

@@ -1,13 +1,13 @@
 //! Checks individual packets against their tenant's limits. Publishes over a rate wait in the socket.
 //! Anything that a limit forbids is refused with the reason code from the specification.
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
 use crate::context::Context;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::QoS;
 use crate::peer::quota::{Ask, QuotaMsg, Wants};
-use crate::quota::{Asking, Quota, Quotas};
+use crate::quota::{PendingRequest, Quota, Quotas};
 use crate::rate::Rate;
 use crate::tenant::limits::Row;
 use crate::time::Mono;
@@ -58,7 +58,7 @@ impl Quotas {
         session: SessionId,
         frame: &codec::Frame<'_>,
     ) -> bool {
-        let Some(conn) = cx.plane.live_conn(id) else { return false };
+        let Some(conn) = cx.clients.live_conn(id) else { return false };
         let tenant = conn.tenant();
         let kind = frame.first >> 4;
         if kind == PacketType::Publish as u8 {
@@ -71,7 +71,7 @@ impl Quotas {
     /// Requests quota for a retained publish from the home shard if necessary. Returns true while that is
     /// pending.
     fn awaits_retained_quota(&mut self, cx: &mut Context, id: ConnId, frame: &codec::Frame<'_>) -> bool {
-        let Some(conn) = cx.plane.conn(id).filter(|_| frame.first & 1 == 1) else { return false };
+        let Some(conn) = cx.clients.conn(id).filter(|_| frame.first & 1 == 1) else { return false };
         let (tenant, version) = (conn.tenant(), conn.version());
         let Ok(Packet::Publish(publish)) = codec::decode(frame, version) else { return false };
         let name: String = match publish.props.topic_alias() {
@@ -90,8 +90,8 @@ impl Quotas {
 
     /// Takes the tokens for a publish, or queues the connection and returns true if a rate is exhausted.
     fn throttled(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId, bytes: u64) -> bool {
-        let now = cx.plane.now.mono;
-        let has_turn = cx.plane.conn(id).is_some_and(|c| c.quota().has_publish_turn());
+        let now = cx.clients.now.mono;
+        let has_turn = cx.clients.conn(id).is_some_and(|c| c.quota().has_publish_turn());
         let Some(quota) = self.quota(tenant) else { return false };
         if quota.publishes.is_none() && quota.publish_bytes.is_none() {
             return false;
@@ -111,7 +111,7 @@ impl Quotas {
             let mut observed = [None; 2];
             for (slot, (row, rate, n)) in observed.iter_mut().zip(quota.publish_rates(bytes)) {
                 match rate {
-                    Some(rate) if rate.observe => *slot = (!rate.watch(n, now)).then_some(row),
+                    Some(rate) if rate.observe => *slot = (!rate.take_if_available(n, now)).then_some(row),
                     Some(rate) => rate.take(n),
                     None => {}
                 }
@@ -119,7 +119,7 @@ impl Quotas {
             for row in observed.into_iter().flatten() {
                 quota.hit(row, true);
             }
-            if let Some(conn) = cx.plane.conn(id) {
+            if let Some(conn) = cx.clients.conn(id) {
                 conn.quota_mut().count_publish();
             }
             self.request_leases(cx, tenant);
@@ -130,7 +130,7 @@ impl Quotas {
             quota.hit(row, false);
         }
         quota.waiting.push_back((id, bytes));
-        if let Some(conn) = cx.plane.conn(id) {
+        if let Some(conn) = cx.clients.conn(id) {
             conn.quota_mut().wait_to_publish();
         }
         self.arm_rates(cx, tenant, wait);
@@ -147,13 +147,13 @@ impl Quotas {
     }
 
     /// Unblocks the next publisher of a round, if there are tokens for its packet.
-    pub(crate) fn next_publisher(&mut self, plane: &mut Plane, round: &mut Round) -> Option<ConnId> {
-        let now = plane.now.mono;
+    pub(crate) fn next_publisher(&mut self, clients: &mut Clients, round: &mut Round) -> Option<ConnId> {
+        let now = clients.now.mono;
         let quota = self.quota(round.tenant)?;
         loop {
             round.left = round.left.checked_sub(1)?;
             let (id, bytes) = quota.waiting.pop_front()?;
-            let Some(conn) = plane.conn(id).filter(|c| c.quota().waits_to_publish()) else {
+            let Some(conn) = clients.conn(id).filter(|c| c.quota().waits_to_publish()) else {
                 continue;
             };
             if quota.publish_wait(bytes, now).is_some() {
@@ -168,7 +168,7 @@ impl Quotas {
 
     /// Sets the timer, or requests a lease, for the publishers that are still waiting.
     pub(crate) fn schedule_publishers(&mut self, cx: &mut Context, tenant: TenantId) {
-        let now = cx.plane.now.mono;
+        let now = cx.clients.now.mono;
         let Some(quota) = self.quota(tenant) else { return };
         let Some((_, bytes)) = quota.waiting.front().copied() else { return };
         let wait = quota.publish_wait(bytes, now);
@@ -188,13 +188,13 @@ impl Quotas {
         if self.limit(tenant, Row::Subscriptions).is_none() || !cx.is_spread(tenant) {
             return false;
         }
-        let Some(conn) = cx.plane.live_conn(id) else { return false };
+        let Some(conn) = cx.clients.live_conn(id) else { return false };
         let version = conn.version();
         if conn.quota().has_filter_grant() {
             return false;
         }
         let Ok(Packet::Subscribe(packet)) = codec::decode(frame, version) else { return false };
-        let Some(state) = cx.plane.live_session(session) else { return false };
+        let Some(state) = cx.clients.live_session(session) else { return false };
         let new: BTreeSet<&str> = packet
             .filters
             .iter()
@@ -205,10 +205,10 @@ impl Quotas {
             return false;
         }
         let (token, era) = (cx.new_token(), cx.rules_version);
-        if let Some(conn) = cx.plane.conn(id) {
+        if let Some(conn) = cx.clients.conn(id) {
             conn.quota_mut().wait_for_home();
         }
-        self.pending.insert(token, Asking::Filters { conn: id });
+        self.pending.insert(token, PendingRequest::Filters { conn: id });
         let (wants, partial) = (Wants::default(), new.len() as u32);
         super::send_home(cx, tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial, moved: false }));
         true
@@ -228,12 +228,12 @@ impl Quotas {
         if !cx.is_spread(tenant) || self.limit(tenant, Row::Subscriptions).is_none() {
             return self.acquire_local(&cx.tenants, tenant, Row::Subscriptions);
         }
-        cx.plane.conn(id).is_some_and(|c| c.quota_mut().take_filter())
+        cx.clients.conn(id).is_some_and(|c| c.quota_mut().take_filter())
     }
 
     /// Releases the quota that a SUBSCRIBE was granted but did not use.
     pub(crate) fn release_filters(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
-        let left = cx.plane.conn(id).map_or(0, |c| c.quota_mut().take_filters());
+        let left = cx.clients.conn(id).map_or(0, |c| c.quota_mut().take_filters());
         self.release(cx, tenant, Row::Subscriptions, u64::from(left));
     }
 
@@ -267,13 +267,13 @@ impl Quotas {
     /// Checks a publish against the tenant's topic, QoS and retain limits.
     pub(crate) fn check_limited(
         &mut self,
-        plane: &mut Plane,
+        clients: &mut Clients,
         id: ConnId,
         tenant: TenantId,
         publish: &Publish<'_>,
         topic: &str,
     ) -> Result<(), Violation> {
-        let Some(conn) = plane.live_conn(id) else { return Ok(()) };
+        let Some(conn) = clients.live_conn(id) else { return Ok(()) };
         let (open, acks, v5) =
             (u64::from(conn.publishes().open()), conn.acks().len() as u64, conn.version() == Version::V5);
         let Some(quota) = self.quota(tenant) else { return Ok(()) };

@@ -1,13 +1,13 @@
 //! Tenant limits on retained messages. The index is on the tenant's home shard. Messages that are being
 //! committed reserve their quota there, so that concurrent publishes cannot exceed the limit together.
 
-use crate::conn::quota::Answered;
+use crate::conn::quota::RetainDecision;
 use crate::context::Context;
 use crate::ids::{ConnId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::quota::QuotaMsg;
-use crate::quota::{Asking, Quotas};
+use crate::quota::{PendingRequest, Quotas};
 use crate::tenant::limits::Row;
 use crate::tenant::mount::TenantTopic;
 use crate::tenant_state::Tenants;
@@ -94,7 +94,7 @@ impl Quotas {
     }
 
     /// On the home shard: releases a reservation once its message is in the index or has failed.
-    pub(crate) fn unretain(&mut self, tenants: &mut Tenants, tenant: TenantId, topic: &str) {
+    pub(crate) fn end_retain_reservation(&mut self, tenants: &mut Tenants, tenant: TenantId, topic: &str) {
         let Some(quota) = self.quota(tenant) else { return };
         let Some(retaining) = quota.retaining.get_mut(topic) else { return };
         retaining.count -= 1;
@@ -104,14 +104,14 @@ impl Quotas {
     /// Releases the reservation of a retained message that was not stored.
     pub(crate) fn retain_failed(&mut self, cx: &mut Context, tenant: TenantId, topic: &str) {
         if cx.home(tenant) == cx.me {
-            self.unretain(&mut cx.tenants, tenant, topic);
+            self.end_retain_reservation(&mut cx.tenants, tenant, topic);
         } else {
             super::send_home(cx, tenant, QuotaMsg::RetainGive { tenant, topic: Box::from(topic) });
         }
     }
 
     /// Releases a reservation that no publish used.
-    pub(super) fn release_retained(&mut self, cx: &mut Context, tenant: TenantId, answered: &Answered) {
+    pub(super) fn release_retained(&mut self, cx: &mut Context, tenant: TenantId, answered: &RetainDecision) {
         if answered.held {
             self.retain_failed(cx, tenant, &answered.topic);
         }
@@ -130,7 +130,7 @@ impl Quotas {
         if !self.limits_retained(tenant) || cx.home(tenant) == cx.me || !cx.is_spread(tenant) {
             return false;
         }
-        let Some(conn) = cx.plane.conn(id).filter(|c| c.is_online()) else { return false };
+        let Some(conn) = cx.clients.conn(id).filter(|c| c.is_online()) else { return false };
         if conn.quota().has_retain_answer(topic, size) {
             return false;
         }
@@ -138,17 +138,18 @@ impl Quotas {
             self.release_retained(cx, tenant, &unused);
         }
         let token = cx.new_token();
-        if let Some(conn) = cx.plane.conn(id) {
+        if let Some(conn) = cx.clients.conn(id) {
             conn.quota_mut().wait_for_home();
         }
-        self.pending.insert(token, Asking::Retain { conn: id, tenant, topic: Box::from(topic), size });
+        self.pending
+            .insert(token, PendingRequest::Retain { conn: id, tenant, topic: Box::from(topic), size });
         super::send_home(cx, tenant, QuotaMsg::RetainAsk { tenant, token, topic: Box::from(topic), size });
         true
     }
 
     /// Acquires quota for a retained publish. Returns whether a reservation is held until the message is
     /// stored, or an error if a limit refuses it.
-    pub(crate) fn retain_room(
+    pub(crate) fn acquire_retained(
         &mut self,
         cx: &mut Context,
         id: ConnId,
@@ -161,7 +162,7 @@ impl Quotas {
         } else if cx.home(tenant) == cx.me {
             self.hold_retained(&mut cx.tenants, tenant, topic, size)
         } else {
-            let answered = cx.plane.conn(id).and_then(|c| c.quota_mut().take_retain_answer());
+            let answered = cx.clients.conn(id).and_then(|c| c.quota_mut().take_retain_answer());
             answered.map_or((false, false), |a| (a.held, a.refused))
         };
         if refused { Err(()) } else { Ok(held) }

@@ -16,24 +16,24 @@ use alloc::format;
 
 /// The running output checksum of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Witness {
+pub(crate) struct OutputChecksum {
     sum: Sum,
     sent: Streams,
     scratch: Sink,
 }
 
-impl Witness {
+impl OutputChecksum {
     /// Starts the checksum for a running shard. Its pending output was produced earlier and is not compared.
-    pub fn of(shard: &Shard) -> Witness {
+    pub fn of(shard: &Shard) -> OutputChecksum {
         let mut sent = Streams::default();
-        for conn in shard.cx.plane.conns.iter().flatten() {
+        for conn in shard.cx.clients.conns.iter().flatten() {
             sent.open(conn.id(), Stream::behind(conn.out().len(), conn.version()));
         }
-        Witness { sent, ..Witness::default() }
+        OutputChecksum { sent, ..OutputChecksum::default() }
     }
 
     /// Tracks opened and closed connections. Call it before the shard handles the input.
-    pub fn told(&mut self, input: &Input<'_>) {
+    pub fn observe_input(&mut self, input: &Input<'_>) {
         match input {
             Input::Admit { conn, admission } => {
                 self.sent.open(*conn, Stream::new(admission.version, false));
@@ -224,7 +224,7 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     #[test]
-    fn a_sum_tells_bytes_apart_that_differ_in_one_bit_or_in_length() {
+    fn the_checksum_detects_a_changed_bit_or_length() {
         let mut seen = BTreeSet::new();
         let mut all = alloc::vec![alloc::vec![0; 20]];
         all.extend((0..160).map(|bit| {

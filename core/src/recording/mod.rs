@@ -19,7 +19,7 @@ use crate::conn::outbuf::OutBuf;
 use crate::context::ShardConfig;
 use crate::field::{Field, Sink, Source, variants};
 use crate::ids::ConnId;
-use crate::recording::checksum::Witness;
+use crate::recording::checksum::OutputChecksum;
 use crate::recording::steps::{kind, kind_of, put_input, put_kind};
 use crate::redaction::parser::{Stream, Streams};
 use crate::shard::Shard;
@@ -66,7 +66,7 @@ pub struct Recorder {
     last: Now,
     steps: u64,
     received: Streams,
-    witness: Witness,
+    checksum: OutputChecksum,
     /// The clocks, step count and checksum at the last call of `take`.
     taken: (Now, u64, u64),
 }
@@ -80,12 +80,12 @@ impl Recorder {
     }
 
     /// Starts a recording with a snapshot of a running shard.
-    fn amid(shard: &Shard, now: Now, payloads: Payloads) -> Recorder {
-        let mut recorder = Recorder::begin(kind::MOMENT, now, payloads);
+    fn from_snapshot(shard: &Shard, now: Now, payloads: Payloads) -> Recorder {
+        let mut recorder = Recorder::begin(kind::SNAPSHOT, now, payloads);
         recorder.out.moment(shard);
-        recorder.witness = Witness::of(shard);
+        recorder.checksum = OutputChecksum::of(shard);
         // Input from closing connections is ignored, so they need no stream.
-        for conn in shard.cx.plane.conns.iter().flatten().filter(|conn| !conn.is_closing()) {
+        for conn in shard.cx.clients.conns.iter().flatten().filter(|conn| !conn.is_closing()) {
             let mut stream = Stream::new(conn.version(), payloads.has(Some(conn.tenant())));
             stream.walk(conn.unprocessed(), |_, _| {});
             recorder.received.open(conn.id(), stream);
@@ -99,7 +99,7 @@ impl Recorder {
             last: Now::default(),
             steps: 0,
             received: Streams::default(),
-            witness: Witness::default(),
+            checksum: OutputChecksum::default(),
             taken: Default::default(),
         };
         put_kind(kind, now, &mut recorder.last, &mut recorder.out);
@@ -114,14 +114,14 @@ impl Recorder {
 
     /// Takes the bytes recorded since the last call. They contain only complete steps.
     pub fn take(&mut self) -> Vec<u8> {
-        self.taken = (self.last, self.steps, self.witness.sum());
+        self.taken = (self.last, self.steps, self.checksum.sum());
         core::mem::take(&mut self.out.bytes)
     }
 
     /// Returns the final bytes. With `cut`, pending bytes are discarded and the end marker follows the last
     /// ones taken.
     fn end(mut self, why: End, cut: bool) -> Vec<u8> {
-        let mut sum = self.witness.sum();
+        let mut sum = self.checksum.sum();
         if cut {
             self.out.bytes.clear();
             (self.last, self.steps, sum) = self.taken;
@@ -152,12 +152,12 @@ impl Recorder {
         if let Input::Closed { conn } = input {
             self.received.close(*conn);
         }
-        self.witness.told(input);
+        self.checksum.observe_input(input);
     }
 
     fn polled(&mut self, out: &Outbox, step: Step) {
-        if let Some(sum) = self.witness.polled(out, step) {
-            self.out.u8(kind::SAID);
+        if let Some(sum) = self.checksum.polled(out, step) {
+            self.out.u8(kind::CHECKSUM);
             self.out.bytes.extend_from_slice(&sum.to_le_bytes());
         }
     }
@@ -166,7 +166,7 @@ impl Recorder {
         self.step(kind::WROTE, now);
         conn.put(&mut self.out);
         n.put(&mut self.out);
-        let sum = self.witness.wrote(conn, out, n);
+        let sum = self.checksum.wrote(conn, out, n);
         self.out.bytes.extend_from_slice(&sum.to_le_bytes());
     }
 
@@ -251,7 +251,7 @@ impl Recorded {
             return Err(NotWritten::Busy);
         }
         let last = self.end_recording(End::Next);
-        self.recorder = Some(Box::new(Recorder::amid(&self.shard, now, payloads)));
+        self.recorder = Some(Box::new(Recorder::from_snapshot(&self.shard, now, payloads)));
         Ok(last)
     }
 

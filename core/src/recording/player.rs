@@ -7,7 +7,7 @@ use crate::effect::Effect;
 use crate::field::{Field, Source};
 use crate::ids::ConnId;
 use crate::recording::End;
-use crate::recording::checksum::Witness;
+use crate::recording::checksum::OutputChecksum;
 use crate::recording::steps::{kind, take_conn, take_input, take_kind};
 use crate::shard::Shard;
 use crate::shard::input::{Input, Outbox};
@@ -88,9 +88,9 @@ pub struct Player {
     before: u64,
     out: Outbox,
     block: Vec<u8>,
-    witness: Witness,
+    checksum: OutputChecksum,
     /// The checksum that must come next in the recording if the replay matches.
-    owed: Option<u16>,
+    expected_sum: Option<u16>,
     difference: Option<Difference>,
 }
 
@@ -101,12 +101,12 @@ impl Player {
         let (mut from, mut now) = (Source::new(rest), Now::default());
         let shard = match take_kind(&mut now, &mut from)? {
             kind::START => Shard::new(ShardConfig::take(&mut from)?, now),
-            kind::MOMENT => from.moment()?,
+            kind::SNAPSHOT => from.moment()?,
             _ => return None,
         };
         *rest = from.rest;
         Some(Player {
-            witness: Witness::of(&shard),
+            checksum: OutputChecksum::of(&shard),
             shard,
             begin: now,
             now,
@@ -116,7 +116,7 @@ impl Player {
             before: 0,
             out: Outbox::default(),
             block: Vec::new(),
-            owed: None,
+            expected_sum: None,
             difference: None,
         })
     }
@@ -124,14 +124,14 @@ impl Player {
     /// Whether a recording starts with a snapshot, which only the build that recorded it can read.
     #[must_use]
     pub fn begins_later(recording: &[u8]) -> bool {
-        take_kind(&mut Now::default(), &mut Source::new(recording)) == Some(kind::MOMENT)
+        take_kind(&mut Now::default(), &mut Source::new(recording)) == Some(kind::SNAPSHOT)
     }
 
     /// The shard's current connections.
     pub fn present(&self) -> impl Iterator<Item = Present<'_>> {
-        let plane = &self.shard.cx.plane;
-        plane.conns.iter().flatten().map(|conn| {
-            let session = plane.sessions.get(conn.session().idx, conn.session().generation);
+        let clients = &self.shard.cx.clients;
+        clients.conns.iter().flatten().map(|conn| {
+            let session = clients.sessions.get(conn.session().idx, conn.session().generation);
             let client = session.map_or("", |session| session.client_id());
             let (version, received, waiting) = (conn.version(), conn.unprocessed(), conn.out().len());
             Present { conn: conn.id(), client, version, received, waiting }
@@ -151,20 +151,20 @@ impl Player {
         if now.mono > self.until {
             return Some(Played::Later);
         }
-        if kind == kind::SAID {
-            let said = take_sum(&mut from)?;
-            let owed = self.owed.take();
-            self.compare(owed == Some(said));
+        if kind == kind::CHECKSUM {
+            let recorded_sum = take_sum(&mut from)?;
+            let expected_sum = self.expected_sum.take();
+            self.compare(expected_sum == Some(recorded_sum));
             *rest = from.rest;
             return Some(Played::Step);
         }
         // It is a difference if the last poll produced output but the recording has no checksum for it.
-        let is_silent = self.owed.take().is_none();
+        let is_silent = self.expected_sum.take().is_none();
         self.compare(is_silent);
         (self.now, self.last) = (now, now);
-        if kind == kind::MOMENT {
+        if kind == kind::SNAPSHOT {
             self.shard = from.moment()?;
-            self.witness = Witness::of(&self.shard);
+            self.checksum = OutputChecksum::of(&self.shard);
             self.before = self.steps;
             *rest = from.rest;
             return Some(Played::Step);
@@ -175,20 +175,20 @@ impl Player {
             kind::POLL => {
                 let step = self.shard.poll(now, &mut self.out);
                 self.out.effects.iter().for_each(|effect| see(now, Seen::Effect(effect)));
-                self.owed = self.witness.polled(&self.out, step);
+                self.expected_sum = self.checksum.polled(&self.out, step);
                 self.out.effects.clear();
                 self.out.dirty.clear();
             }
             kind::WROTE => {
                 let (conn, n) = (take_conn(&mut from)?, Field::take(&mut from)?);
-                let said = take_sum(&mut from)?;
+                let recorded_sum = take_sum(&mut from)?;
                 let out = self.shard.output(conn).map(|out| &*out);
-                let sum = self.witness.wrote(conn, out, n);
+                let sum = self.checksum.wrote(conn, out, n);
                 if let Some(out) = out {
                     see(now, Seen::Wrote { conn, out, n });
                 }
                 self.shard.wrote(now, conn, n);
-                self.compare(sum == said);
+                self.compare(sum == recorded_sum);
             }
             kind::UNREAD => {
                 let (conn, unread) = (take_conn(&mut from)?, Field::take(&mut from)?);
@@ -198,7 +198,7 @@ impl Player {
             kind::END => {
                 let (why, steps) = <(End, u64)>::take(&mut from)?;
                 let sum = u64::take(&mut from)?;
-                self.compare((steps, sum) == (self.steps - self.before, self.witness.sum()));
+                self.compare((steps, sum) == (self.steps - self.before, self.checksum.sum()));
                 self.last = Now::default();
                 played = Played::End(why);
             }
@@ -206,7 +206,7 @@ impl Player {
                 let mut block = core::mem::take(&mut self.block);
                 let input = take_input(kind, &mut from, &mut block)?;
                 see(now, Seen::Input(&input));
-                self.witness.told(&input);
+                self.checksum.observe_input(&input);
                 self.shard.handle(now, input);
                 self.block = block;
             }

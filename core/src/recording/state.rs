@@ -3,32 +3,32 @@
 //! reads it, so changes here need no new format.
 
 use crate::authz::{Access, Denied, Layer, Verdict};
-use crate::clients::{Followup, Plane};
+use crate::clients::{Clients, Followup};
 use crate::codec::{AckKind, SubOptions};
 use crate::conn::acks::{AckState, PendingAck};
 use crate::conn::handshake::Admission;
-use crate::conn::quota::Answered;
+use crate::conn::quota::RetainDecision;
 use crate::field::{Field, Sink, Source, fields, newtypes, put_none, take_new, variants};
-use crate::group::election::Led;
+use crate::group::election::LeaderRecord;
 use crate::group::{Finished, Group, Member, Outstanding, Waiting};
-use crate::pending::ops::{Asked, Connecting, InboundId, Op};
+use crate::pending::ops::{AdminCommit, Connecting, InboundId, Op};
 use crate::pending::timer::Timer;
 use crate::quota::retained::Retaining;
-use crate::quota::{Asking, Quota};
+use crate::quota::{PendingRequest, Quota};
 use crate::recording::steps::{put_admission, take_admission};
 use crate::redaction::parser::Stream;
 use crate::retained::scan::ScanRequest;
 use crate::session::deadlines::Due;
 use crate::session::feed::{Queued, Source as Origin};
-use crate::session::outflow::{Inflight, Stage};
 use crate::session::outgoing::Grant;
 use crate::session::record::{CursorRecord, FilterRecord, SessionRecord, StoredInflight, StoredReplay};
 use crate::session::replays::Replay;
 use crate::session::will::Will;
+use crate::session::window::{Inflight, Stage};
 use crate::session::{SubKey, Target};
-use crate::shard::cluster::Elsewhere;
+use crate::shard::cluster::RemoteSession;
 use crate::shard::fanout::Work;
-use crate::shard::suback::{self, Gate, GateKind};
+use crate::shard::suback::{self, PendingSubAck, RequestKind};
 use crate::sys::drops::Role;
 use crate::sys::{Counters, Drop, Hits, Refused, Usage};
 use crate::tenant_state::{FullSession, Refs, RemoteInterest, Retained};
@@ -39,16 +39,13 @@ use alloc::vec::Vec;
 newtypes!(FullSession, Refs);
 
 fields! {
-    Plane {
+    Clients {
         now, settings, sessions, conns, dirty, head, counters, drops, followups, rates;
         // Counted before every snapshot.
         sent(put_none, take_new)
     }
 
-
-
     Now { mono, wall }
-
 
     SubOptions { qos, no_local, retain_as_published, retain_handling }
     SubKey { idx, generation }
@@ -73,12 +70,12 @@ fields! {
         start, stores_cursor,
     }
     Waiting { left, to, reply }
-    Elsewhere { owner, uid, revision, offline, seen }
-    Led { leader, shard, revision, cursor, writing }
+    RemoteSession { owner, uid, revision, offline, seen }
+    LeaderRecord { leader, shard, revision, cursor, writing }
     Connecting { conn, session, present, admission, previous }
     InboundId { session, packet_id, again }
-    Gate { kind, conn, session, packet_id, codes, why, pending, scans, stored, joins }
-    suback::Stored { filter, index, serial, new }
+    PendingSubAck { kind, conn, session, packet_id, codes, why, pending, scans, stored, joins }
+    suback::FilterWrite { filter, index, serial, new }
     ScanRequest { filter, qos, sub_id, replay, resumed }
     Retained { partition, seq, message, size, expires }
     RemoteInterest { live, durable }
@@ -86,12 +83,12 @@ fields! {
     Verdict { allowed, layer, rule }
     Denied { client_id, access, topic, count, first, last, verdict, why }
     Quota {
-        limits, hits, connects, publishes, publish_bytes, waiting, armed, ledger, nodes, retaining, retaining_total,
+        limits, hits, connects, publishes, publish_bytes, waiting, armed, accounting, nodes, retaining, retaining_total,
         packets,
     }
 
     Retaining { count, size, new, more }
-    Answered { topic, size, held, refused }
+    RetainDecision { topic, size, held, refused }
     Counters {
         publish_in, publish_out, bytes_in, bytes_out, appended, spilled, replayed, connects, disconnects, refused,
         takeovers, takeovers_replaying, moved, scans_parked, violations, store_failures, canary, match_over_budget,
@@ -103,7 +100,7 @@ fields! {
 
 variants! {
 
-    GateKind { 0 Subscribe, 1 Unsubscribe }
+    RequestKind { 0 Subscribe, 1 Unsubscribe }
     Due { 0 End, 1 Will }
     Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released }
 
@@ -125,35 +122,35 @@ variants! {
         4 Settled { group, delivery, session, done }, 5 Scan(session), 6 Tokens(tenant)
     }
     Work { 0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next }, 3 Resume { conn } }
-    Asked { 0 Once, 1 Tenant(tenant) }
-    Asking { 0 Connect { conn, admission }, 1 Filters { conn }, 2 Group { from, join }, 3 Retain { conn, tenant, topic, size } }
+    AdminCommit { 0 Once, 1 Tenant(tenant) }
+    PendingRequest { 0 Connect { conn, admission }, 1 Filters { conn }, 2 Group { from, join }, 3 Retain { conn, tenant, topic, size } }
     Op {
         0 Connect(connecting),
         1 Publish { conn, number, key, inbound, retained },
         2 Release { conn, session, packet_id },
-        3 Gate { idx, generation },
+        3 Subscription { idx, generation },
         4 Cursor { session, version, flush },
         5 Spill { session },
         6 Page { session },
         7 Bound { session },
         8 Backlog { session },
-        9 Revive { session },
-        10 Away { session, cursor },
-        11 Amend { session, filters },
+        9 Reload { session },
+        10 Offline { session, cursor },
+        11 RewriteFilters { session, filters },
         12 End { will },
         13 Will { tenant, session, will, again },
         14 GroupSpill { idx, generation },
         15 GroupPage { idx, generation },
         16 GroupCursor { idx, generation },
         17 Watermark,
-        18 Arrive { conn, admission },
+        18 ConnectBarrier { conn, admission },
         19 Fence { conn },
-        20 Bring { client },
+        20 Takeover { client },
         21 Lead { name },
-        22 Unlead { name },
-        23 LedCursor { idx, generation, name },
+        22 Resign { name },
+        23 LeaderCursor { idx, generation, name },
         24 Lease,
-        25 Asked { token, then },
+        25 Admin { token, purpose },
         26 Auth { conn },
         27 Expire { session, epoch },
         28 Count { session, token },
@@ -161,14 +158,14 @@ variants! {
         30 Verify { client },
         31 Retained { tenant, filter, token },
         32 LowWater { request },
-        33 Inspect { token, then },
+        33 Inspect { token, purpose },
         34 Event { message },
         35 Payloads(page)
     }
     Timer {
-        0 Idle(conn), 3 Sweep, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),
-        8 EmptyGroup(group), 9 Sharing, 10 Brought(session), 11 Joins, 12 Amend(session), 13 Backlog(session),
-        14 Absence { group, member }, 15 Rates(tenant), 16 Bring, 17 Lease, 18 Inherit, 19 Unlead, 20 Letters, 21 Move
+        0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),
+        8 EmptyGroup(group), 9 UsageReport, 10 LoadedSession(session), 11 Joins, 12 RewriteFilters(session), 13 Backlog(session),
+        14 OfflineMember { group, member }, 15 Rates(tenant), 16 RetryFailed, 17 Lease, 18 Inherit, 19 Resign, 20 Retransmit, 21 Move
     }
 }
 

@@ -17,12 +17,12 @@ pub(super) mod kind {
     pub const START: u8 = 0;
     pub const POLL: u8 = 1;
     /// Follows a poll that produced output, and holds part of the output checksum.
-    pub const SAID: u8 = 2;
+    pub const CHECKSUM: u8 = 2;
     pub const WROTE: u8 = 3;
     pub const UNREAD: u8 = 4;
     pub const END: u8 = 5;
     /// Like [`START`], but with a snapshot of a running shard.
-    pub const MOMENT: u8 = 6;
+    pub const SNAPSHOT: u8 = 6;
     pub const ADMIT: u8 = 16;
     pub const RECEIVED: u8 = 17;
     pub const ENDED: u8 = 18;

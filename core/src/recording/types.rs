@@ -109,7 +109,7 @@ variants! {
         3 Client { tenant, client, at_least }, 4 Barrier,
         5 Partitioned(query)
     }
-    Cast { 0 Route(message), 1 Claim { tenant, client, principal, at }, 2 Used(told) }
+    Cast { 0 Route(message), 1 Claim { tenant, client, principal, at }, 2 Used(usage) }
     PeerMsg {
         0 Remains { node, any },
         1 Interest { token, changes },

@@ -208,7 +208,7 @@ impl Stream {
         self.left -= n;
         if self.at == At::Property && self.left <= self.props_end {
             // The last property may have run past the end of the properties.
-            if self.left == self.props_end { self.go_on(Then::Item) } else { self.at = At::Lost }
+            if self.left == self.props_end { self.continue_with(Then::Item) } else { self.at = At::Lost }
         }
         if self.left == 0 && self.at != At::Lost {
             self.end_packet();
@@ -256,7 +256,7 @@ impl Stream {
             At::Unknown => return (self.left.min(rest.len()), Part::Blank),
             At::Property => self.property(byte),
             At::Text { part, pair } => {
-                if self.sixteen(byte) {
+                if self.push_u16_byte(byte) {
                     self.run_within(self.props_end, part, if pair { Then::Value } else { Then::Property });
                 }
             }
@@ -266,7 +266,7 @@ impl Stream {
                 None => self.at = At::Lost,
             },
             // Higher values are invalid options, and may be text from a payload.
-            At::Options if byte < 0x30 => self.go_on(Then::Again),
+            At::Options if byte < 0x30 => self.continue_with(Then::Again),
             At::Options => self.at = At::Lost,
             At::Type | At::Length | At::Lost => {}
         }
@@ -283,17 +283,17 @@ impl Stream {
         let is_code = !(0x20..0x80).contains(&byte);
         match item {
             Item::Id => self.run(1, Part::Plain, Then::Item),
-            Item::Code if is_code => self.go_on(Then::Item),
+            Item::Code if is_code => self.continue_with(Then::Item),
             Item::Codes if is_code => {}
             Item::Code | Item::Codes => self.at = At::Lost,
             Item::Topic => {
-                if self.sixteen(byte) {
+                if self.push_u16_byte(byte) {
                     self.number += if self.first & 0x06 == 0 { 0 } else { 2 };
                     self.run_within(0, Part::Plain, Then::Item);
                 }
             }
             Item::Filters | Item::Names => {
-                if self.sixteen(byte) {
+                if self.push_u16_byte(byte) {
                     let then = if *item == Item::Names { Then::Again } else { Then::Options };
                     self.run_within(0, Part::Plain, then);
                 }
@@ -364,11 +364,11 @@ impl Stream {
         if n > 0 {
             self.at = At::Run { n, part, then };
         } else {
-            self.go_on(then);
+            self.continue_with(then);
         }
     }
 
-    fn go_on(&mut self, then: Then) {
+    fn continue_with(&mut self, then: Then) {
         if then == Then::Item {
             self.items = self.items.get(1..).unwrap_or_default();
         }
@@ -391,7 +391,7 @@ impl Stream {
         if byte < 0x80 { Some(true) } else { (self.digits < 4).then_some(false) }
     }
 
-    fn sixteen(&mut self, byte: u8) -> bool {
+    fn push_u16_byte(&mut self, byte: u8) -> bool {
         self.number = self.number << 8 | usize::from(byte);
         self.digits += 1;
         self.digits == 2
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_and_secrets_are_found_in_any_cut() {
+    fn payloads_and_secrets_are_blanked_however_the_input_is_split() {
         let mut props = PropsBuf::new();
         props.push(&Property::PayloadFormat(1)).expect("room");
         props.push(&Property::UserProperty("k", "v")).expect("room");
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_known_behind_a_length_that_does_not_fit() {
+    fn everything_after_an_invalid_length_is_blanked() {
         // The payload is where MQTT 5 expects properties, or where the topic should continue.
         let packets: [&[u8]; 2] = [b"\x30\x09\x00\x01tSECRET", b"\x30\x09\x00\x09tSECRET"];
         for packet in packets {
@@ -551,7 +551,7 @@ mod tests {
 
     /// After a length that was too small, arbitrary bytes are parsed as the next packet.
     #[test]
-    fn a_text_that_is_taken_for_packets_is_not_written_down() {
+    fn payload_text_that_is_misparsed_as_packets_is_not_recorded() {
         let secret = b"hunter2-4711-my-secret";
         for (version, first, length) in Version::ALL
             .into_iter()
@@ -566,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_is_not_text_stays_none() {
+    fn a_payload_that_is_not_utf8_stays_invalid_when_blanked() {
         for (payload, broken) in
             [(&b"\xe2\x82"[..], true), (b"\xff", true), (b"a\xe2\x82b", true), (b"\xe2\x82\xac", false)]
         {

@@ -53,16 +53,16 @@ impl ClientEvent {
 /// Appends an event about a session's client, if a connector of its tenant wants it.
 pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details: &[(&str, &str)]) {
     let Some(session) =
-        cx.plane.sessions.get(id.idx, id.generation).debug_expect("the caller has found the session")
+        cx.clients.sessions.get(id.idx, id.generation).debug_expect("the caller has found the session")
     else {
         return;
     };
     let tenant = session.tenant();
-    let wanted = cx.plane.settings.client_events.get(&tenant).is_some_and(|kinds| kinds & event.bit() != 0);
+    let wanted = cx.clients.settings.client_events.get(&tenant).is_some_and(|kinds| kinds & event.bit() != 0);
     if !wanted || session.client_id().starts_with(CONNECTOR_PREFIX) {
         return;
     }
-    let (connection, time) = (session.epoch().to_string(), cx.plane.now.wall.0.to_string());
+    let (connection, time) = (session.epoch().to_string(), cx.clients.now.wall.0.to_string());
     let address = session.claims().source.map(|address| address.to_string());
     let common = [
         ("event", Some(event.name())),
@@ -92,6 +92,6 @@ pub(crate) fn emit(cx: &mut Context, id: SessionId, event: ClientEvent, details:
     let message = MountedMessage::new(session.mount().mount(EVENT_TOPIC), content).to_shared();
     let append =
         Append { message: Arc::clone(&message), partition: EMBEDDED, log: true, retain: false, spill: None };
-    let class = cx.class();
-    cx.commit(Op::Event { message }, alloc::vec![Write::Append(append)], class);
+    let durability = cx.durability();
+    cx.commit(Op::Event { message }, alloc::vec![Write::Append(append)], durability);
 }

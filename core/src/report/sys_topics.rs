@@ -2,7 +2,7 @@
 //! the tenant's home shard, which publishes the sums as retained messages. These are not stored, so a restart
 //! does not bring back stale values.
 
-use crate::clients::Plane;
+use crate::clients::Clients;
 use crate::context::Context;
 use crate::ids::{ShardIx, TenantId};
 use crate::message::Message;
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 
 /// Sends this shard's counters to the home shards, which publish the latest values that they have received.
 pub(crate) fn publish_sys(cx: &mut Context) {
-    gather_counters(&mut cx.plane, &mut cx.tenants);
+    gather_counters(&mut cx.clients, &mut cx.tenants);
     let tenants: Vec<TenantId> = cx.tenancy.registry.ids().collect();
     for id in tenants {
         let Some(counters) = cx.tenants.state_mut(id).map(|t| t.counters.clone()) else { continue };
@@ -36,7 +36,7 @@ pub(crate) fn sys_report(
     counters: TenantCounters,
     started: Mono,
 ) -> Vec<Arc<Message>> {
-    let (me, uptime_ms) = (cx.me, cx.plane.now.mono.micros_since(started) / 1000);
+    let (me, uptime_ms) = (cx.me, cx.clients.now.mono.micros_since(started) / 1000);
     let Some(tenant) = cx.tenants.state_mut(id) else { return Vec::new() };
     tenant.sys.report(from, counters);
     if from != me {
@@ -51,18 +51,18 @@ pub(crate) fn sys_report(
 }
 
 /// Updates the tenants' counters that are not maintained per packet.
-fn gather_counters(plane: &mut Plane, tenants: &mut Tenants) {
+fn gather_counters(clients: &mut Clients, tenants: &mut Tenants) {
     for (id, tenant) in (0..).map(TenantId).zip(tenants.iter_mut()) {
         (tenant.counters.stored, tenant.counters.stored_bytes) = tenant.retained_usage();
         let (counters, usage) = (&mut tenant.counters, &tenant.usage);
-        counters.dropped = plane.drops.of(id).map_or(0, |drops| drops.totals().sum());
+        counters.dropped = clients.drops.of(id).map_or(0, |drops| drops.totals().sum());
 
         (counters.inflight, counters.shared_groups) = (0, usage.shared_groups);
     }
-    for conn in plane.conns.iter_mut().flatten() {
+    for conn in clients.conns.iter_mut().flatten() {
         let Some(tenant) = tenants.get_mut(conn.tenant().0 as usize) else { continue };
         conn.traffic_mut().move_to(&mut tenant.counters);
-        let session = plane.sessions.get(conn.session().idx, conn.session().generation);
+        let session = clients.sessions.get(conn.session().idx, conn.session().generation);
         if let Some(session) = session.filter(|session| session.conn() == Some(conn.id())) {
             tenant.counters.inflight += session.window().inflight().len() as u64;
             tenant.counters.stored += session.feed().pending().len() as u64;

@@ -134,10 +134,10 @@ impl RetainedCache {
         if cx.tenants.state_mut(tenant)?.has_all_retained && filter != ALL_TOPICS {
             return None;
         }
-        if cache.used.insert(filter.into(), cx.plane.now.mono).is_none() {
+        if cache.used.insert(filter.into(), cx.clients.now.mono).is_none() {
             if filter != ALL_TOPICS {
                 cache.index.insert(filter, Refs(1));
-                cx.want(tenant, filter);
+                cx.add_demand(tenant, filter);
             }
             let mut load = Load {
                 token: cx.new_token(),
@@ -266,7 +266,7 @@ impl RetainedCache {
         self.load_limited(cx, quotas);
         self.tenants.retain(|tenant, cache| {
             let idle = cache.used.iter().filter(|(filter, used)| {
-                used.after_millis(IDLE_MS) < cx.plane.now.mono
+                used.after_millis(IDLE_MS) < cx.clients.now.mono
                     && cache.loads.get(*filter).is_none_or(|load| load.waiters.is_empty())
             });
             for filter in idle.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {
@@ -274,7 +274,7 @@ impl RetainedCache {
                 cache.remove(&mut cx.tenants, *tenant, &filter);
             }
             if cache.loads.is_empty() {
-                cache.deleted.retain(|_, seq| !cx.plane.head.covers(seq.partition(), *seq));
+                cache.deleted.retain(|_, seq| !cx.clients.head.covers(seq.partition(), *seq));
             }
             !cache.used.is_empty() && cx.serves(*tenant)
         });

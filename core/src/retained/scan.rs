@@ -1,7 +1,7 @@
 //! Sends the retained messages that match a new subscription. A scan requests them page by page from the tenant's home
 //! shard, as fast as the session takes them. An UNSUBSCRIBE or a disconnect cancels it.
 
-use crate::clients::{Followup, Plane};
+use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::permissions;
 use crate::ids::{SessionId, ShardIx, TenantId};
@@ -25,7 +25,7 @@ use core::ops::ControlFlow;
 use smallvec::SmallVec;
 
 /// Maximum number of messages in a page.
-const PAGE: u32 = 256;
+const PAGE_MESSAGES: u32 = 256;
 /// A page ends once its messages have this many bytes.
 const PAGE_BYTES: usize = 256 * 1024;
 /// Maximum number of topics visited for one page, including those that the filter skips.
@@ -71,7 +71,7 @@ pub(crate) struct PageRequest {
 
 crate::field::fields! { PageRequest { from, tenant, cursor, fence, max, token } }
 
-/// A [`PeerMsg::RetainedGet`] that came early.
+/// A [`PeerMsg::RetainedGet`] that arrived before the index had reached its fence.
 type EarlyGet = (ShardIx, TenantId, SessionId, (Partition, Seq), Vec<Box<str>>);
 
 /// All scans of a shard, by the token of their page requests. A client that reads nothing can leave very many waiting, so no
@@ -204,9 +204,9 @@ impl Scans {
     /// Starts sending the retained messages of a subscription that has been acknowledged.
     pub(crate) fn begin(&mut self, cx: &mut Context, session: SessionId, request: ScanRequest) {
         // An UNSUBSCRIBE may have overtaken a SUBSCRIBE that was still being stored [MQTT-3.10.4-2].
-        let fence = cx.plane.head.clone();
-        let attached = cx.plane.is_attached(session);
-        let Some(state) = cx.plane.session(session) else { return };
+        let fence = cx.clients.head.clone();
+        let attached = cx.clients.is_attached(session);
+        let Some(state) = cx.clients.session(session) else { return };
         if !state.subscriptions().contains_key(&request.filter) {
             state.replays_mut().end(request.replay);
             return;
@@ -230,7 +230,7 @@ impl Scans {
     /// Restarts the unfinished replays of a session that has reconnected, each after its last topic.
     pub(crate) fn resume_replays(&mut self, cx: &mut Context, id: SessionId) {
         self.cancel(id);
-        let Some(session) = cx.plane.live_session(id) else { return };
+        let Some(session) = cx.clients.live_session(id) else { return };
         let mut due = Vec::new();
         for replay in session.replays().iter() {
             let (Some(fence), Some(s)) = (replay.fence.clone(), session.subscriptions().get(&replay.filter))
@@ -259,20 +259,20 @@ impl Scans {
         let cursor = Some(Box::new(cursor));
         let token = cx.new_token();
         self.start(token, Scan { session, request, cursor, fence });
-        self.count_scans(&mut cx.plane, session);
+        self.count_scans(&mut cx.clients, session);
     }
 
     /// Updates the session's count of its scans. It requests a wake-up only if it has any.
-    fn count_scans(&mut self, plane: &mut Plane, session: SessionId) {
+    fn count_scans(&mut self, clients: &mut Clients, session: SessionId) {
         let n = self.count(session);
-        if let Some(session) = plane.session(session) {
+        if let Some(session) = clients.session(session) {
             session.set_scan_count(n as u32);
         }
     }
 
     /// Serves one due page request, or else requests a page for the first ready scan.
     pub(crate) fn step(&mut self, cx: &mut Context, budget: &mut u32) {
-        *budget = budget.saturating_sub(PAGE);
+        *budget = budget.saturating_sub(PAGE_MESSAGES);
         if let Some(due) = self.due.pop() {
             self.retained_read(cx, due);
             return;
@@ -282,9 +282,9 @@ impl Scans {
         else {
             return;
         };
-        let settings = &cx.plane.settings;
+        let settings = &cx.clients.settings;
         let (queue, bytes, high) = (settings.queue_messages, settings.queue_bytes, settings.out_high_water);
-        let room = cx.plane.session(session_id).map(|s| {
+        let room = cx.clients.session(session_id).map(|s| {
             let free = (queue / 2).max(1).saturating_sub(s.feed().pending().len());
             (if s.feed().pending_bytes() >= bytes / 2 { 0 } else { free }, s.conn(), s.tenant())
         });
@@ -295,27 +295,27 @@ impl Scans {
                 return;
             }
         };
-        let blocked = cx.plane.conn(conn).is_none_or(|c| c.out().len() >= high / 2);
+        let blocked = cx.clients.conn(conn).is_none_or(|c| c.out().len() >= high / 2);
         let Some(scan) = self.scans.get_mut(&token).debug_expect("a ready scan exists") else { return };
         if room == 0 || blocked {
             // `pump` wakes it when there is room.
-            cx.plane.counters.scans_parked += 1;
+            cx.clients.counters.scans_parked += 1;
             self.parked.entry(session_id).or_default().insert(token);
             return;
         }
         let Some(cursor) = scan.cursor.take().debug_expect("a ready scan has its cursor") else { return };
         // The home shard must have seen every update that this shard has delivered.
-        let fence = self.last_announced.unwrap_or((EMBEDDED, cx.plane.head.get(EMBEDDED)));
+        let fence = self.last_announced.unwrap_or((EMBEDDED, cx.clients.head.get(EMBEDDED)));
         self.racing.begin(token);
         let home = cx.home(tenant);
-        let max = PAGE.min(room as u32);
+        let max = PAGE_MESSAGES.min(room as u32);
         cx.send(home, PeerMsg::RetainedRead { tenant, cursor, fence, max, token });
     }
 
     /// Serves a page request from any shard, on the tenant's home shard.
     pub(crate) fn retained_read(&mut self, cx: &mut Context, request: PageRequest) {
         let PageRequest { from, tenant, mut cursor, fence, max, token } = request;
-        if !cx.plane.head.covers(fence.0, fence.1) {
+        if !cx.clients.head.covers(fence.0, fence.1) {
             self.early.push(PageRequest { from, tenant, cursor, fence, max, token });
             return;
         }
@@ -323,7 +323,7 @@ impl Scans {
             return waiters
                 .push(Waiter::Peer(from, PeerMsg::RetainedRead { tenant, cursor, fence, max, token }));
         }
-        let now = cx.plane.now.wall;
+        let now = cx.clients.now.wall;
         let Some(state) = cx.tenants.state_mut(tenant) else { return };
         let (mut entries, start) = (Entries::default(), cursor.clone());
         let mut expired: Vec<Box<str>> = Vec::new();
@@ -347,7 +347,7 @@ impl Scans {
     /// Queues a page that has arrived for one of this shard's scans.
     pub(crate) fn retained_page(
         &mut self,
-        plane: &mut Plane,
+        clients: &mut Clients,
         token: u64,
         cursor: Box<RetainedCursor>,
         mut entries: Vec<(Seq, Arc<Message>)>,
@@ -360,16 +360,16 @@ impl Scans {
         self.racing.remove_stale(&mut entries);
         self.racing.end(token);
         for (seq, message) in entries {
-            queue_retained(plane, session, &request, seq, message);
+            queue_retained(clients, session, &request, seq, message);
         }
         if done {
             self.cancel_filter(session, &request.filter);
-            replay_scanned(plane, session, request.replay);
+            replay_scanned(clients, session, request.replay);
         } else {
             self.ready.insert(token);
         }
-        self.count_scans(plane, session);
-        plane.pump(session);
+        self.count_scans(clients, session);
+        clients.pump(session);
     }
 
     /// Retries the early requests for single messages, because the index has advanced.
@@ -389,7 +389,7 @@ impl Scans {
         fence: (Partition, Seq),
         names: Vec<Box<str>>,
     ) {
-        if cx.restoring || !cx.plane.head.covers(fence.0, fence.1) {
+        if cx.restoring || !cx.clients.head.covers(fence.0, fence.1) {
             self.early_gets.push((from, tenant, session, fence, names));
             return;
         }
@@ -409,8 +409,8 @@ impl Scans {
 
     /// Removes expired retained messages, which use quota and may never be found by a scan. Each call continues through the
     /// tenants for a bounded number of topics. Topics that begin with `$` are left to the scans.
-    pub(crate) fn sweep_expired(&mut self, plane: &Plane, tenants: &mut Tenants) {
-        let now = plane.now.wall;
+    pub(crate) fn sweep_expired(&mut self, clients: &Clients, tenants: &mut Tenants) {
+        let now = clients.now.wall;
         let mut budget = SWEEP_VISITS;
         for _ in 0..tenants.len() {
             let (number, cursor) = core::mem::take(&mut self.sweep);
@@ -443,34 +443,34 @@ impl Scans {
 }
 
 /// Records that all messages of a replay have been queued.
-fn replay_scanned(plane: &mut Plane, id: SessionId, number: u64) {
-    let Some(session) = plane.live_session(id) else { return };
+fn replay_scanned(clients: &mut Clients, id: SessionId, number: u64) {
+    let Some(session) = clients.live_session(id) else { return };
     if session.replays_mut().scan_finished(number) && session.mark_cursor_moved() {
-        plane.followups.push(Followup::Moved(id));
+        clients.followups.push(Followup::Moved(id));
     }
 }
 
 fn queue_retained(
-    plane: &mut Plane,
+    clients: &mut Clients,
     session: SessionId,
     request: &ScanRequest,
     seq: Seq,
     message: Arc<Message>,
 ) {
     let qos = message.qos.min(request.qos);
-    if !permissions::may_receive(plane, session, &message, qos) {
+    if !permissions::may_receive(clients, session, &message, qos) {
         return;
     }
     if request.resumed && qos == QoS::AtMostOnce {
         return;
     }
     // [MQTT-3.8.3-3] No Local applies to retained messages too.
-    let state = plane.session(session).filter(|s| s.uid() == message.publisher);
+    let state = clients.session(session).filter(|s| s.uid() == message.publisher);
     let filter = state.and_then(|s| s.subscriptions().get(&request.filter));
     if filter.is_some_and(|s| s.options().no_local) {
         return;
     }
-    if let Some(replay) = plane.session(session).and_then(|s| s.replays_mut().get_mut(request.replay)) {
+    if let Some(replay) = clients.session(session).and_then(|s| s.replays_mut().get_mut(request.replay)) {
         replay.queued += 1;
     }
     let mut sub_ids = SmallVec::new();
@@ -478,7 +478,7 @@ fn queue_retained(
         sub_ids.push(request.sub_id);
     }
     // [MQTT-3.3.1-8] A message sent because of a new subscription has RETAIN 1.
-    plane.enqueue(
+    clients.enqueue(
         session,
         Queued {
             message,
@@ -514,9 +514,9 @@ mod tests {
         assert!(sent(&mut cx).is_empty() && !scans.has_ready());
         for (topic, seq) in [("before", Seq(5)), ("after", Seq(6))] {
             cx.tenants[0].set_retained(topic, Retained::new(EMBEDDED, seq, &message(topic)));
-            cx.plane.head.raise(EMBEDDED, seq);
+            cx.clients.head.raise(EMBEDDED, seq);
         }
-        scans.head_moved(&cx.plane.head);
+        scans.head_moved(&cx.clients.head);
         scans.step(&mut cx, &mut 1);
         let Some(PeerMsg::RetainedPage { entries, done: true, .. }) = sent(&mut cx).pop() else {
             panic!("no page")
@@ -531,9 +531,9 @@ mod tests {
         let request =
             ScanRequest { filter: "#".into(), qos: QoS::AtLeastOnce, sub_id: 0, replay: 0, resumed: false };
         scans.start_scan(&mut cx, id, request.clone(), RetainedCursor::new("#"), Position::start());
-        queue_retained(&mut cx.plane, id, &request, Seq(1), message("queued"));
+        queue_retained(&mut cx.clients, id, &request, Seq(1), message("queued"));
         for (max_bytes, requests) in [(2, 0), (usize::MAX, 1)] {
-            cx.plane.settings.queue_bytes = max_bytes;
+            cx.clients.settings.queue_bytes = max_bytes;
             scans.wake(id);
             scans.step(&mut cx, &mut 1);
             assert_eq!(sent(&mut cx).len(), requests);

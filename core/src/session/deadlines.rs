@@ -20,12 +20,12 @@ pub(crate) enum Due {
 
 /// The pending deadlines, indexed by session and by time.
 #[derive(Debug, Default)]
-pub(crate) struct Absences {
+pub(crate) struct Deadlines {
     at: BTreeMap<(SessionId, Due), Mono>,
     order: BTreeSet<(Mono, SessionId, Due)>,
 }
 
-impl Absences {
+impl Deadlines {
     /// Sets a deadline to `at` or up to 16 ms later, replacing the previous one of the same kind.
     pub fn set(&mut self, session: SessionId, due: Due, at: Mono) {
         let at = timer::end_of_tick(at);
@@ -68,13 +68,13 @@ impl Absences {
 }
 
 /// `order` is not serialized, because it can be rebuilt from `at`.
-impl Field for Absences {
+impl Field for Deadlines {
     fn put(&self, out: &mut Sink) {
         self.at.put(out);
     }
-    fn take(from: &mut Source<'_>) -> Option<Absences> {
+    fn take(from: &mut Source<'_>) -> Option<Deadlines> {
         let at: BTreeMap<(SessionId, Due), Mono> = Field::take(from)?;
         let order = at.iter().map(|((session, due), at)| (*at, *session, *due)).collect();
-        Some(Absences { at, order })
+        Some(Deadlines { at, order })
     }
 }

@@ -216,7 +216,7 @@ impl Feed {
 
     /// The position up to which the log was offered to this receiver. `head` is that position for all
     /// receivers.
-    pub fn edge(&self, head: &Position) -> Position {
+    pub fn offered_up_to(&self, head: &Position) -> Position {
         if self.behind {
             return self.read_pos.clone();
         }
@@ -234,7 +234,7 @@ impl Feed {
     /// Switches to reading from the log, starting after the last message that was offered.
     pub fn fall_behind(&mut self, head: &Position) {
         if !self.behind {
-            self.read_pos = self.edge(head);
+            self.read_pos = self.offered_up_to(head);
             self.behind = true;
         }
     }
@@ -272,7 +272,7 @@ impl Feed {
     }
 
     /// Handles the result of a spill's append.
-    pub fn spill_answered(&mut self, result: &CommitResult) {
+    pub fn end_spill(&mut self, result: &CommitResult) {
         debug_assert!(self.is_spilling());
         self.spills = self.spills.saturating_sub(1);
         self.waits = false;
@@ -282,7 +282,7 @@ impl Feed {
     }
 
     /// Advances the read position to the end of a page.
-    pub fn came_to(&mut self, upto: &Position) {
+    pub fn page_ended(&mut self, upto: &Position) {
         self.waits = self.spills > 0 && self.read_pos.covers_all(upto);
         self.read_pos.raise_to(upto);
     }
@@ -304,7 +304,7 @@ impl Feed {
     /// number of QoS 0 retained messages removed, which no replay sends again.
     pub fn rewind(&mut self, head: &Position) -> u64 {
         let mut lost = 0;
-        let mut at = self.edge(head);
+        let mut at = self.offered_up_to(head);
         let mut kept = VecDeque::new();
         for queued in self.pending.drain(..) {
             match (queued.source, queued.pos) {
@@ -322,7 +322,7 @@ impl Feed {
 
     /// The position up to which the receiver needs nothing from the log, ignoring its in-flight messages.
     pub fn floor(&self, head: &Position) -> Position {
-        let mut at = self.edge(head);
+        let mut at = self.offered_up_to(head);
         for queued in &self.pending {
             if let (Source::Log, Some((partition, seq))) = (queued.source, queued.pos) {
                 at.lower(partition, Seq(seq.0.saturating_sub(1)));

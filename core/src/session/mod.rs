@@ -7,11 +7,11 @@ pub mod transfer;
 pub(crate) mod backlog;
 pub(crate) mod deadlines;
 pub(crate) mod feed;
-pub(crate) mod outflow;
 pub(crate) mod outgoing;
 pub(crate) mod record;
 pub(crate) mod replays;
 pub(crate) mod will;
+pub(crate) mod window;
 
 mod inbound;
 mod state;
@@ -36,7 +36,7 @@ pub(crate) type ClientKey = (TenantId, Box<str>);
 /// clock step cannot advance or delay a session's expiry or its will. Across a restart only wall time is
 /// available.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Away {
+pub(crate) struct OfflinePeriod {
     /// When the session went offline, as stored in its record.
     pub since: Wall,
     /// When the session went offline or, if it was restored, when that happened.
@@ -45,22 +45,22 @@ pub(crate) struct Away {
     before: u64,
 }
 
-crate::field::fields! { Away { since, at, before } }
+crate::field::fields! { OfflinePeriod { since, at, before } }
 
-impl Away {
+impl OfflinePeriod {
     /// Starts an offline period now.
-    pub const fn begin(now: Now) -> Away {
-        Away { since: now.wall, at: now.mono, before: 0 }
+    pub const fn begin(now: Now) -> OfflinePeriod {
+        OfflinePeriod { since: now.wall, at: now.mono, before: 0 }
     }
 
     /// Continues an offline period from a stored record. If the wall clock was set back to before `since`, no
     /// time counts as elapsed.
-    pub fn restored(since: Wall, now: Now) -> Away {
-        Away { since: since.min(now.wall), at: now.mono, before: now.wall.millis_since(since) }
+    pub fn restored(since: Wall, now: Now) -> OfflinePeriod {
+        OfflinePeriod { since: since.min(now.wall), at: now.mono, before: now.wall.millis_since(since) }
     }
 
     /// Milliseconds until the session has been offline for `secs` seconds.
-    pub const fn left_of(self, secs: u32, now: Now) -> u64 {
+    pub const fn millis_left(self, secs: u32, now: Now) -> u64 {
         let passed = self.before.saturating_add(now.mono.micros_since(self.at) / 1000);
         (secs as u64 * 1000).saturating_sub(passed)
     }
@@ -157,9 +157,9 @@ impl crate::topic::Subscriber for Sub {
 
 #[cfg(test)]
 mod tests {
-    use super::{Away, Session, Sub};
+    use super::{OfflinePeriod, Session, Sub};
     use crate::conn::Conn;
-    use crate::session::outflow::Inflight;
+    use crate::session::window::Inflight;
     use crate::time::{Mono, Now, Wall};
 
     fn now(secs: u64, wall_secs: u64) -> Now {
@@ -167,25 +167,25 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_that_steps_neither_shortens_nor_lengthens_an_absence() {
-        let away = Away::begin(now(100, 5_000));
+    fn wall_clock_steps_do_not_change_the_offline_time() {
+        let away = OfflinePeriod::begin(now(100, 5_000));
         for wall in [0, 5_000, 5_007, 9_000_000] {
-            assert_eq!(away.left_of(10, now(107, wall)), 3_000, "wall {wall}");
-            assert_eq!(away.left_of(10, now(111, wall)), 0, "wall {wall}");
+            assert_eq!(away.millis_left(10, now(107, wall)), 3_000, "wall {wall}");
+            assert_eq!(away.millis_left(10, now(111, wall)), 0, "wall {wall}");
         }
     }
 
     #[test]
-    fn an_absence_goes_on_over_a_restart_by_wall_time_and_a_clock_set_back_meanwhile_counts_nothing() {
-        let away = Away::restored(Wall(5_000_000), now(3, 5_004));
-        assert_eq!(away.left_of(10, now(3, 5_004)), 6_000);
-        assert_eq!(away.left_of(10, now(8, 0)), 1_000);
-        let away = Away::restored(Wall(5_000_000), now(3, 4_000));
-        assert_eq!((away.since, away.left_of(10, now(3, 4_000))), (Wall(4_000_000), 10_000));
+    fn offline_time_across_a_restart_uses_wall_time_and_ignores_a_backward_step() {
+        let away = OfflinePeriod::restored(Wall(5_000_000), now(3, 5_004));
+        assert_eq!(away.millis_left(10, now(3, 5_004)), 6_000);
+        assert_eq!(away.millis_left(10, now(8, 0)), 1_000);
+        let away = OfflinePeriod::restored(Wall(5_000_000), now(3, 4_000));
+        assert_eq!((away.since, away.millis_left(10, now(3, 4_000))), (Wall(4_000_000), 10_000));
     }
 
     #[test]
-    fn what_every_client_costs_stays_small() {
+    fn per_client_structs_stay_small() {
         // An idle client holds one of each; a fan-out reads one `Sub` per delivery.
         assert_eq!(size_of::<Sub>(), 16);
         assert!(size_of::<Conn>() <= 512, "Conn is {} bytes", size_of::<Conn>());

@@ -437,7 +437,7 @@ mod tests {
     use alloc::vec;
 
     #[test]
-    fn records_come_back_as_they_were_and_cut_ones_are_refused() {
+    fn records_round_trip_and_truncated_ones_are_rejected() {
         let session = SessionRecord {
             uid: SessionUid(7),
             epoch: 3,

@@ -11,12 +11,12 @@ use crate::planted::{Planted, is_planted};
 use crate::session::backlog::Backlog;
 use crate::session::feed::{Feed, Queued};
 use crate::session::inbound::InboundIds;
-use crate::session::outflow::{Outflow, Stage};
 use crate::session::record::SessionRecord;
 use crate::session::replays::Replays;
 use crate::session::stored::Stored;
 use crate::session::will::Will;
-use crate::session::{Away, ClientKey, Subscription, client_type};
+use crate::session::window::{DeliveryWindow, Stage};
+use crate::session::{ClientKey, OfflinePeriod, Subscription, client_type};
 use crate::settings::Settings;
 use crate::store::port::LogFilter;
 use crate::store::position::{Partition, Position, Seq};
@@ -39,7 +39,7 @@ pub(crate) struct Session {
     mount: Mount,
     uid: SessionUid,
     feed: Feed,
-    window: Outflow,
+    window: DeliveryWindow,
     /// The session outlives its connection.
     persistent: bool,
     client_id: Box<str>,
@@ -59,7 +59,7 @@ pub(crate) struct Session {
     inbound: InboundIds,
     will: Option<Box<Will>>,
     /// Set while the session is offline.
-    away: Option<Away>,
+    away: Option<OfflinePeriod>,
     /// The client was redirected to another node, and its will is held back while it reconnects there.
     redirected: bool,
     /// Size of the offline backlog. Tracked only if a full backlog refuses new messages.
@@ -135,7 +135,7 @@ impl Session {
         self.epoch
     }
 
-    pub const fn away(&self) -> Option<Away> {
+    pub const fn away(&self) -> Option<OfflinePeriod> {
         self.away
     }
 
@@ -151,11 +151,11 @@ impl Session {
         &mut self.feed
     }
 
-    pub const fn window(&self) -> &Outflow {
+    pub const fn window(&self) -> &DeliveryWindow {
         &self.window
     }
 
-    pub const fn window_mut(&mut self) -> &mut Outflow {
+    pub const fn window_mut(&mut self) -> &mut DeliveryWindow {
         &mut self.window
     }
 
@@ -184,7 +184,7 @@ impl Session {
     }
 
     /// The queue together with the window that its messages move to.
-    pub const fn feed_and_window_mut(&mut self) -> (&Feed, &mut Outflow) {
+    pub const fn feed_and_window_mut(&mut self) -> (&Feed, &mut DeliveryWindow) {
         (&self.feed, &mut self.window)
     }
 
@@ -219,7 +219,7 @@ impl Session {
             mount,
             uid,
             feed: Feed::default(),
-            window: Outflow::default(),
+            window: DeliveryWindow::default(),
             persistent: false,
             client_id,
             principal,
@@ -260,7 +260,7 @@ impl Session {
             epoch: record.epoch,
             will: record.will.map(Box::new),
             redirected: record.moved,
-            away: Some(Away::restored(record.away_since.unwrap_or(now.wall), now)),
+            away: Some(OfflinePeriod::restored(record.away_since.unwrap_or(now.wall), now)),
             ..Session::new(mount, record.uid, client_id, record.principal)
         };
         session.stored.confirm_revision(Some(revision));
@@ -363,7 +363,7 @@ impl Session {
     /// Separates the session from its connection, if it has one, and starts the offline period unless that is running.
     pub fn detach(&mut self, now: Now) {
         self.conn = None;
-        self.away.get_or_insert(Away::begin(now));
+        self.away.get_or_insert(OfflinePeriod::begin(now));
     }
 
     /// Prepares the deliveries of a detached session for a later connection. Returns the number of QoS 0 messages that are
@@ -605,7 +605,7 @@ impl Session {
     /// Whether the session has expired but has not been removed yet [MQTT-4.1.0-2]. This happens after a node
     /// failure, because the other nodes wait before they take over its sessions.
     pub fn is_over(&self, now: Now) -> bool {
-        let left = |away: Away| away.left_of(self.expiry_secs, now);
+        let left = |away: OfflinePeriod| away.millis_left(self.expiry_secs, now);
         self.conn.is_none() && self.expiry_secs != u32::MAX && self.away.is_some_and(|away| left(away) == 0)
     }
 
@@ -637,16 +637,16 @@ impl Session {
     }
 
     /// Whether the client was redirected to another node and its will is still held back, for at most `hold_secs`.
-    pub fn awaits_moved(&self, hold_secs: u32, now: Now) -> bool {
+    pub fn awaits_redirect(&self, hold_secs: u32, now: Now) -> bool {
         let away = self.away.filter(|_| self.redirected && self.will.is_some() && self.conn.is_none());
-        away.is_some_and(|away| away.left_of(hold_secs, now) > 0)
+        away.is_some_and(|away| away.millis_left(hold_secs, now) > 0)
     }
 
     /// Milliseconds until the session has been offline for `secs` seconds. A redirected client with a will
     /// gets at least `hold_secs`.
-    pub fn absence_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
+    pub fn offline_millis_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
         let secs = if self.redirected && self.will.is_some() { secs.max(hold_secs) } else { secs };
-        self.away.map_or(0, |away| away.left_of(secs, now))
+        self.away.map_or(0, |away| away.millis_left(secs, now))
     }
 
     /// Whether the session may receive through a shared subscription. `filter` excludes the `$share/…`

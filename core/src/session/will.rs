@@ -54,9 +54,9 @@ impl Will {
 }
 
 /// Caps a Message Expiry Interval at the configured maximum.
-pub(crate) fn cap_expiry(asked: Option<u32>, settings: &Settings) -> Option<u32> {
-    match (asked, settings.message_expiry_max) {
-        (asked, 0) => asked,
+pub(crate) fn cap_expiry(requested: Option<u32>, settings: &Settings) -> Option<u32> {
+    match (requested, settings.message_expiry_max) {
+        (requested, 0) => requested,
         (Some(secs), max) => Some(secs.min(max)),
         (None, max) => Some(max),
     }

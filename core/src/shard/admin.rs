@@ -5,7 +5,7 @@ use crate::ask::{Answer, Ask};
 use crate::codec::Reason;
 use crate::effect::Effect;
 use crate::ids::TenantId;
-use crate::pending::ops::{Asked, Op};
+use crate::pending::ops::{AdminCommit, Op};
 use crate::retained::cache::Waiter;
 use crate::shard::{Shard, delete_tenant};
 use crate::store::partitioned::ALL_TOPICS;
@@ -15,7 +15,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 impl Shard {
-    pub(crate) fn ask(&mut self, token: u64, ask: Ask) {
+    pub(crate) fn handle_admin(&mut self, token: u64, ask: Ask) {
         let loading = match &ask {
             // A wide filter in the shard's interest would also attract all its other traffic.
             Ask::Retained { tenant, cursor, .. } if cursor.filter() == "#" => {
@@ -37,14 +37,14 @@ impl Shard {
                 inspect::run(&mut self.cx, &self.groups, &mut self.persistence, token, inspection)
             }
             Ask::Connections => {
-                let open = self.cx.plane.conns.iter().flatten().filter(|c| !c.is_closing());
+                let open = self.cx.clients.conns.iter().flatten().filter(|c| !c.is_closing());
                 Some(Answer::Connections(open.count() as u64))
             }
             Ask::Nodes => Some(self.cx.membership.as_ref().map_or(Answer::Missing, |membership| {
                 Answer::Nodes { own: membership.config().node, there: membership.nodes().collect() }
             })),
             Ask::Sessions { tenant, from, max, filter } => {
-                Some(read::list_sessions(&mut self.cx.plane, tenant, from, max, &filter))
+                Some(read::list_sessions(&mut self.cx.clients, tenant, from, max, &filter))
             }
             Ask::SessionWithBacklog { tenant, client } => {
                 read::count_backlog(&mut self.cx, &self.quotas, token, tenant, &client)
@@ -53,10 +53,10 @@ impl Shard {
                 Some(Answer::Left { count: (self.orphans() + self.scans.cache().loading_tenants()) as u64 })
             }
             Ask::Session { tenant, client } => {
-                Some(read::one_session(&mut self.cx.plane, &self.cx.tenants, tenant, &client))
+                Some(read::one_session(&mut self.cx.clients, &self.cx.tenants, tenant, &client))
             }
             Ask::Subscriptions { tenant, client, after, max } => Some(read::list_subscriptions(
-                &mut self.cx.plane,
+                &mut self.cx.clients,
                 &self.cx.tenants,
                 tenant,
                 &client,
@@ -66,14 +66,14 @@ impl Shard {
             Ask::Disconnect { tenant, client, reason } => {
                 Some(self.disconnect_client(tenant, &client, reason))
             }
-            Ask::EndSession { tenant, client } => self.end_absent(token, tenant, &client),
+            Ask::EndSession { tenant, client } => self.end_offline_session(token, tenant, &client),
             Ask::Retained { tenant, cursor, max } => {
                 read::list_retained(&mut self.cx, token, tenant, cursor, max)
             }
             Ask::RemoveRetained { tenant, topic } => self.remove_retained(token, tenant, &topic),
             Ask::Limits { tenant } => Some(
                 self.quotas
-                    .usage_of(&self.cx.plane, &self.cx.tenants, tenant)
+                    .usage_of(&self.cx.clients, &self.cx.tenants, tenant)
                     .map_or(Answer::Missing, |usage| Answer::Limits(Box::new(usage))),
             ),
             Ask::Usage { tenant } => Some(match self.cx.tenants.state_mut(tenant) {
@@ -88,9 +88,9 @@ impl Shard {
                 None => Answer::Missing,
             }),
             Ask::Drops { tenant } => {
-                Some(Answer::Drops(self.cx.plane.drops.of(tenant).cloned().map(Box::new)))
+                Some(Answer::Drops(self.cx.clients.drops.of(tenant).cloned().map(Box::new)))
             }
-            Ask::DropSums => Some(Answer::DropSums(self.cx.plane.drops.sums().collect())),
+            Ask::DropSums => Some(Answer::DropSums(self.cx.clients.drops.sums().collect())),
             Ask::EndTenant { tenant } => {
                 self.end_tenant(token, tenant);
                 None
@@ -106,16 +106,16 @@ impl Shard {
     }
 
     /// Commits the writes of an admin request. The response is sent when the commit completes.
-    pub(crate) fn commit_asked(&mut self, token: u64, then: Asked, writes: Vec<Write>) {
-        self.cx.commit(Op::Asked { token, then }, writes, Durability::Synced);
+    pub(crate) fn commit_admin(&mut self, token: u64, purpose: AdminCommit, writes: Vec<Write>) {
+        self.cx.commit(Op::Admin { token, purpose }, writes, Durability::Synced);
     }
 
     /// Responds to an admin request whose commit has completed.
-    pub(crate) fn asked_stored(&mut self, token: u64, then: Asked, result: &CommitResult) {
-        let answer = match (result, then) {
-            (CommitResult::Done { .. }, Asked::Once) => Answer::Done,
-            (CommitResult::Done { .. }, Asked::Tenant(tenant)) => {
-                Answer::Left { count: self.left_of_tenant(tenant) }
+    pub(crate) fn admin_commit_done(&mut self, token: u64, purpose: AdminCommit, result: &CommitResult) {
+        let answer = match (result, purpose) {
+            (CommitResult::Done { .. }, AdminCommit::Once) => Answer::Done,
+            (CommitResult::Done { .. }, AdminCommit::Tenant(tenant)) => {
+                Answer::Left { count: self.remaining_of_tenant(tenant) }
             }
             (CommitResult::Refused(_) | CommitResult::Unknown, _) => Answer::Failed(result.clone()),
         };
@@ -124,7 +124,7 @@ impl Shard {
 
     fn disconnect_client(&mut self, tenant: TenantId, client: &str, reason: Reason) -> Answer {
         let Some(id) = self.cx.tenants.client(tenant, client) else { return Answer::Missing };
-        match self.cx.plane.session(id).and_then(|s| s.conn()) {
+        match self.cx.clients.session(id).and_then(|s| s.conn()) {
             Some(conn) => {
                 self.disconnect(conn, reason);
                 Answer::Done
@@ -133,9 +133,9 @@ impl Shard {
         }
     }
 
-    fn end_absent(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
+    fn end_offline_session(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
         let Some(id) = self.cx.tenants.client(tenant, client) else { return Some(Answer::Missing) };
-        let Some(session) = self.cx.plane.live_session(id) else { return Some(Answer::Missing) };
+        let Some(session) = self.cx.clients.live_session(id) else { return Some(Answer::Missing) };
         if session.conn().is_some() || session.is_busy() {
             return Some(Answer::Busy);
         }
@@ -143,7 +143,7 @@ impl Shard {
         if writes.is_empty() {
             return Some(Answer::Done);
         }
-        self.commit_asked(token, Asked::Once, writes);
+        self.commit_admin(token, AdminCommit::Once, writes);
         None
     }
 
@@ -152,8 +152,8 @@ impl Shard {
         if !there {
             return Some(Answer::Missing);
         }
-        let write = delete_tenant::burial(Mount::new(tenant).mount(topic));
-        self.commit_asked(token, Asked::Once, alloc::vec![Write::Append(write)]);
+        let write = delete_tenant::retained_delete(Mount::new(tenant).mount(topic));
+        self.commit_admin(token, AdminCommit::Once, alloc::vec![Write::Append(write)]);
         None
     }
 }

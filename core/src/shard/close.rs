@@ -18,10 +18,10 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 /// Minimum pending output, in bytes, for a consumer to be disconnected under memory pressure.
-const CUT_FROM: usize = 16 * 1024;
+const SHED_MIN_BYTES: usize = 16 * 1024;
 
 /// Visits the QoS 0 messages in unprocessed input, up to a DISCONNECT or a malformed packet.
-pub(super) fn each_qos_0(
+pub(super) fn for_each_qos0(
     mut input: &[u8],
     max_packet: u32,
     version: Version,
@@ -43,7 +43,7 @@ impl Shard {
     /// Disconnects a client for a protocol violation, with the reason code that the specification requires
     /// [MQTT-4.13.1-1].
     pub(crate) fn violation(&mut self, id: ConnId, violation: Violation) {
-        self.cx.plane.counters.violations += 1;
+        self.cx.clients.counters.violations += 1;
         self.cx.log(LogEvent::Violation {
             conn: id,
             reason: violation.reason.0,
@@ -56,12 +56,12 @@ impl Shard {
     /// Closes a connection from the broker's side. An MQTT 5 client that has its CONNACK receives the reason
     /// [MQTT-3.14.0-1]. The session treats this as an abnormal disconnect.
     pub(crate) fn disconnect(&mut self, id: ConnId, reason: Reason) {
-        self.disconnect_saying(id, reason, Props::EMPTY);
+        self.disconnect_with_props(id, reason, Props::EMPTY);
     }
 
     /// Like `disconnect`, with properties. They are omitted if the packet would be too large for the client.
-    pub(crate) fn disconnect_saying(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+    pub(crate) fn disconnect_with_props(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         if conn.is_closing() {
             return;
         }
@@ -72,34 +72,34 @@ impl Shard {
             if let Some(packet) = [with(props), with(Props::EMPTY)].iter().find(|packet| fits(packet)) {
                 let mut failed = false;
                 self.cx
-                    .plane
+                    .clients
                     .write(id, |conn| failed = packet.encode(conn.version(), conn.out_mut().tail()).is_err());
                 debug_assert!(!failed, "the broker's DISCONNECT always encodes");
             }
         }
-        self.end(id, true, true, Disconnected::ByBroker(reason));
+        self.close_with_cause(id, true, true, Disconnected::ByBroker(reason));
     }
 
     /// Detaches the connection from its session, and tells the driver to close it once its output is written.
-    pub(crate) fn shut(&mut self, id: ConnId, publish_will: bool) {
-        self.end(id, publish_will, true, Disconnected::Lost);
+    pub(crate) fn close(&mut self, id: ConnId, publish_will: bool) {
+        self.close_with_cause(id, publish_will, true, Disconnected::Lost);
     }
 
-    fn end(&mut self, id: ConnId, publish_will: bool, flush: bool, how: Disconnected) {
-        let Some(conn) = self.cx.plane.conn(id).filter(|c| !c.is_closing()) else { return };
+    fn close_with_cause(&mut self, id: ConnId, publish_will: bool, flush: bool, how: Disconnected) {
+        let Some(conn) = self.cx.clients.conn(id).filter(|c| !c.is_closing()) else { return };
         let session = conn.session();
         self.cx.effects.push(Effect::Close { conn: id, flush });
-        self.leave(id, session, publish_will, how);
+        self.mark_closing(id, session, publish_will, how);
     }
 
     /// Marks the connection as closing and detaches it from its session.
-    fn leave(&mut self, id: ConnId, session: SessionId, publish_will: bool, how: Disconnected) {
-        let Some(conn) = self.cx.plane.live_conn(id) else { return };
+    fn mark_closing(&mut self, id: ConnId, session: SessionId, publish_will: bool, how: Disconnected) {
+        let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let was_online = conn.is_online();
         let hold = conn.begin_close();
         self.count_unprocessed(id, session, &hold);
-        let will = publish_will && !self.said_goodbye(id, session, &hold);
-        if let Some(state) = self.cx.plane.session(session).filter(|_| was_online) {
+        let will = publish_will && !self.has_pending_disconnect(id, session, &hold);
+        if let Some(state) = self.cx.clients.session(session).filter(|_| was_online) {
             let how = if will == publish_will { how } else { Disconnected::ByClient(Reason::SUCCESS) };
             state.record_disconnect(how);
             let details = match how {
@@ -114,19 +114,19 @@ impl Shard {
 
     /// Counts the QoS 0 messages that still waited in a closed connection's buffer. The client resends the others.
     pub(crate) fn count_unprocessed(&mut self, id: ConnId, session: SessionId, hold: &[u8]) {
-        let Some((max, version)) = self.cx.plane.live_conn(id).map(|c| (c.max_packet_in(), c.version()))
+        let Some((max, version)) = self.cx.clients.live_conn(id).map(|c| (c.max_packet_in(), c.version()))
         else {
             return;
         };
-        each_qos_0(hold, max, version, |lost| {
-            self.cx.plane.dropped_of(session, Role::Publisher, Drop::ConnectionClosed, lost);
+        for_each_qos0(hold, max, version, |lost| {
+            self.cx.clients.dropped_of(session, Role::Publisher, Drop::ConnectionClosed, lost);
         });
     }
 
     /// Whether the unprocessed input contains a DISCONNECT that discards the will [MQTT-3.14.4-3]. It counts
     /// even though the broker had not reached it yet.
-    fn said_goodbye(&mut self, id: ConnId, session: SessionId, hold: &[u8]) -> bool {
-        let Some(conn) = self.cx.plane.conn(id).filter(|_| !hold.is_empty()) else { return false };
+    fn has_pending_disconnect(&mut self, id: ConnId, session: SessionId, hold: &[u8]) -> bool {
+        let Some(conn) = self.cx.clients.conn(id).filter(|_| !hold.is_empty()) else { return false };
         let (max, version) = (conn.max_packet_in(), conn.version());
         let mut at = 0;
         while let Ok(Some(frame)) = codec::cut(&hold[at..], max) {
@@ -144,30 +144,30 @@ impl Shard {
     }
 
     /// Handles the end of the client's stream.
-    pub(crate) fn ended(&mut self, id: ConnId) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+    pub(crate) fn handle_ended(&mut self, id: ConnId) {
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         conn.end_input();
-        self.end_if_read(id);
+        self.close_if_finished(id);
     }
 
     /// Closes a connection whose stream has ended, once all its complete packets are processed and
     /// acknowledged.
-    pub(crate) fn end_if_read(&mut self, id: ConnId) {
-        let Some(conn) = self.cx.plane.live_conn(id) else { return };
+    pub(crate) fn close_if_finished(&mut self, id: ConnId) {
+        let Some(conn) = self.cx.clients.live_conn(id) else { return };
         if conn.is_finished() {
-            self.shut(id, true);
+            self.close(id, true);
         }
     }
 
     /// Frees a connection whose socket has closed.
-    pub(crate) fn closed(&mut self, id: ConnId) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+    pub(crate) fn handle_closed(&mut self, id: ConnId) {
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         let session = conn.session();
         if !conn.is_closing() {
-            self.leave(id, session, true, Disconnected::Lost);
+            self.mark_closing(id, session, true, Disconnected::Lost);
         }
-        self.cx.plane.counters.disconnects += 1;
-        if let Some(mut conn) = self.cx.plane.conns[id.idx as usize].take()
+        self.cx.clients.counters.disconnects += 1;
+        if let Some(mut conn) = self.cx.clients.conns[id.idx as usize].take()
             && let Some(tenant) = self.cx.tenants.state_mut(conn.tenant())
         {
             conn.traffic_mut().move_to(&mut tenant.counters);
@@ -177,15 +177,15 @@ impl Shard {
     /// Sheds load under memory pressure: disconnects an eighth of the QoS 0 consumers with a lot of pending
     /// output, largest first. That output is discarded, because it has no delivery guarantee and a DISCONNECT
     /// queued after it would not get through.
-    pub(crate) fn relieve(&mut self) {
-        let sessions = &self.cx.plane.sessions;
+    pub(crate) fn shed_load(&mut self) {
+        let sessions = &self.cx.clients.sessions;
         let mut large: Vec<(usize, ConnId)> = self
             .cx
-            .plane
+            .clients
             .conns
             .iter()
             .flatten()
-            .filter(|c| c.is_online() && c.out().len() >= CUT_FROM)
+            .filter(|c| c.is_online() && c.out().len() >= SHED_MIN_BYTES)
             .filter(|c| {
                 let session = sessions.get(c.session().idx, c.session().generation);
                 session.is_some_and(|s| !s.subscriptions().values().any(Subscription::is_durable))
@@ -194,13 +194,13 @@ impl Shard {
             .collect();
         large.sort_by_key(|(bytes, id)| (Reverse(*bytes), id.idx));
         for (_, id) in large.iter().take(large.len().div_ceil(8)) {
-            self.cx.plane.counters.cuts[Cut::Memory as usize] += 1;
-            self.end(*id, true, false, Disconnected::ByBroker(Reason::SERVER_BUSY));
+            self.cx.clients.counters.cuts[Cut::Memory as usize] += 1;
+            self.close_with_cause(*id, true, false, Disconnected::ByBroker(Reason::SERVER_BUSY));
         }
     }
 
     /// Handles a DISCONNECT from the client.
-    pub(crate) fn disconnect_in(
+    pub(crate) fn handle_disconnect(
         &mut self,
         id: ConnId,
         session: SessionId,
@@ -209,7 +209,12 @@ impl Shard {
         self.change_expiry(id, session, disconnect)?;
         // [MQTT-3.14.4-3] Only 0x00 discards the will. 0x04 requests it, and any other reason is abnormal
         // too.
-        self.end(id, disconnect.reason != Reason::SUCCESS, true, Disconnected::ByClient(disconnect.reason));
+        self.close_with_cause(
+            id,
+            disconnect.reason != Reason::SUCCESS,
+            true,
+            Disconnected::ByClient(disconnect.reason),
+        );
         Ok(())
     }
 
@@ -220,12 +225,12 @@ impl Shard {
         session: SessionId,
         disconnect: &Disconnect<'_>,
     ) -> Result<(), Violation> {
-        let tenant = self.cx.plane.conn(id).map(|c| c.tenant());
-        let max = tenant.map_or(self.cx.plane.settings.session_expiry_max, |t| {
-            self.quotas.caps(&self.cx.plane.settings, t).session_expiry
+        let tenant = self.cx.clients.conn(id).map(|c| c.tenant());
+        let max = tenant.map_or(self.cx.clients.settings.session_expiry_max, |t| {
+            self.quotas.caps(&self.cx.clients.settings, t).session_expiry
         });
         if let Some(expiry) = disconnect.props.session_expiry() {
-            let Some(state) = self.cx.plane.session(session) else { return Ok(()) };
+            let Some(state) = self.cx.clients.session(session) else { return Ok(()) };
             if state.expiry_secs() == 0 && expiry != 0 {
                 // MQTT 5, 3.14.2.2.2
                 return Err(Violation {
@@ -242,47 +247,54 @@ impl Shard {
     /// Disconnects all clients and stores all sessions.
     pub(crate) fn drain(&mut self, reason: Reason) {
         self.cx.draining = true;
-        let ids: alloc::vec::Vec<ConnId> = self.cx.plane.conns.iter().flatten().map(|c| c.id()).collect();
+        let ids: alloc::vec::Vec<ConnId> = self.cx.clients.conns.iter().flatten().map(|c| c.id()).collect();
         for id in ids {
-            if self.cx.plane.is_online(id) {
+            if self.cx.clients.is_online(id) {
                 self.disconnect(id, reason);
             } else {
-                self.shut(id, true);
+                self.close(id, true);
             }
         }
         self.flush_cursors();
     }
 
     /// Writes the acknowledgement of a publish whose outcome is known.
-    pub(crate) fn put_decided(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
+    pub(crate) fn put_publish_ack(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
         match state {
             AckState::Waiting => {}
             AckState::Ready(reason) => self.cx.put_ack(id, kind, packet_id, reason),
             AckState::Refused(refused) => {
                 let mut props = PropsBuf::new();
-                let wanted = self.cx.plane.conn(id).is_some_and(|c| c.wants_problem_info())
+                let wanted = self.cx.clients.conn(id).is_some_and(|c| c.wants_problem_info())
                     && props.push(&Property::ReasonString(refused.why())).is_ok();
                 let props = if wanted { props } else { PropsBuf::new() };
-                self.put_refusing(id, kind, packet_id, Reason::QUOTA_EXCEEDED, &props);
+                self.put_negative_ack(id, kind, packet_id, Reason::QUOTA_EXCEEDED, &props);
             }
             AckState::Denied(verdict) => {
-                let tenant = self.cx.plane.conn(id).map(|c| c.tenant());
-                let explains = self.cx.plane.settings.explain_denials;
+                let tenant = self.cx.clients.conn(id).map(|c| c.tenant());
+                let explains = self.cx.clients.settings.explain_denials;
                 let props = match tenant.filter(|_| explains) {
                     Some(tenant) => {
                         let why = permissions::reason_of_denial(&self.cx.tenancy, tenant, verdict);
-                        permissions::explanation(&mut self.cx.plane, id, &why)
+                        permissions::explanation(&mut self.cx.clients, id, &why)
                     }
                     None => PropsBuf::new(),
                 };
-                self.put_refusing(id, kind, packet_id, Reason::NOT_AUTHORIZED, &props);
+                self.put_negative_ack(id, kind, packet_id, Reason::NOT_AUTHORIZED, &props);
             }
         }
     }
 
     /// Writes a negative PUBACK or PUBREC, with a Reason String if it fits the client's Maximum Packet Size
     /// [MQTT-3.4.2-2], [MQTT-3.5.2-2]. Only used for MQTT 5.
-    fn put_refusing(&mut self, id: ConnId, kind: AckKind, packet_id: u16, reason: Reason, props: &PropsBuf) {
+    fn put_negative_ack(
+        &mut self,
+        id: ConnId,
+        kind: AckKind,
+        packet_id: u16,
+        reason: Reason,
+        props: &PropsBuf,
+    ) {
         let props = props.as_props();
         let wanted = !props.is_empty();
         let ack = Ack { packet_id, reason, props };
@@ -290,11 +302,11 @@ impl Shard {
             AckKind::PubRec => Packet::PubRec(ack),
             AckKind::PubAck | AckKind::PubRel | AckKind::PubComp => Packet::PubAck(ack),
         };
-        if !(wanted && self.cx.plane.write_if_fits(id, &packet)) {
+        if !(wanted && self.cx.clients.write_if_fits(id, &packet)) {
             self.cx.put_ack(id, kind, packet_id, reason);
             return;
         }
-        if let Some(conn) = self.cx.plane.conn(id) {
+        if let Some(conn) = self.cx.clients.conn(id) {
             conn.publishes_mut().finish();
         }
     }

@@ -54,13 +54,13 @@ impl Shard {
 
     fn complete(&mut self, op: Op, result: CommitResult) {
         // When several nodes compete for a record, all but one get a conflict.
-        let by_many = matches!(op, Op::Lease | Op::Bring { .. } | Op::Lead { .. } | Op::Unlead { .. });
+        let contested = matches!(op, Op::Lease | Op::Takeover { .. } | Op::Lead { .. } | Op::Resign { .. });
         // These conflict if the session has moved to another node.
-        let of_session = matches!(op, Op::Cursor { .. } | Op::Away { .. } | Op::Amend { .. });
-        let contest = (by_many || of_session && self.cx.is_clustered())
+        let of_session = matches!(op, Op::Cursor { .. } | Op::Offline { .. } | Op::RewriteFilters { .. });
+        let expected_conflict = (contested || of_session && self.cx.is_clustered())
             && matches!(result, CommitResult::Refused(Refusal::Conflict { .. }));
-        if !matches!(result, CommitResult::Done { .. }) && !contest {
-            self.cx.plane.counters.store_failures += 1;
+        if !matches!(result, CommitResult::Done { .. }) && !expected_conflict {
+            self.cx.clients.counters.store_failures += 1;
             let what = name(&op);
             self.cx.log(LogEvent::StoreTrouble { what, outcome: outcome(&result) });
         }
@@ -72,7 +72,7 @@ impl Shard {
             Op::Release { conn, session, packet_id } => {
                 self.release_stored(conn, session, packet_id, &result)
             }
-            Op::Gate { idx, generation } => self.gate_stored((idx, generation), &result),
+            Op::Subscription { idx, generation } => self.subscription_stored((idx, generation), &result),
             Op::Cursor { session, version, flush } => {
                 if self.persistence.cursor_stored(&mut self.cx, session, version, flush, &result)
                     == Err(Fenced)
@@ -80,7 +80,9 @@ impl Shard {
                     self.session_fenced(session);
                 }
             }
-            Op::Amend { session, filters } => filters::amended(&mut self.cx, session, &filters, &result),
+            Op::RewriteFilters { session, filters } => {
+                filters::rewritten(&mut self.cx, session, &filters, &result)
+            }
             Op::Spill { session } => pages::spill_stored(&mut self.cx, &self.quotas, session, &result),
             Op::GroupSpill { idx, generation } => {
                 self.groups.spill_stored(&mut self.cx, (idx, generation), &result)
@@ -91,33 +93,33 @@ impl Shard {
             Op::Will { tenant, session, will, again } => {
                 self.will_stored((tenant, session), will, again, &result)
             }
-            Op::Away { session, cursor: true } => self.left(session, &result),
-            Op::Away { session, cursor: false } => self.away_stored(session, &result),
+            Op::Offline { session, cursor: true } => self.offline_cursor_stored(session, &result),
+            Op::Offline { session, cursor: false } => self.offline_record_stored(session, &result),
             Op::End { will } => {
                 if let Some(will) = will.filter(|_| !matches!(result, CommitResult::Done { .. })) {
                     // The session has ended, so the client ID is no longer known.
                     let who = Party { tenant: will.tenant, role: Role::Publisher, name: "" };
-                    self.cx.plane.dropped(Drop::StoreRefused, &who, &Lost::message(&will, will.qos));
+                    self.cx.clients.dropped(Drop::StoreRefused, &who, &Lost::message(&will, will.qos));
                 }
             }
             Op::Event { message } => {
                 if !matches!(result, CommitResult::Done { .. }) {
                     let who = Party { tenant: message.tenant, role: Role::Publisher, name: "" };
-                    self.cx.plane.dropped(Drop::StoreRefused, &who, &Lost::message(&message, message.qos));
+                    self.cx.clients.dropped(Drop::StoreRefused, &who, &Lost::message(&message, message.qos));
                 }
             }
             Op::Watermark | Op::Lease => {}
-            Op::Bring { client } => self.claimed(client, &result),
+            Op::Takeover { client } => self.claim_stored(client, &result),
             Op::Lead { name } => self.groups.election_stored(&mut self.cx, &mut self.quotas, name, &result),
-            Op::Unlead { name } => self.groups.resignation_stored(&mut self.cx, name, &result),
-            Op::LedCursor { idx, generation, name } => {
-                if self.groups.led_cursor_stored(&name, &result) {
+            Op::Resign { name } => self.groups.resignation_stored(&mut self.cx, name, &result),
+            Op::LeaderCursor { idx, generation, name } => {
+                if self.groups.leader_cursor_stored(&name, &result) {
                     self.groups.cursor_stored(&mut self.cx, (idx, generation), &result);
                 } else {
                     self.groups.step_down(&mut self.cx, &self.quotas, (idx, generation));
                 }
             }
-            Op::Asked { token, then } => self.asked_stored(token, then, &result),
+            Op::Admin { token, purpose } => self.admin_commit_done(token, purpose, &result),
             Op::LowWater { request } => {
                 if matches!(result, CommitResult::Done { .. }) {
                     crate::shard::cluster::trimming::report_low_water(
@@ -138,9 +140,9 @@ impl Shard {
             | Op::Expire { .. }
             | Op::Count { .. }
             | Op::Inspect { .. }
-            | Op::Revive { .. }
+            | Op::Reload { .. }
             | Op::GroupPage { .. }
-            | Op::Arrive { .. }
+            | Op::ConnectBarrier { .. }
             | Op::Fence { .. }
             | Op::Auth { .. } => {}
         }
@@ -149,8 +151,8 @@ impl Shard {
     /// Stops serving a session whose record was written by another owner.
     fn session_fenced(&mut self, id: SessionId) {
         if self.cx.is_clustered() {
-            self.doubt_session(id);
-        } else if let Some(conn) = self.cx.plane.session(id).and_then(|session| session.conn()) {
+            self.reload_session(id);
+        } else if let Some(conn) = self.cx.clients.session(id).and_then(|session| session.conn()) {
             self.disconnect(conn, Reason::SESSION_TAKEN_OVER);
         }
     }
@@ -171,9 +173,9 @@ impl Shard {
             Op::Expire { session, epoch } => {
                 self.expiry.backlog_front_read(&mut self.cx, &mut self.persistence, session, epoch, result)
             }
-            Op::Inspect { token, then } => {
+            Op::Inspect { token, purpose } => {
                 let answer = queue::finish(
-                    then,
+                    purpose,
                     &mut self.cx,
                     &self.quotas,
                     &mut self.persistence,
@@ -183,13 +185,13 @@ impl Shard {
                 self.cx.effects.extend(answer.map(|answer| Effect::Answer { token, answer }));
             }
             Op::Count { session, token } => {
-                read::backlog_counted(&mut self.cx.plane, &mut self.cx.effects, token, session, result)
+                read::backlog_counted(&mut self.cx.clients, &mut self.cx.effects, token, session, result)
             }
-            Op::Revive { session } => pages::bodies_read(&mut self.cx, &self.quotas, id, session, result),
+            Op::Reload { session } => pages::bodies_read(&mut self.cx, &self.quotas, id, session, result),
             Op::GroupPage { idx, generation } => {
                 self.groups.page_read(&mut self.cx, id, (idx, generation), result)
             }
-            Op::Arrive { conn, admission } => {
+            Op::ConnectBarrier { conn, admission } => {
                 let found = match result {
                     ReadResult::Barrier { at } => Some((at, false)),
                     other => match other.into_response() {
@@ -197,12 +199,12 @@ impl Shard {
                         _ => None,
                     },
                 };
-                self.arrival_told(conn, admission, found);
+                self.connect_barrier_done(conn, admission, found);
             }
-            Op::Fence { conn } => self.fence_read(conn),
-            Op::Bring { client } => self.brought(client, result),
+            Op::Fence { conn } => self.fence_reached(conn),
+            Op::Takeover { client } => self.takeover_read(client, result),
             Op::Owned { node } => self.owned_read(node, result),
-            Op::Verify { client } => self.verified(client, result),
+            Op::Verify { client } => self.verification_read(client, result),
             Op::Retained { tenant, filter, token } => {
                 self.scans.cache().page_read(&mut self.cx, (tenant, filter), token, result);
                 self.serve_retained();
@@ -213,22 +215,22 @@ impl Shard {
             Op::Connect(_)
             | Op::Publish { .. }
             | Op::Release { .. }
-            | Op::Gate { .. }
+            | Op::Subscription { .. }
             | Op::Cursor { .. }
-            | Op::Amend { .. }
+            | Op::RewriteFilters { .. }
             | Op::Spill { .. }
             | Op::GroupSpill { .. }
             | Op::GroupCursor { .. }
             | Op::Will { .. }
-            | Op::Away { .. }
+            | Op::Offline { .. }
             | Op::End { .. }
             | Op::Event { .. }
             | Op::Watermark
             | Op::Lease
             | Op::Lead { .. }
-            | Op::Unlead { .. }
-            | Op::LedCursor { .. }
-            | Op::Asked { .. }
+            | Op::Resign { .. }
+            | Op::LeaderCursor { .. }
+            | Op::Admin { .. }
             | Op::Auth { .. } => {}
         }
     }
@@ -242,22 +244,22 @@ impl Shard {
             | Op::Expire { .. }
             | Op::Count { .. }
             | Op::Inspect { .. }
-            | Op::Revive { .. }
+            | Op::Reload { .. }
             | Op::GroupPage { .. }
-            | Op::Arrive { .. }
+            | Op::ConnectBarrier { .. }
             | Op::Owned { .. }
             | Op::Verify { .. }
             | Op::Retained { .. }
             | Op::Payloads(_)
             | Op::Fence { .. } => {
-                self.cx.plane.counters.store_failures += 1;
+                self.cx.clients.counters.store_failures += 1;
                 self.complete_read(id, op, ReadResult::Failed(Refusal::Unavailable));
             }
             Op::Auth { conn } => {
                 self.reauthenticated(conn, AuthAnswer::Refuse { reason: Reason::SERVER_BUSY });
             }
             // This can be a read or a commit. Either way, the load is retried.
-            Op::Bring { client } => self.brought(client, ReadResult::Failed(Refusal::Unavailable)),
+            Op::Takeover { client } => self.takeover_read(client, ReadResult::Failed(Refusal::Unavailable)),
             op => self.complete(op, CommitResult::Unknown),
         }
     }
@@ -266,8 +268,8 @@ impl Shard {
     pub(crate) fn serve_retained(&mut self) {
         for waiter in self.scans.cache().take_ready() {
             match waiter {
-                Waiter::Peer(from, msg) => self.peer(from, msg),
-                Waiter::Admin(token, ask) => self.ask(token, ask),
+                Waiter::Peer(from, msg) => self.handle_peer(from, msg),
+                Waiter::Admin(token, ask) => self.handle_admin(token, ask),
             }
         }
     }
@@ -285,7 +287,7 @@ impl Shard {
             Followup::Moved(session) => self.persistence.cursor_moved(&mut self.cx, session),
             Followup::Spill { session, message } => pages::spill(&mut self.cx, session, message),
             Followup::Settled { group, delivery, session, done } => {
-                let uid = self.cx.plane.uid_of(session);
+                let uid = self.cx.clients.uid_of(session);
                 let member = MemberRef { shard: self.cx.me, session, uid };
                 let outcome = if done { Settled::Done } else { Settled::Returned };
                 self.cx.send(group.leader, PeerMsg::GroupSettled { group, delivery, member, outcome });
@@ -295,22 +297,22 @@ impl Shard {
         }
     }
 
-    pub(crate) fn peer(&mut self, from: ShardIx, msg: PeerMsg) {
+    pub(crate) fn handle_peer(&mut self, from: ShardIx, msg: PeerMsg) {
         match msg {
             PeerMsg::Interest { token, changes } => self.interest(from, token, changes),
-            PeerMsg::InterestSeen { token } => self.gate_token(token),
-            PeerMsg::Fence { conn } => self.fence_read(conn),
+            PeerMsg::InterestSeen { token } => self.interest_confirmed(token),
+            PeerMsg::Fence { conn } => self.fence_reached(conn),
             PeerMsg::Full { tenant, session, filters, full } => {
                 offline::session_full(&mut self.cx.tenants, tenant, session, &filters, full);
             }
-            PeerMsg::Route { message } => self.routed(message),
-            PeerMsg::Routes(batch) => self.routed_all(&batch),
+            PeerMsg::Route { message } => self.handle_routed(message),
+            PeerMsg::Routes(batch) => self.handle_routed_batch(&batch),
             PeerMsg::RetainedRead { tenant, cursor, fence, max, token } => {
                 self.scans
                     .retained_read(&mut self.cx, PageRequest { from, tenant, cursor, fence, max, token });
             }
             PeerMsg::RetainedPage { token, cursor, entries, done } => {
-                self.scans.retained_page(&mut self.cx.plane, token, cursor, entries, done);
+                self.scans.retained_page(&mut self.cx.clients, token, cursor, entries, done);
             }
             PeerMsg::RetainedGet { tenant, session, fence, names } => {
                 self.scans.retained_get(&mut self.cx, from, tenant, session, fence, names);
@@ -322,7 +324,7 @@ impl Shard {
                 pages::retained_bodies_read(&mut self.cx, &self.quotas, session, &entries)
             }
             PeerMsg::GroupJoin(join) => self.groups.join(&mut self.cx, &mut self.quotas, *join),
-            PeerMsg::Joined { token, member, group, ok } => self.joined(token, member, group, ok),
+            PeerMsg::Joined { token, member, group, ok } => self.join_answered(token, member, group, ok),
             PeerMsg::GroupLeave { group, member } => {
                 self.groups.leave(&mut self.cx, &self.quotas, group, member)
             }
@@ -335,8 +337,8 @@ impl Shard {
             PeerMsg::GroupSettled { group, delivery, member, outcome } => {
                 self.groups.settled(&mut self.cx, group, delivery, member, outcome);
             }
-            PeerMsg::Remains { node, any: None } => self.remains_asked(from, node),
-            PeerMsg::Remains { node, any: Some(any) } => self.remains_told(node, any),
+            PeerMsg::Remains { node, any: None } => self.report_remaining_sessions(from, node),
+            PeerMsg::Remains { node, any: Some(any) } => self.remaining_sessions_reported(node, any),
             PeerMsg::GroupRecall { group, member } => sharing::recall(&mut self.cx, group, member),
             PeerMsg::GroupAsk { group, member } => self.groups.join_if_member(&mut self.cx, group, member),
             PeerMsg::Quota(msg) => match self.quotas.receive(&mut self.cx, from, *msg) {
@@ -362,7 +364,7 @@ impl Shard {
     /// Applies another shard's interest changes and acknowledges them.
     pub(crate) fn interest(&mut self, from: ShardIx, token: u64, changes: Vec<InterestChange>) {
         if changes.is_empty() {
-            self.cx.unheard.remove(&from);
+            self.cx.restoring_shards.remove(&from);
             self.quotas.answer_early_requests(&mut self.cx);
         }
         for change in changes {
@@ -390,29 +392,29 @@ fn name(op: &Op) -> &'static str {
         Op::Connect(_) => "session at connect",
         Op::Publish { .. } => "publish",
         Op::Release { .. } => "release of a QoS 2 id",
-        Op::Gate { .. } => "subscription",
+        Op::Subscription { .. } => "subscription",
         Op::Cursor { .. } => "cursor",
         Op::Spill { .. } | Op::GroupSpill { .. } => "overflow of a slow consumer",
         Op::Page { .. } | Op::GroupPage { .. } => "replay",
         Op::Bound { .. } | Op::Backlog { .. } | Op::Expire { .. } | Op::Count { .. } | Op::Inspect { .. } => {
             "offline limit"
         }
-        Op::Revive { .. } => "messages in flight",
-        Op::Away { .. } => "session going away",
+        Op::Reload { .. } => "messages in flight",
+        Op::Offline { .. } => "session going away",
         Op::End { .. } => "session end",
         Op::Event { .. } => "client event",
-        Op::Amend { .. } => "filters in doubt",
+        Op::RewriteFilters { .. } => "filters in doubt",
         Op::Will { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",
         Op::Owned { .. } | Op::Verify { .. } => "session lookup",
         Op::Retained { .. } | Op::Payloads(_) => "retained messages",
         Op::LowWater { .. } | Op::Watermark => "watermark",
-        Op::Arrive { .. } | Op::Fence { .. } => "barrier",
-        Op::Bring { .. } => "session on its way here",
-        Op::Lead { .. } | Op::Unlead { .. } => "leader of a group",
-        Op::LedCursor { .. } => "group cursor",
+        Op::ConnectBarrier { .. } | Op::Fence { .. } => "barrier",
+        Op::Takeover { .. } => "session on its way here",
+        Op::Lead { .. } | Op::Resign { .. } => "leader of a group",
+        Op::LeaderCursor { .. } => "group cursor",
         Op::Lease => "sign of life",
-        Op::Asked { .. } => "a change by administration",
+        Op::Admin { .. } => "a change by administration",
         Op::Auth { .. } => "authentication",
     }
 }

@@ -13,11 +13,11 @@ use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::invariant::DebugExpect;
 use crate::pending::ops::{Connecting, Op};
 use crate::persistence;
-use crate::quota::connect::Room;
+use crate::quota::connect::QuotaCheck;
 use crate::report::client_events::{self, ClientEvent};
 use crate::session::will::Will;
 use crate::session::{Login, Session};
-use crate::shard::close::each_qos_0;
+use crate::shard::close::for_each_qos0;
 use crate::shard::{Shard, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
 use crate::sys::Drop;
@@ -32,7 +32,7 @@ const ANNOUNCED_PACKET_MAX: u32 = 268_435_455;
 impl Shard {
     pub(crate) fn admit(&mut self, id: ConnId, admission: Box<Admission>) {
         let mount = Mount::new(admission.identity.tenant);
-        let mut conn = Conn::new(id, admission.version, mount, self.cx.plane.now);
+        let mut conn = Conn::new(id, admission.version, mount, self.cx.clients.now);
         let Ok(connect) = admission.packet() else {
             // The handshake decoded the same bytes, so this is a driver bug.
             self.cx.log(LogEvent::Invariant { what: "admitted CONNECT does not decode" });
@@ -41,10 +41,10 @@ impl Shard {
         };
         self.negotiate(&mut conn, &connect, &admission);
         let slot = id.idx as usize;
-        if self.cx.plane.conns.len() <= slot {
-            self.cx.plane.conns.resize_with(slot + 1, || None);
+        if self.cx.clients.conns.len() <= slot {
+            self.cx.clients.conns.resize_with(slot + 1, || None);
         }
-        self.cx.plane.conns[slot] = Some(Box::new(conn));
+        self.cx.clients.conns[slot] = Some(Box::new(conn));
         if let Some(tenant) = self.cx.tenants.state_mut(mount.tenant()) {
             tenant.counters.connected += 1;
             tenant.counters.connects += 1;
@@ -58,16 +58,16 @@ impl Shard {
             self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
             return;
         }
-        if self.sends_elsewhere(id) {
+        if self.refuse_if_redirecting(id) {
             return;
         }
-        self.arrive(id, admission);
+        self.locate_session(id, admission);
     }
 
     /// Applies the node's settings and the tenant's limits to a new connection.
     fn negotiate(&self, conn: &mut Conn, connect: &Connect<'_>, admission: &Admission) {
-        let (settings, tenant) = (&self.cx.plane.settings, admission.identity.tenant);
-        let caps = self.quotas.caps(&self.cx.plane.settings, tenant);
+        let (settings, tenant) = (&self.cx.clients.settings, admission.identity.tenant);
+        let caps = self.quotas.caps(&self.cx.clients.settings, tenant);
         let aliases_out = connect.props.topic_alias_maximum().unwrap_or(0).min(settings.topic_alias_out_max);
         let terms = Terms {
             receive_maximum: caps.receive_maximum,
@@ -78,7 +78,7 @@ impl Shard {
             out_high_water: settings.out_high_water,
         };
         conn.negotiate(connect, admission, terms);
-        let limits_deliveries = self.cx.plane.rates.get(tenant.0 as usize).is_some_and(Option::is_some);
+        let limits_deliveries = self.cx.clients.rates.get(tenant.0 as usize).is_some_and(Option::is_some);
         conn.quota_mut().apply_limits(self.quotas.limits_packets(tenant), limits_deliveries);
     }
 
@@ -88,7 +88,7 @@ impl Shard {
         let client_id = &admission.client_id;
         let identity = &admission.identity;
         let user = identity.principal.as_deref();
-        let rights = permissions::rights_of(
+        let permissions = permissions::resolve(
             &self.cx.tenants,
             &self.cx.tenancy,
             mount.tenant(),
@@ -96,13 +96,13 @@ impl Shard {
             client_id,
             &identity.claims,
         );
-        if let (Some(rights), Some(will)) = (&rights, &connect.will) {
-            let verdict = rights.check(&Request::publish(will.topic, will.qos, will.retain));
+        if let (Some(permissions), Some(will)) = (&permissions, &connect.will) {
+            let verdict = permissions.check(&Request::publish(will.topic, will.qos, will.retain));
             if !verdict.allowed {
                 // Refuse a will that could never be published, before the client relies on it.
                 let who = Party { tenant: mount.tenant(), role: Role::Publisher, name: client_id };
                 let lost = Lost::packet(will.topic, will.qos, will.payload);
-                self.cx.plane.dropped(Drop::NotAuthorized, &who, &lost);
+                self.cx.clients.dropped(Drop::NotAuthorized, &who, &lost);
                 permissions::note_denial(
                     &mut self.cx,
                     Requester::Connecting(mount.tenant(), client_id),
@@ -121,40 +121,41 @@ impl Shard {
         let mut discarded = None;
         let mut chosen = None;
         if let Some(old) = found {
-            let Some(session) = self.cx.plane.live_session(old) else { return };
+            let Some(session) = self.cx.clients.live_session(old) else { return };
             if !session.claim_for(user) {
                 self.refuse_admission(id, Reason::NOT_AUTHORIZED);
                 return;
             }
             old_epoch = session.epoch();
-            let (busy, persistent, succeeds) = (session.is_busy(), session.is_persistent(), session.conn());
+            let (busy, persistent, predecessor) =
+                (session.is_busy(), session.is_persistent(), session.conn());
             // If the record is being written, the quota is checked after that write completes.
-            let room = if busy {
-                Room::There
+            let check = if busy {
+                QuotaCheck::Granted
             } else {
-                self.quotas.room_for(&mut self.cx, id, connect, admission, succeeds, persistent)
+                self.quotas.acquire_connect(&mut self.cx, id, connect, admission, predecessor, persistent)
             };
-            if !self.has_room(id, &room) {
+            if !self.may_proceed(id, &check) {
                 return;
             }
-            let Some(session) = self.cx.plane.live_session(old) else { return };
-            if let Some(loser) = session.conn().filter(|_| !session.is_busy()) {
+            let Some(session) = self.cx.clients.live_session(old) else { return };
+            if let Some(displaced) = session.conn().filter(|_| !session.is_busy()) {
                 let replaying = session.has_scans();
-                self.cx.plane.counters.takeovers += 1;
-                self.cx.plane.counters.takeovers_replaying += u64::from(replaying);
-                self.cx.log(LogEvent::TakenOver { conn: loser });
+                self.cx.clients.counters.takeovers += 1;
+                self.cx.clients.counters.takeovers_replaying += u64::from(replaying);
+                self.cx.log(LogEvent::TakenOver { conn: displaced });
                 // [MQTT-3.1.4-3]
-                self.disconnect(loser, Reason::SESSION_TAKEN_OVER);
+                self.disconnect(displaced, Reason::SESSION_TAKEN_OVER);
             }
-            if let Some(session) = self.cx.plane.session(old).filter(|s| s.is_busy()) {
-                if let Some(loser) = session.wait_for_record(id, Box::new(admission.clone())) {
-                    self.refuse_admission(loser, Reason::SERVER_BUSY);
+            if let Some(session) = self.cx.clients.session(old).filter(|s| s.is_busy()) {
+                if let Some(displaced) = session.wait_for_record(id, Box::new(admission.clone())) {
+                    self.refuse_admission(displaced, Reason::SERVER_BUSY);
                 }
                 return;
             }
             // A session with expiry 0 has just ended with its connection.
-            let (now, awaited) = (self.cx.plane.now, self.awaits_moved(old));
-            if let Some(session) = self.cx.plane.session(old) {
+            let (now, awaited) = (self.cx.clients.now, self.awaits_redirect(old));
+            if let Some(session) = self.cx.clients.session(old) {
                 if connect.clean_start || session.is_over(now) {
                     // [MQTT-3.1.2-4] The session ends, which publishes a pending will (MQTT 5, 3.1.3.2.2),
                     // unless the client was redirected here from another node.
@@ -169,8 +170,8 @@ impl Shard {
             }
         }
         if found.is_none() {
-            let room = self.quotas.room_for(&mut self.cx, id, connect, admission, None, false);
-            if !self.has_room(id, &room) {
+            let check = self.quotas.acquire_connect(&mut self.cx, id, connect, admission, None, false);
+            if !self.may_proceed(id, &check) {
                 return;
             }
         }
@@ -183,7 +184,7 @@ impl Shard {
         {
             // The previous connection ended and the will delay has passed, so reconnecting does not cancel
             // the will.
-            fired = self.cx.plane.session(old).and_then(|s| s.will().cloned().map(Box::new));
+            fired = self.cx.clients.session(old).and_then(|s| s.will().cloned().map(Box::new));
             writes = self.fire_will(old, false);
         }
         let session_id = chosen.unwrap_or_else(|| {
@@ -191,20 +192,21 @@ impl Shard {
             let session = Session::new(mount, uid, client_id.clone(), admission.identity.principal.clone());
             self.add_session(session)
         });
-        let caps = self.quotas.caps(&self.cx.plane.settings, mount.tenant());
+        let caps = self.quotas.caps(&self.cx.clients.settings, mount.tenant());
         // A connector's durability and throughput do not depend on the limits for clients.
         let (expiry, settings_quota) = if client_id.starts_with(CONNECTOR_PREFIX) {
             (connect.props.session_expiry().unwrap_or(0), u16::MAX)
         } else {
-            let settings = &self.cx.plane.settings;
+            let settings = &self.cx.clients.settings;
             let expiry = caps.expiry(connect, admission, settings);
             let windows = [settings.max_inflight_out, settings.max_inflight_clean];
-            let clean = expiry == 0 && self.cx.plane.session(session_id).is_some_and(|s| !s.is_persistent());
+            let clean =
+                expiry == 0 && self.cx.clients.session(session_id).is_some_and(|s| !s.is_persistent());
             (expiry, if clean { windows[0].max(windows[1]) } else { windows[0] })
         };
         let quota = connect.props.receive_maximum().unwrap_or(u16::MAX).min(settings_quota).max(1);
-        let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.plane.settings)));
-        let Some(conn) = self.cx.plane.live_conn(id) else { return };
+        let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.clients.settings)));
+        let Some(conn) = self.cx.clients.live_conn(id) else { return };
         conn.bind(session_id);
         let login = Login {
             conn: id,
@@ -213,10 +215,10 @@ impl Shard {
             expiry_secs: expiry,
             window: quota,
             claims: identity.claims.clone(),
-            permissions: rights,
+            permissions,
             will,
         };
-        let Some(session) = self.cx.plane.live_session(session_id) else { return };
+        let Some(session) = self.cx.clients.live_session(session_id) else { return };
         let persists = !session.is_persistent() && expiry > 0;
         let replaced = session.attach(login);
         let previous = if writes.is_empty() { replaced } else { fired };
@@ -245,22 +247,22 @@ impl Shard {
         if writes.is_empty() {
             self.go_online(connecting);
         } else {
-            let class = self.cx.class();
-            self.cx.commit(Op::Connect(Box::new(connecting)), writes, class);
+            let durability = self.cx.durability();
+            self.cx.commit(Op::Connect(Box::new(connecting)), writes, durability);
         }
     }
 
     /// Retries a CONNECT that waited for its session's record or for quota.
-    pub(crate) fn choose_again(&mut self, id: ConnId, admission: Box<Admission>) {
-        if self.still_connecting(id) {
-            self.arrive(id, admission);
+    pub(crate) fn retry_connect(&mut self, id: ConnId, admission: Box<Admission>) {
+        if self.is_still_connecting(id) {
+            self.locate_session(id, admission);
         }
     }
 
     /// Handles the result of storing the session record for a CONNECT.
     pub(crate) fn connect_stored(&mut self, connecting: Connecting, result: &CommitResult) {
         let id = connecting.conn;
-        let still = self.still_connecting(id);
+        let still = self.is_still_connecting(id);
         if self.cx.is_clustered()
             && matches!(result, CommitResult::Unknown | CommitResult::Refused(Refusal::Conflict { .. }))
         {
@@ -268,11 +270,11 @@ impl Shard {
             return;
         }
         // Another node may have taken the session over during the write.
-        let Some(session) = self.cx.plane.session(connecting.session) else { return };
+        let Some(session) = self.cx.clients.session(connecting.session) else { return };
         if session.stored_mut().adopt_revision(result) {
             let write = persistence::session_write(&mut self.cx, connecting.session);
-            let class = self.cx.class();
-            self.cx.commit(Op::Connect(Box::new(connecting)), alloc::vec![write], class);
+            let durability = self.cx.durability();
+            self.cx.commit(Op::Connect(Box::new(connecting)), alloc::vec![write], durability);
             return;
         }
         self.cx.readmit.extend(session.end_record_write());
@@ -310,44 +312,44 @@ impl Shard {
     /// it is dropped here and reloaded from the store.
     fn connect_in_doubt(&mut self, connecting: Connecting, result: &CommitResult) {
         let id = connecting.conn;
-        let now = self.cx.plane.now;
-        if let Some(session) = self.cx.plane.session(connecting.session) {
+        let now = self.cx.clients.now;
+        if let Some(session) = self.cx.clients.session(connecting.session) {
             session.detach(now);
         }
         let client = self.cx.client_of(connecting.session);
-        let waits = self.still_connecting(id);
+        let waits = self.is_still_connecting(id);
         if *result == CommitResult::Unknown && waits {
             self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
         }
         let Some(client) = client else { return };
-        self.bring_later(client.clone());
-        self.lose_session(connecting.session);
+        self.take_over_later(client.clone());
+        self.disown_session(connecting.session);
         if *result != CommitResult::Unknown && waits {
-            self.bring(client, Some((id, connecting.admission)));
+            self.take_over(client, Some((id, connecting.admission)));
         }
     }
 
     /// Refuses an admitted connection: sends a CONNACK with `reason` and closes it.
     pub(crate) fn refuse_admission(&mut self, id: ConnId, reason: Reason) {
-        self.refuse_saying(id, reason, Props::EMPTY);
+        self.refuse_with_props(id, reason, Props::EMPTY);
     }
 
     /// Like `refuse_admission`, with CONNACK properties.
-    pub(crate) fn refuse_saying(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
+    pub(crate) fn refuse_with_props(&mut self, id: ConnId, reason: Reason, props: Props<'_>) {
         // A connection that waited for a session may already be closing, and must not be subtracted twice.
-        if self.cx.plane.conn(id).is_none_or(|conn| conn.is_closing()) {
+        if self.cx.clients.conn(id).is_none_or(|conn| conn.is_closing()) {
             return;
         }
-        self.cx.plane.counters.refused += 1;
-        self.cx.plane.write(id, |conn| {
+        self.cx.clients.counters.refused += 1;
+        self.cx.clients.write(id, |conn| {
             put_refusal(reason, props, conn.version(), conn.max_packet_out(), conn.out_mut().tail());
         });
-        let Some(conn) = self.cx.plane.live_conn(id) else { return };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let (unprocessed, tenant) = (conn.begin_close(), conn.tenant());
         let ((client_id, source), user) = (conn.take_applicant(), conn.username().map(Box::from));
         let publisher = Party { tenant, role: Role::Publisher, name: &client_id };
-        each_qos_0(&unprocessed, conn.max_packet_in(), conn.version(), |lost| {
-            self.cx.plane.dropped(Drop::ConnectionClosed, &publisher, lost);
+        for_each_qos0(&unprocessed, conn.max_packet_in(), conn.version(), |lost| {
+            self.cx.clients.dropped(Drop::ConnectionClosed, &publisher, lost);
         });
         if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
             tenant.counters.connected -= 1;
@@ -361,7 +363,7 @@ impl Shard {
     /// Sends the CONNACK and starts delivery.
     fn go_online(&mut self, connecting: Connecting) {
         let Connecting { conn: id, session, present, admission, previous: _ } = connecting;
-        self.cx.plane.counters.connects += 1;
+        self.cx.clients.counters.connects += 1;
         let Some(connect) =
             admission.packet().ok().debug_expect("the CONNECT was decoded when it was admitted")
         else {
@@ -369,15 +371,15 @@ impl Shard {
         };
         if !self.put_connack(id, session, present, &connect, &admission) {
             // The connection was never accepted, so its will is not published.
-            self.shut(id, false);
-            if let Some(made) = self.cx.plane.session(session).filter(|_| !present) {
+            self.close(id, false);
+            if let Some(made) = self.cx.clients.session(session).filter(|_| !present) {
                 // The client never learned its client ID, so it could not resume the session.
                 made.set_expiry(0);
             }
             self.left_while_connecting(session);
             return;
         }
-        if let Some(conn) = self.cx.plane.conn(id) {
+        if let Some(conn) = self.cx.clients.conn(id) {
             conn.go_online();
         }
         timeouts::arm_idle(&mut self.cx, id);
@@ -388,7 +390,7 @@ impl Shard {
         client_events::emit(&mut self.cx, session, ClientEvent::Connect, &details);
         self.claim_client(session);
         self.attach(id, session);
-        self.cx.unhold(id);
+        self.cx.resume_input(id);
         self.check_pause(id);
     }
 
@@ -402,15 +404,15 @@ impl Shard {
         connect: &Connect<'_>,
         admission: &Admission,
     ) -> bool {
-        let expiry = self.cx.plane.session(session).map_or(0, |s| s.expiry_secs());
+        let expiry = self.cx.clients.session(session).map_or(0, |s| s.expiry_secs());
         let mut props = PropsBuf::new();
-        let Some(conn) = self.cx.plane.live_conn(id) else { return false };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return false };
         // Use the connection's values, because the limits may have changed since it was admitted.
         let (acks_max, max_packet, aliases) =
             (conn.publishes().receive_maximum(), conn.max_packet_in(), conn.aliases_in().max());
         if admission.version == Version::V5 {
-            let s = &self.cx.plane.settings;
-            let caps = self.quotas.caps(&self.cx.plane.settings, admission.identity.tenant);
+            let s = &self.cx.clients.settings;
+            let caps = self.quotas.caps(&self.cx.clients.settings, admission.identity.tenant);
             let keep_alive = caps.keep_alive(connect.version, connect.keep_alive);
             let mut list: Vec<Property<'_>> = Vec::new();
             if connect.props.session_expiry().unwrap_or(0) != expiry {
@@ -462,15 +464,15 @@ impl Shard {
             props: props.as_props(),
         });
         // [MQTT-3.1.2-24] None of these properties can be omitted, so an oversized CONNACK is not sent.
-        self.cx.plane.write_if_fits(id, &packet)
+        self.cx.clients.write_if_fits(id, &packet)
     }
 
     /// Whether a CONNECT can proceed now. Sends the refusal if it is over a limit.
-    fn has_room(&mut self, id: ConnId, room: &Room) -> bool {
-        match room {
-            Room::There => true,
-            Room::Asked => false,
-            Room::Refused(reason) => {
+    fn may_proceed(&mut self, id: ConnId, check: &QuotaCheck) -> bool {
+        match check {
+            QuotaCheck::Granted => true,
+            QuotaCheck::Pending => false,
+            QuotaCheck::Refused(reason) => {
                 self.refuse_admission(id, *reason);
                 false
             }

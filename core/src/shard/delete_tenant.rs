@@ -5,7 +5,7 @@
 
 use crate::codec::Reason;
 use crate::ids::{SessionId, TenantId};
-use crate::pending::ops::Asked;
+use crate::pending::ops::AdminCommit;
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
 use crate::store::port::{Append, Expect, Write};
@@ -16,12 +16,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// Maximum number of sessions ended per step.
-const SESSIONS: usize = 256;
+const SESSIONS_PER_STEP: usize = 256;
 /// Maximum number of retained messages removed per step.
-const TOPICS: usize = 1024;
+const TOPICS_PER_STEP: usize = 1024;
 
 /// The append that removes a retained message [MQTT-3.3.1-6].
-pub(super) fn burial(topic: TenantTopic<'_>) -> Append {
+pub(super) fn retained_delete(topic: TenantTopic<'_>) -> Append {
     let message = MountedMessage::new(topic, Content::retained(&[])).to_shared();
     Append { message, partition: EMBEDDED, log: false, retain: true, spill: None }
 }
@@ -33,29 +33,29 @@ impl Shard {
     /// notified of those.
     pub(crate) fn end_tenant(&mut self, token: u64, tenant: TenantId) {
         if self.commits.delivered < self.commits.announced {
-            self.commits.asked.push((self.commits.announced, token, tenant));
+            self.commits.tenant_deletions.push((self.commits.announced, token, tenant));
             return;
         }
         let mut writes = self.end_sessions(tenant);
         if self.cx.is_clustered() {
             writes.clear();
-            self.bring_none(tenant);
+            self.cancel_takeovers(tenant);
         } else {
             writes.extend(self.end_retained(tenant));
         }
         let name = self.cx.tenants.state_mut(tenant).map(|t| t.name.clone()).unwrap_or_default();
         let key = Key::new(Space::Watermark, &name, &[&self.cx.me.0.to_be_bytes()]);
         writes.push(Write::Delete { key, expect: Expect::Any });
-        self.commit_asked(token, Asked::Tenant(tenant), writes);
+        self.commit_admin(token, AdminCommit::Tenant(tenant), writes);
     }
 
     fn end_sessions(&mut self, tenant: TenantId) -> Vec<Write> {
-        let of = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant);
+        let of = self.cx.clients.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant);
         let ids: Vec<SessionId> =
-            of.map(|(idx, generation, _)| SessionId { idx, generation }).take(SESSIONS).collect();
+            of.map(|(idx, generation, _)| SessionId { idx, generation }).take(SESSIONS_PER_STEP).collect();
         let mut writes = Vec::new();
         for id in ids {
-            let Some(session) = self.cx.plane.session(id) else { continue };
+            let Some(session) = self.cx.clients.session(id) else { continue };
             // A deleted tenant's wills are discarded.
             session.take_will();
             let (conn, waiting) = (session.conn(), session.take_waiting_connect());
@@ -68,7 +68,7 @@ impl Shard {
             }
             // The session may have ended with its connection. If its record is being written, the next step
             // ends it.
-            if self.cx.plane.session(id).is_some_and(|s| !s.is_busy() && s.conn().is_none()) {
+            if self.cx.clients.session(id).is_some_and(|s| !s.is_busy() && s.conn().is_none()) {
                 writes.extend(self.end_session_writes(id));
             }
         }
@@ -81,21 +81,22 @@ impl Shard {
             return Vec::new();
         }
         let Some(state) = self.cx.tenants.state_mut(tenant) else { return Vec::new() };
-        let topics: Vec<Box<str>> = state.retained.iter().take(TOPICS).map(|(t, _)| Box::from(t)).collect();
+        let topics: Vec<Box<str>> =
+            state.retained.iter().take(TOPICS_PER_STEP).map(|(t, _)| Box::from(t)).collect();
         let mut writes = Vec::new();
         for topic in topics {
             if topic.starts_with('$') {
                 // The broker's own topics are not stored.
                 state.retained.remove(&topic);
             } else {
-                writes.push(Write::Append(burial(Mount::new(tenant).mount(&topic))));
+                writes.push(Write::Append(retained_delete(Mount::new(tenant).mount(&topic))));
             }
         }
         writes
     }
 
-    pub(super) fn left_of_tenant(&mut self, tenant: TenantId) -> u64 {
-        let sessions = self.cx.plane.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant).count();
+    pub(super) fn remaining_of_tenant(&mut self, tenant: TenantId) -> u64 {
+        let sessions = self.cx.clients.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant).count();
         let others = match &self.cluster {
             Some(cluster) => cluster.loading().filter(|client| client.0 == tenant).count(),
             None => self.cx.tenants.state_mut(tenant).map_or(0, |t| t.retained.len()),
@@ -107,7 +108,7 @@ impl Shard {
         self.groups.forget_tenant(&mut self.cx, tenant);
         self.quotas.forget_tenant(tenant);
         self.cx.links.forget_tenant(tenant);
-        self.cx.plane.drops.forget(tenant);
+        self.cx.clients.drops.forget(tenant);
         if let Some(cluster) = &mut self.cluster {
             cluster.forget_tenant(tenant);
         }

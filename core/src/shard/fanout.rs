@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use smallvec::SmallVec;
 
 /// Maximum number of subscribers served without a job.
-const AT_ONCE: usize = 2048;
+const MAX_IMMEDIATE_FANOUT: usize = 2048;
 
 /// An entry in the fan-out queue.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Shard {
     fn route_to_peers(&mut self, item: &mut Outgoing<'_>) -> bool {
         let Some(tenant) = self.cx.tenants.get(item.parts.tenant.0 as usize) else { return false };
         let (topic, version) = (item.parts.topic, tenant.remote_version);
-        if let Some(peers) = self.route_now.as_ref().and_then(|cache| cache.peers(topic, version)) {
+        if let Some(peers) = self.publisher_cache.as_ref().and_then(|cache| cache.peers(topic, version)) {
             peers.iter().for_each(|shard| self.cx.route_to(*shard, item));
             return !peers.is_empty();
         }
@@ -78,7 +78,7 @@ impl Shard {
             let shards = (0..self.cx.shards).map(ShardIx).zip(&tenant.remote);
             peers.extend(shards.filter(|(_, r)| r.live.may_match_keys(&keys)).map(|(shard, _)| shard));
         }
-        if let Some(cache) = &mut self.route_now {
+        if let Some(cache) = &mut self.publisher_cache {
             cache.set_peers(topic, version, &peers);
         }
         peers.iter().for_each(|shard| self.cx.route_to(*shard, item));
@@ -86,7 +86,7 @@ impl Shard {
     }
 
     /// Fans out a batch of unlogged messages from another shard.
-    pub(crate) fn routed_all(&mut self, batch: &RouteBatch) {
+    pub(crate) fn handle_routed_batch(&mut self, batch: &RouteBatch) {
         for parts in batch.iter() {
             if self.work.is_empty() {
                 self.fan_out(&mut Outgoing::borrowed(parts));
@@ -97,7 +97,7 @@ impl Shard {
     }
 
     /// Fans out an unlogged message from another shard or node.
-    pub(crate) fn routed(&mut self, message: Arc<Message>) {
+    pub(crate) fn handle_routed(&mut self, message: Arc<Message>) {
         if self.work.is_empty() {
             self.fan_out(&mut Outgoing::shared(&message, None));
         } else {
@@ -113,7 +113,7 @@ impl Shard {
         lists.clear();
         let generation = tenant.index().generation();
         let topic = item.parts.topic;
-        let cache = self.route_now.as_mut();
+        let cache = self.publisher_cache.as_mut();
         let known = match &cache {
             Some(own) => own.lists(topic, generation),
             None => self.routes.lists(item.parts.tenant, topic, generation),
@@ -126,8 +126,8 @@ impl Shard {
             let visited = tenant.index().matches(topic, &mut lists);
             // The publisher's shard accepted the message and it may be stored, so it is delivered even over
             // budget.
-            self.cx.plane.counters.match_over_budget +=
-                u64::from(visited > self.cx.plane.settings.max_match_nodes);
+            self.cx.clients.counters.match_over_budget +=
+                u64::from(visited > self.cx.clients.settings.max_match_nodes);
             match cache {
                 Some(own) => own.set_lists(topic, generation, &lists),
                 None => self.routes.set(item.parts.tenant, topic, generation, &lists),
@@ -135,18 +135,18 @@ impl Shard {
         }
         let total: usize = lists.iter().map(|l| tenant.index().list(*l).len()).sum();
         let single = lists.len() == 1;
-        if single && total <= AT_ONCE {
+        if single && total <= MAX_IMMEDIATE_FANOUT {
             // Fast path: a single list has no subscriber twice.
             let mut groups: SmallVec<[(u32, u32); 2]> = SmallVec::new();
             for sub in tenant.index().list(lists[0]) {
                 match sub.key.target() {
                     Target::Session(session) => {
                         let grant =
-                            grant_of(sub, &self.cx.plane.sessions, item.parts.publisher, item.parts.retain);
+                            grant_of(sub, &self.cx.clients.sessions, item.parts.publisher, item.parts.retain);
                         if let Some(grant) = grant {
-                            self.cx.plane.offer(session, item, &grant);
+                            self.cx.clients.offer(session, item, &grant);
                         } else {
-                            self.cx.plane.pass_over(session, item);
+                            self.cx.clients.skip_message(session, item);
                         }
                     }
                     Target::Group { idx, generation } => groups.push((idx, generation)),
@@ -167,15 +167,15 @@ impl Shard {
             if !single {
                 subs.sort_by_key(|s| s.key);
             }
-            merge(&subs, &self.cx.plane.sessions, item.parts.publisher, item.parts.retain, &mut targets);
+            merge(&subs, &self.cx.clients.sessions, item.parts.publisher, item.parts.retain, &mut targets);
             for sub in subs.iter().filter(|sub| sub.no_local()) {
                 if let Target::Session(session) = sub.key.target() {
-                    self.cx.plane.pass_over(session, item);
+                    self.cx.clients.skip_message(session, item);
                 }
             }
         }
         self.cx.lists = lists;
-        if total <= AT_ONCE {
+        if total <= MAX_IMMEDIATE_FANOUT {
             for (target, grant) in &targets {
                 self.deliver(*target, item, grant);
             }
@@ -189,7 +189,7 @@ impl Shard {
 
     fn deliver(&mut self, target: Target, item: &mut Outgoing<'_>, grant: &Grant) {
         match target {
-            Target::Session(session) => self.cx.plane.offer(session, item, grant),
+            Target::Session(session) => self.cx.clients.offer(session, item, grant),
             Target::Group { idx, generation } => self.groups.offer(&mut self.cx, (idx, generation), item),
         }
     }
@@ -216,7 +216,7 @@ impl Shard {
                 *budget -= (end - next) as u32;
                 if end == targets.len() {
                     if let Some((partition, seq)) = pos {
-                        self.cx.plane.head.raise(partition, seq);
+                        self.cx.clients.head.raise(partition, seq);
                     }
                 } else {
                     self.work.push_front(Work::Job { message, pos, passed, targets, next: end });
@@ -260,14 +260,14 @@ impl Shard {
                     return;
                 }
             }
-            self.cx.plane.head.raise(partition, entry.seq);
+            self.cx.clients.head.raise(partition, entry.seq);
         }
         let last = batch.entries.last().map_or(Seq(0), |e| e.seq);
         self.records_between(&batch, last, Seq(u64::MAX));
-        self.cx.plane.head.raise(partition, batch.upto);
+        self.cx.clients.head.raise(partition, batch.upto);
         self.commits.delivered += 1;
         self.pass_fences();
-        self.scans.head_moved(&self.cx.plane.head);
+        self.scans.head_moved(&self.cx.clients.head);
         self.scans.answer_early_gets(&mut self.cx);
     }
 
@@ -289,7 +289,7 @@ impl Shard {
         if self.cx.is_partitioned() {
             self.scans.cache().announced(&mut self.cx.tenants, seq, message);
             if !message.payload().is_empty() {
-                self.quotas.unretain(&mut self.cx.tenants, message.tenant, message.topic());
+                self.quotas.end_retain_reservation(&mut self.cx.tenants, message.tenant, message.topic());
             }
             return;
         }
@@ -299,7 +299,7 @@ impl Shard {
             tenant.remove_retained(message.topic());
         } else {
             self.cx.set_stored_retained(partition, seq, message);
-            self.quotas.unretain(&mut self.cx.tenants, message.tenant, message.topic());
+            self.quotas.end_retain_reservation(&mut self.cx.tenants, message.tenant, message.topic());
         }
     }
 }

@@ -35,10 +35,10 @@ pub(crate) struct Commits {
     /// Connections whose SUBSCRIBE waits for both its barrier and its retained messages.
     loading: Vec<ConnId>,
     /// Tenant deletion steps that wait in the same way, each with the token of its admin request.
-    pub asked: Vec<(u64, u64, TenantId)>,
+    pub tenant_deletions: Vec<(u64, u64, TenantId)>,
 }
 
-crate::field::fields! { Commits { announced, delivered, waiting, arrivals, loading, asked } }
+crate::field::fields! { Commits { announced, delivered, waiting, arrivals, loading, tenant_deletions } }
 
 /// A CONNECT whose store barrier has completed, so all earlier writes have been announced.
 #[derive(Debug)]
@@ -56,14 +56,14 @@ crate::field::fields! { Arrival { until, conn, admission, at } }
 impl Shard {
     /// Whether a SUBSCRIBE may be handled now. If not, the connection resumes once it has passed the fence.
     pub(crate) fn may_subscribe(&mut self, id: ConnId, frame: &codec::Frame<'_>) -> bool {
-        let (me, alone) = (self.cx.me, self.cx.shards == 1);
+        let (me, single_shard) = (self.cx.me, self.cx.shards == 1);
         let shared = self.cx.is_clustered();
         // A node that is cut off cannot learn what other nodes have acknowledged, however long it waits. It may also only
         // have stalled, which `pass_fences` checks.
         let cut_off = self.cx.is_cut_off();
         let all_delivered = self.commits.announced == self.commits.delivered;
-        let Some(conn) = self.cx.plane.live_conn(id) else { return false };
-        if conn.has_passed_fence() || (alone && all_delivered && !shared) {
+        let Some(conn) = self.cx.clients.live_conn(id) else { return false };
+        if conn.has_passed_fence() || (single_shard && all_delivered && !shared) {
             return self.is_fanned_out(id);
         }
         conn.wait_at_fence(cut_off);
@@ -73,7 +73,7 @@ impl Shard {
         if shared && !cut_off {
             // The barrier covers the messages that other nodes have acknowledged.
             self.cx.read(Op::Fence { conn: id }, Read::Barrier);
-        } else if alone && !shared {
+        } else if single_shard && !shared {
             self.commits.waiting.push((self.commits.announced, id));
         } else {
             // `Context::send` would bypass the driver's mailbox and overtake the announcements in it.
@@ -86,25 +86,25 @@ impl Shard {
     /// With `preload`, the SUBSCRIBE also waits for their retained messages.
     fn want_filters(&mut self, id: ConnId, frame: &codec::Frame<'_>, preload: bool) {
         let Some((session, version, tenant)) =
-            self.cx.plane.live_conn(id).map(|conn| (conn.session(), conn.version(), conn.tenant()))
+            self.cx.clients.live_conn(id).map(|conn| (conn.session(), conn.version(), conn.tenant()))
         else {
             return;
         };
         let Ok(codec::Packet::Subscribe(packet)) = codec::decode(frame, version) else { return };
         let mut filters = Vec::new();
         for (filter, options) in
-            packet.filters.iter().take(self.cx.plane.settings.max_filters_per_subscribe as usize)
+            packet.filters.iter().take(self.cx.clients.settings.max_filters_per_subscribe as usize)
         {
             let shared = topic::split_share(filter).ok().flatten();
             let retained = preload && shared.is_none() && options.retain_handling < 2;
             let filter = shared.map_or(filter, |shared| shared.filter);
-            let valid = topic::check_filter(filter, &self.cx.plane.settings.topic_limits).is_ok();
-            let Some(session) = self.cx.plane.session(session).filter(|_| valid) else { continue };
+            let valid = topic::check_filter(filter, &self.cx.clients.settings.topic_limits).is_ok();
+            let Some(session) = self.cx.clients.session(session).filter(|_| valid) else { continue };
             if session
                 .permissions()
-                .is_none_or(|rights| rights.check(&Request::subscribe(filter, options.qos)).allowed)
+                .is_none_or(|permissions| permissions.check(&Request::subscribe(filter, options.qos)).allowed)
             {
-                self.cx.want(tenant, filter);
+                self.cx.add_demand(tenant, filter);
                 filters.extend(retained.then(|| Box::from(filter)));
             }
         }
@@ -116,7 +116,7 @@ impl Shard {
 
     /// True if no message accepted earlier still waits for its fan-out. Otherwise the connection resumes later.
     pub(crate) fn is_fanned_out(&mut self, id: ConnId) -> bool {
-        let Some(conn) = self.cx.plane.live_conn(id) else { return false };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return false };
         let done = !conn.wait_for_fanouts(!self.work.is_empty());
         if !done {
             self.work.push_back(Work::Resume { conn: id });
@@ -125,27 +125,32 @@ impl Shard {
     }
 
     pub(crate) fn fanned_out(&mut self, id: ConnId) {
-        if let Some(conn) = self.cx.plane.conn(id) {
+        if let Some(conn) = self.cx.clients.conn(id) {
             conn.fanouts_done();
-            self.cx.unheld.push(id);
+            self.cx.resumable.push(id);
         }
     }
 
     /// Handles the end of a CONNECT's store barrier in a cluster. The records that locate its session were announced
     /// before that, but may still be queued behind fan-outs.
-    pub(crate) fn arrival_told(&mut self, conn: ConnId, admission: Box<Admission>, at: Option<(Seq, bool)>) {
+    pub(crate) fn connect_barrier_done(
+        &mut self,
+        conn: ConnId,
+        admission: Box<Admission>,
+        at: Option<(Seq, bool)>,
+    ) {
         let until = self.commits.announced;
         match at {
             Some(at) if until > self.commits.delivered => {
                 self.commits.arrivals.push(Arrival { until, conn, admission, at });
             }
-            _ => self.arrived(conn, admission, at),
+            _ => self.session_located(conn, admission, at),
         }
     }
 
     /// Handles the end of a SUBSCRIBE's barrier, or the loading of its retained messages. If it waits for both, the first
     /// call only removes it from `loading`.
-    pub(crate) fn fence_read(&mut self, conn: ConnId) {
+    pub(crate) fn fence_reached(&mut self, conn: ConnId) {
         if let Some(at) = self.commits.loading.iter().position(|id| *id == conn) {
             self.commits.loading.swap_remove(at);
             return;
@@ -160,22 +165,22 @@ impl Shard {
         let mut waiting = core::mem::take(&mut self.commits.waiting);
         for (_, id) in waiting.extract_if(.., |(until, _)| *until <= delivered) {
             let cut_off = self.cx.is_cut_off();
-            let Some(conn) = self.cx.plane.conn(id).filter(|conn| conn.waits_at_fence()) else { continue };
+            let Some(conn) = self.cx.clients.conn(id).filter(|conn| conn.waits_at_fence()) else { continue };
             if conn.pass_fence(!cut_off) {
-                self.cx.unheld.push(id);
+                self.cx.resumable.push(id);
             } else {
                 // The process had only stalled: its mailbox held the missing lease renewals.
                 self.cx.read(Op::Fence { conn: id }, Read::Barrier);
             }
         }
         self.commits.waiting = waiting;
-        let told: Vec<Arrival> = self.commits.arrivals.extract_if(.., |a| a.until <= delivered).collect();
-        for Arrival { conn, admission, at, .. } in told {
-            self.arrived(conn, admission, Some(at));
+        let ready: Vec<Arrival> = self.commits.arrivals.extract_if(.., |a| a.until <= delivered).collect();
+        for Arrival { conn, admission, at, .. } in ready {
+            self.session_located(conn, admission, Some(at));
         }
-        for (until, token, tenant) in core::mem::take(&mut self.commits.asked) {
+        for (until, token, tenant) in core::mem::take(&mut self.commits.tenant_deletions) {
             if until > delivered {
-                self.commits.asked.push((until, token, tenant));
+                self.commits.tenant_deletions.push((until, token, tenant));
             } else {
                 self.end_tenant(token, tenant);
             }

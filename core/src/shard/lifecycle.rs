@@ -28,7 +28,7 @@ impl Shard {
     pub(crate) fn add_session(&mut self, session: Session) -> SessionId {
         let (tenant, client_id) = session.client_key();
         let persistent = session.is_persistent();
-        let (idx, generation) = self.cx.plane.sessions.insert(session);
+        let (idx, generation) = self.cx.clients.sessions.insert(session);
         let id = SessionId { idx, generation };
         if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
             tenant.clients.insert(client_id, id);
@@ -41,7 +41,7 @@ impl Shard {
     /// Activates a session's subscriptions and resends its unfinished deliveries once its connection is
     /// online.
     pub(crate) fn attach(&mut self, conn: ConnId, id: SessionId) {
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         let mount = session.mount();
         let subscriptions: Vec<(Box<str>, SubOptions, u32)> =
             session.subscriptions().iter().map(|(filter, s)| (filter.clone(), s.options(), s.id())).collect();
@@ -52,7 +52,7 @@ impl Shard {
                 entry.insert(Sub::new(SubKey::session(id), *options, *sub_id));
             }
         }
-        debug_assert!(self.cx.plane.conn(conn).is_some_and(|c| c.is_online()));
+        debug_assert!(self.cx.clients.conn(conn).is_some_and(|c| c.is_online()));
         offline::unwatch_backlog(&mut self.cx, id);
         sharing::report_presence(&mut self.cx, id);
         persistence::store_pending(&mut self.cx, id);
@@ -62,16 +62,16 @@ impl Shard {
 
     /// Detaches a closing connection from its session.
     pub(crate) fn detach(&mut self, conn: ConnId, id: SessionId, publish_will: bool, was_online: bool) {
-        let now = self.cx.plane.now;
-        if let Some(tenant) = self.cx.plane.conn(conn).map(|c| c.tenant())
+        let now = self.cx.clients.now;
+        if let Some(tenant) = self.cx.clients.conn(conn).map(|c| c.tenant())
             && let Some(state) = self.cx.tenants.state_mut(tenant)
         {
             state.counters.connected -= 1;
             self.quotas.release_conn(&mut self.cx, conn, tenant);
         }
-        let head = self.cx.plane.head.clone();
+        let head = self.cx.clients.head.clone();
         // A connection that is still waiting for its session has none.
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.clients.session(id) else { return };
         if session.conn() != Some(conn) {
             return;
         }
@@ -88,7 +88,7 @@ impl Shard {
         let mount = session.mount();
         let filters: Vec<Box<str>> = session.subscriptions().keys().cloned().collect();
         let lost = Lost::unseen(lost, Some(QoS::AtMostOnce));
-        self.cx.plane.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
+        self.cx.clients.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
         for filter in &filters {
             if let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter)) {
                 entry.remove(SubKey::session(id));
@@ -96,13 +96,13 @@ impl Shard {
         }
         self.scans.cancel(id);
 
-        self.gone(id);
+        self.end_or_go_offline(id);
     }
 
     /// Ends a session that has lost its connection, or takes it offline if it has to remain.
-    pub(crate) fn gone(&mut self, id: SessionId) {
-        let awaited = self.awaits_moved(id);
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+    pub(crate) fn end_or_go_offline(&mut self, id: SessionId) {
+        let awaited = self.awaits_redirect(id);
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         if !session.outlives_connection() && !awaited {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
@@ -111,48 +111,48 @@ impl Shard {
         sharing::report_presence(&mut self.cx, id);
         sharing::return_queued(&mut self.cx, id);
         self.persistence.store_offline(&mut self.cx, id);
-        self.arm_away(id);
+        self.schedule_deadlines(id);
         offline::watch_backlog(&mut self.cx, id);
     }
 
     /// Schedules an offline session's expiry and will.
-    pub(crate) fn arm_away(&mut self, id: SessionId) {
-        let now = self.cx.plane.now.mono;
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+    pub(crate) fn schedule_deadlines(&mut self, id: SessionId) {
+        let now = self.cx.clients.now.mono;
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         let expiry = session.expiry_secs();
         let will = session.will().map(|w| w.delay_secs);
         if expiry != u32::MAX {
-            self.absences.set(id, Due::End, now.after_millis(u64::from(expiry) * 1000));
+            self.deadlines.set(id, Due::End, now.after_millis(u64::from(expiry) * 1000));
         }
         match will {
             Some(0) => self.will_due(id),
-            Some(delay) => self.absences.set(id, Due::Will, now.after_millis(u64::from(delay) * 1000)),
+            Some(delay) => self.deadlines.set(id, Due::Will, now.after_millis(u64::from(delay) * 1000)),
             None => {}
         }
     }
 
     /// Schedules a restored session's expiry after the rest of its interval instead of the whole interval.
-    pub(crate) fn expiry_due_soon(&mut self, id: SessionId) {
-        let now = self.cx.plane.now;
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+    pub(crate) fn schedule_remaining_expiry(&mut self, id: SessionId) {
+        let now = self.cx.clients.now;
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         let Some(away) = session.away() else { return };
         if session.expiry_secs() != u32::MAX {
-            let left = away.left_of(session.expiry_secs(), now);
-            self.absences.set(id, Due::End, now.mono.after_millis(left));
+            let left = away.millis_left(session.expiry_secs(), now);
+            self.deadlines.set(id, Due::End, now.mono.after_millis(left));
         }
     }
 
     /// Ends a session if its expiry interval has passed.
     pub(crate) fn expiry_due(&mut self, id: SessionId) {
-        let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
-        let Some(session) = self.cx.plane.session(id).filter(|s| s.away().is_some()) else { return };
+        let (now, hold_secs) = (self.cx.clients.now, self.cx.will_hold_secs());
+        let Some(session) = self.cx.clients.session(id).filter(|s| s.away().is_some()) else { return };
         if session.expiry_secs() == u32::MAX || session.conn().is_some() {
             return;
         }
-        let left = session.absence_left(session.expiry_secs(), hold_secs, now);
+        let left = session.offline_millis_left(session.expiry_secs(), hold_secs, now);
         if session.is_busy() || left > 0 {
             // Too early (the client reconnected and left again), or a write is in flight.
-            self.absences.set(id, Due::End, now.mono.after_millis(left.max(100)));
+            self.deadlines.set(id, Due::End, now.mono.after_millis(left.max(100)));
             return;
         }
         let tenant = session.tenant();
@@ -165,7 +165,7 @@ impl Shard {
 
     /// Commits writes that undo an earlier write of an existing session.
     pub(crate) fn commit_undo(&mut self, id: SessionId, mut writes: Vec<Write>) {
-        persistence::guard(&mut self.cx, id, &mut writes);
+        persistence::make_conditional(&mut self.cx, id, &mut writes);
         self.commit_end(writes);
     }
 
@@ -176,16 +176,16 @@ impl Shard {
                 Write::Append(append) => Some(Arc::clone(&append.message)),
                 _ => None,
             });
-            let class = self.cx.class();
-            self.cx.commit(Op::End { will }, writes, class);
+            let durability = self.cx.durability();
+            self.cx.commit(Op::End { will }, writes, durability);
         }
     }
 
     /// Ends a session in memory. Returns the writes that delete its records and publish its will.
     pub(crate) fn end_session_writes(&mut self, id: SessionId) -> Vec<Write> {
         offline::unwatch_backlog(&mut self.cx, id);
-        let (mut writes, now) = (self.fire_will(id, false), self.cx.plane.now);
-        if let Some(session) = self.cx.plane.session(id) {
+        let (mut writes, now) = (self.fire_will(id, false), self.cx.clients.now);
+        if let Some(session) = self.cx.clients.session(id) {
             // Otherwise groups could reassign the returned messages to it before they learn that it has left.
             session.detach(now);
         }
@@ -196,8 +196,8 @@ impl Shard {
         sharing::keep_inflight(&mut self.cx, id, None);
         let me = self.cx.me;
         // A clean session that is taken over by another node has already ended with its connection.
-        let Some(mut session) = self.cx.plane.sessions.remove(id.idx, id.generation) else { return writes };
-        self.absences.forget(id);
+        let Some(mut session) = self.cx.clients.sessions.remove(id.idx, id.generation) else { return writes };
+        self.deadlines.forget(id);
         self.cx.readmit.extend(session.take_waiting_connect());
         let tenant_id = session.tenant();
         let member = MemberRef { shard: me, session: id, uid: session.uid() };
@@ -257,21 +257,21 @@ impl Shard {
 
     /// Handles a CONNECT that was stored after its client had disconnected.
     pub(crate) fn left_while_connecting(&mut self, id: SessionId) {
-        let now = self.cx.plane.now;
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let now = self.cx.clients.now;
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         if session.conn().is_none() {
             session.detach(now);
-            self.gone(id);
+            self.end_or_go_offline(id);
         }
     }
 
     /// Rolls a session back after its CONNECT could not be stored.
     pub(crate) fn connect_failed(&mut self, id: SessionId, present: bool, previous: Option<Box<Will>>) {
-        let now = self.cx.plane.now;
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let now = self.cx.clients.now;
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         session.cancel_connect(previous, now);
         if present {
-            self.arm_away(id);
+            self.schedule_deadlines(id);
         } else {
             // The new session must leave nothing behind. If the store did apply the write, the delete undoes
             // it.
@@ -285,22 +285,22 @@ impl Shard {
 
     /// Handles the result of storing an offline session's cursor and record. After a failure, the next flush
     /// writes them again.
-    pub(crate) fn left(&mut self, id: SessionId, result: &CommitResult) {
-        let Some(session) = self.cx.plane.session(id) else { return };
+    pub(crate) fn offline_cursor_stored(&mut self, id: SessionId, result: &CommitResult) {
+        let Some(session) = self.cx.clients.session(id) else { return };
         session.stored_mut().end_leaving(result);
-        self.away_stored(id, result);
+        self.offline_record_stored(id, result);
         self.persistence.store_swept(&mut self.cx, id);
     }
 
     /// Handles the result of storing an offline session's record.
-    pub(crate) fn away_stored(&mut self, id: SessionId, result: &CommitResult) {
+    pub(crate) fn offline_record_stored(&mut self, id: SessionId, result: &CommitResult) {
         if self.cx.is_clustered()
             && matches!(result, CommitResult::Unknown | CommitResult::Refused(Refusal::Conflict { .. }))
         {
-            self.doubt_session(id);
+            self.reload_session(id);
             return;
         }
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.clients.session(id) else { return };
         self.cx.readmit.extend(session.end_record_write());
         match result {
             CommitResult::Done { last } => {

@@ -29,7 +29,7 @@ pub use crate::context::ShardConfig;
 
 pub use stats::Census;
 
-use crate::cluster::moving::Moving;
+use crate::cluster::moving::Redirects;
 use crate::conn::Conn;
 use crate::conn::outbuf::OutBuf;
 use crate::context::Context;
@@ -43,14 +43,14 @@ use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::retained::scan::Scans;
 use crate::route_cache::{RouteCache, RouteTable};
-use crate::session::deadlines::Absences;
+use crate::session::deadlines::Deadlines;
 use crate::settings::Settings;
 use crate::shard::cluster::Cluster;
 use crate::shard::fanout::Work;
 use crate::shard::fence::Commits;
 use crate::shard::input::{Input, Outbox, Step};
 use crate::shard::restore::Restoring;
-use crate::shard::suback::Gate;
+use crate::shard::suback::PendingSubAck;
 use crate::slab::Slab;
 use crate::time::{Mono, Now};
 use alloc::boxed::Box;
@@ -65,7 +65,7 @@ pub mod peer {
 
 /// A gap of this many ms between calls means that the process stalled, because a timer fires every
 /// [`timers::FLOOR_MS`].
-const STILL_MS: u64 = 2 * timers::FLOOR_MS;
+const STALL_MS: u64 = 2 * timers::FLOOR_MS;
 /// Number of entries queued behind a large fan-out above which the shard applies backpressure.
 const WORK_MAX: usize = 4096;
 /// The follow-up buffer is reused up to this capacity.
@@ -80,19 +80,19 @@ pub struct Shard {
     pub(crate) scans: Scans,
     pub(crate) persistence: Persistence,
     pub(crate) expiry: ExpirySweep,
-    pub(crate) absences: Absences,
-    pub(crate) moving: Moving,
+    pub(crate) deadlines: Deadlines,
+    pub(crate) redirects: Redirects,
     /// `None` on a single node.
     pub(crate) cluster: Option<Box<Cluster>>,
     /// Pending SUBACKs and UNSUBACKs.
-    pub(crate) gates: Slab<Gate>,
-    /// The entry of `gates` that waits for the response with a given token.
+    pub(crate) pending_acks: Slab<PendingSubAck>,
+    /// The entry of `pending_acks` that waits for the response with a given token.
     pub(crate) tokens: hashbrown::HashMap<u64, (u32, u32), foldhash::fast::FixedState>,
     pub(crate) work: VecDeque<Work>,
     pub(crate) commits: Commits,
     pub(crate) restored: Restoring,
     /// The route cache of the connection whose PUBLISH is being handled.
-    pub(crate) route_now: Option<Box<RouteCache>>,
+    pub(crate) publisher_cache: Option<Box<RouteCache>>,
     /// The route cache for messages from other shards and from the log.
     pub(crate) routes: RouteTable,
     started: Mono,
@@ -101,8 +101,8 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, absences, moving, cluster, gates, tokens, work, commits, restored,
-        route_now, routes, started;
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, cluster, pending_acks, tokens, work, commits, restored,
+        publisher_cache, routes, started;
         fired(put_none, take_new)
     }
 }
@@ -118,15 +118,15 @@ impl Shard {
             scans: Scans::default(),
             persistence: Persistence::default(),
             expiry: ExpirySweep::default(),
-            absences: Absences::default(),
-            moving: Moving::default(),
+            deadlines: Deadlines::default(),
+            redirects: Redirects::default(),
             cluster: cx.is_clustered().then(Box::default),
-            gates: Slab::default(),
+            pending_acks: Slab::default(),
             tokens: hashbrown::HashMap::with_hasher(foldhash::fast::FixedState::with_seed(cx.hash_seed)),
             work: VecDeque::new(),
             commits: Commits::default(),
             restored: Restoring::default(),
-            route_now: None,
+            publisher_cache: None,
             routes: RouteTable::new(cx.hash_seed),
             started: now.mono,
             fired: Vec::new(),
@@ -138,9 +138,9 @@ impl Shard {
     }
 
     #[inline]
-    fn tell_time(&mut self, now: Now) {
-        let before = core::mem::replace(&mut self.cx.plane.now, now);
-        if now.mono.micros_since(before.mono) > STILL_MS * 1000
+    fn set_time(&mut self, now: Now) {
+        let before = core::mem::replace(&mut self.cx.clients.now, now);
+        if now.mono.micros_since(before.mono) > STALL_MS * 1000
             && let Some(membership) = &mut self.cx.membership
         {
             membership.resume(now.mono);
@@ -149,13 +149,13 @@ impl Shard {
 
     /// Processes one input. [`Shard::poll`] returns the resulting effects.
     pub fn handle(&mut self, now: Now, input: Input<'_>) {
-        self.tell_time(now);
+        self.set_time(now);
         match input {
             Input::Received { conn, bytes } => self.received(conn, bytes),
             Input::Admit { conn, admission } => self.admit(conn, admission),
-            Input::Ended { conn } => self.ended(conn),
-            Input::Closed { conn } => self.closed(conn),
-            Input::Peer { from, msg } => self.peer(from, msg),
+            Input::Ended { conn } => self.handle_ended(conn),
+            Input::Closed { conn } => self.handle_closed(conn),
+            Input::Peer { from, msg } => self.handle_peer(from, msg),
             Input::Committed(batch) => {
                 self.commits.announced += 1;
                 self.scans.announced(&batch);
@@ -165,27 +165,27 @@ impl Shard {
             Input::ReadDone { op, result } => self.read_done(op, result),
             Input::AuthDone { op, answer } => self.auth_done(op, answer),
             Input::Restore(record) => self.restore(record),
-            Input::Cast { from, cast } => self.cast_heard(from, cast),
+            Input::Cast { from, cast } => self.handle_broadcast(from, cast),
             Input::Letter { from, shard, letter } => self.link_message(from, shard, letter),
             Input::Tick => {}
             Input::Reconfigure { settings, tenancy } => {
                 let backlog =
                     |s: &Settings| (s.offline, s.application_max_bytes, s.application_clients.clone());
-                let changed = backlog(&settings) != backlog(&self.cx.plane.settings);
-                self.cx.plane.settings = settings;
+                let changed = backlog(&settings) != backlog(&self.cx.clients.settings);
+                self.cx.clients.settings = settings;
                 self.cx.rules_version += 1;
                 let limited = self.quotas.has_offline_limits();
                 let rules = core::mem::take(&mut self.cx.tenancy.rules);
                 self.cx.set_tenancy(tenancy);
                 self.quotas.apply_limits(&mut self.cx);
                 self.scans.cache().load_limited(&mut self.cx, &self.quotas);
-                permissions::refresh_rights(&mut self.cx, &rules);
+                permissions::refresh(&mut self.cx, &rules);
                 if changed || limited || self.quotas.has_offline_limits() {
                     offline::offline_limits_changed(&mut self.cx);
                 }
             }
-            Input::Ask { token, ask } => self.ask(token, ask),
-            Input::Relieve => self.relieve(),
+            Input::Ask { token, ask } => self.handle_admin(token, ask),
+            Input::Relieve => self.shed_load(),
             Input::Move(order) => self.move_clients(order),
             Input::Drain { reason } => self.drain(reason),
         }
@@ -195,15 +195,15 @@ impl Shard {
 
     /// Does a bounded amount of pending work and moves the effects to `out`.
     pub fn poll(&mut self, now: Now, out: &mut Outbox) -> Step {
-        self.tell_time(now);
-        let mut budget = self.cx.plane.settings.step_budget.max(1);
+        self.set_time(now);
+        let mut budget = self.cx.clients.settings.step_budget.max(1);
         while budget > 0 && self.do_work(&mut budget) {
             self.settle();
         }
         self.settle();
-        out.dirty.append(&mut self.cx.plane.dirty);
+        out.dirty.append(&mut self.cx.clients.dirty);
         for id in &out.dirty {
-            if let Some(conn) = self.cx.plane.conn(*id) {
+            if let Some(conn) = self.cx.clients.conn(*id) {
                 conn.mark_clean();
             }
         }
@@ -215,8 +215,8 @@ impl Shard {
         out.effects.append(&mut self.cx.effects);
         // The check takes linear time, so a larger shard runs it only from a timer.
         #[cfg(debug_assertions)]
-        if self.cx.plane.conns.len() + self.cx.plane.sessions.len() <= 64 {
-            self.cx.plane.check_invariants();
+        if self.cx.clients.conns.len() + self.cx.clients.sessions.len() <= 64 {
+            self.cx.clients.check_invariants();
         }
         out.drained = self.cx.draining && self.is_quiet();
         if self.has_work() { Step::More } else { Step::Idle { wake: self.next_timer() } }
@@ -233,14 +233,14 @@ impl Shard {
     #[must_use]
     pub fn connection_of(&self, tenant: crate::ids::TenantId, client_id: &str) -> Option<ConnId> {
         let session = *self.cx.tenants.get(tenant.0 as usize)?.clients.get(client_id)?;
-        self.cx.plane.sessions.get(session.idx, session.generation)?.conn()
+        self.cx.clients.sessions.get(session.idx, session.generation)?.conn()
     }
 
     /// The received bytes of a connection that are not processed yet. They start at a packet.
     #[doc(hidden)]
     pub fn unprocessed(&self, id: ConnId) -> &[u8] {
         self.cx
-            .plane
+            .clients
             .conns
             .get(id.idx as usize)
             .and_then(Option::as_ref)
@@ -249,15 +249,15 @@ impl Shard {
 
     /// A connection's pending output.
     pub fn output(&mut self, conn: ConnId) -> Option<&mut OutBuf> {
-        self.cx.plane.conn(conn).map(Conn::out_mut)
+        self.cx.clients.conn(conn).map(Conn::out_mut)
     }
 
     /// Reports that the driver has written `n` bytes of a connection's output.
     pub fn wrote(&mut self, now: Now, id: ConnId, n: usize) {
-        self.tell_time(now);
-        self.cx.plane.counters.bytes_out += n as u64;
-        let low = self.cx.plane.settings.out_high_water / 2;
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        self.set_time(now);
+        self.cx.clients.counters.bytes_out += n as u64;
+        let low = self.cx.clients.settings.out_high_water / 2;
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         conn.wrote(n, now.mono);
         if conn.out().len() > low {
             return;
@@ -265,11 +265,11 @@ impl Shard {
         let (session, paused) = (conn.session(), conn.is_paused());
         if paused {
             // It may have been paused because it was not reading its responses.
-            self.cx.unhold(id);
+            self.cx.resume_input(id);
         }
-        let waits = self.cx.plane.session(session).is_some_and(|s| s.has_more_to_send());
+        let waits = self.cx.clients.session(session).is_some_and(|s| s.has_more_to_send());
         if waits {
-            self.cx.plane.pump(session);
+            self.cx.clients.pump(session);
         }
         if waits || paused {
             self.settle();
@@ -280,19 +280,19 @@ impl Shard {
     /// follow-ups.
     pub(crate) fn settle(&mut self) {
         loop {
-            if let Some(conn) = self.cx.unheld.pop() {
+            if let Some(conn) = self.cx.resumable.pop() {
                 self.process_held(conn);
             } else if let Some((conn, admission)) = self.cx.readmit.pop() {
-                self.choose_again(conn, admission);
-            } else if let Some(msg) = self.cx.own_mail.pop_front() {
-                self.peer(self.cx.me, msg);
-            } else if !self.cx.plane.followups.is_empty() {
-                let mut batch = core::mem::take(&mut self.cx.plane.followups);
+                self.retry_connect(conn, admission);
+            } else if let Some(msg) = self.cx.own_messages.pop_front() {
+                self.handle_peer(self.cx.me, msg);
+            } else if !self.cx.clients.followups.is_empty() {
+                let mut batch = core::mem::take(&mut self.cx.clients.followups);
                 for followup in batch.drain(..) {
                     self.follow_up(followup);
                 }
-                if self.cx.plane.followups.is_empty() && batch.capacity() <= KEPT_FOLLOWUPS {
-                    self.cx.plane.followups = batch;
+                if self.cx.clients.followups.is_empty() && batch.capacity() <= KEPT_FOLLOWUPS {
+                    self.cx.clients.followups = batch;
                 }
             } else {
                 return self.count_sent();
@@ -301,8 +301,8 @@ impl Shard {
     }
 
     fn count_sent(&mut self) {
-        for (tenant, count) in self.cx.plane.sent.drain(..) {
-            self.cx.plane.counters.publish_out += count;
+        for (tenant, count) in self.cx.clients.sent.drain(..) {
+            self.cx.clients.counters.publish_out += count;
             if let Some(tenant) = self.cx.tenants.get_mut(tenant.0 as usize) {
                 tenant.counters.publish_out += count;
             }
@@ -311,7 +311,7 @@ impl Shard {
 
     fn has_work(&self) -> bool {
         let plans = self.scans.has_ready() || self.persistence.is_flushing();
-        plans || !self.work.is_empty() || !self.cx.plane.followups.is_empty()
+        plans || !self.work.is_empty() || !self.cx.clients.followups.is_empty()
     }
 
     fn do_work(&mut self, budget: &mut u32) -> bool {
@@ -332,18 +332,18 @@ impl Shard {
     }
 
     fn is_quiet(&self) -> bool {
-        self.cx.ops.is_empty() && self.work.is_empty() && self.cx.plane.conns.iter().all(Option::is_none)
+        self.cx.ops.is_empty() && self.work.is_empty() && self.cx.clients.conns.iter().all(Option::is_none)
     }
 
     /// Reports that the driver has stopped or resumed reading a connection. Keep alive is suspended
     /// meanwhile.
     pub fn set_unread(&mut self, now: Now, id: ConnId, unread: bool) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         conn.set_unread(unread, now.mono);
     }
 
     /// Whether a connection has published, so that reading it may increase memory use.
     pub fn has_published(&mut self, id: ConnId) -> bool {
-        self.cx.plane.conn(id).is_some_and(|conn| conn.has_published())
+        self.cx.clients.conn(id).is_some_and(|conn| conn.has_published())
     }
 }

@@ -10,7 +10,7 @@ use crate::delivery::permissions::{self, Requester};
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{ConnId, SessionId};
 use crate::message::{Message, MessageParts, QoS};
-use crate::pending::ops::{HeldRoom, InboundId, Op};
+use crate::pending::ops::{InboundId, Op, RetainReservation};
 use crate::persistence;
 use crate::planted::{Planted, is_planted};
 use crate::session::outgoing::Outgoing;
@@ -87,24 +87,24 @@ pub(crate) fn check_publish(
 }
 
 impl Shard {
-    pub(crate) fn publish_in(
+    pub(crate) fn handle_publish(
         &mut self,
         id: ConnId,
         session: SessionId,
         publish: &Publish<'_>,
     ) -> Result<(), Violation> {
-        self.cx.plane.counters.publish_in += 1;
+        self.cx.clients.counters.publish_in += 1;
         match publish.props.topic_alias() {
-            None => self.publish_named(id, session, publish, publish.topic),
+            None => self.publish_to_topic(id, session, publish, publish.topic),
             Some(alias) => {
                 let topic = self.resolve_alias(id, alias, publish.topic)?;
-                self.publish_named(id, session, publish, &topic)
+                self.publish_to_topic(id, session, publish, &topic)
             }
         }
     }
 
     fn resolve_alias(&mut self, id: ConnId, alias: u16, topic: &str) -> Result<String, Violation> {
-        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(String::new()) };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(String::new()) };
         let tenant = conn.tenant();
         let named = if topic.is_empty() {
             conn.aliases_in().get(alias).map(String::from)
@@ -120,7 +120,7 @@ impl Shard {
         })
     }
 
-    fn publish_named(
+    fn publish_to_topic(
         &mut self,
         id: ConnId,
         session_id: SessionId,
@@ -128,16 +128,16 @@ impl Shard {
         topic: &str,
     ) -> Result<(), Violation> {
         // The shard holds the connection's cache for the duration of this publish.
-        self.route_now = self.cx.plane.conn(id).and_then(Conn::take_route_cache);
-        let outcome = self.publish_cached(id, session_id, publish, topic);
-        let cache = self.route_now.take();
-        if let Some(conn) = self.cx.plane.conn(id) {
+        self.publisher_cache = self.cx.clients.conn(id).and_then(Conn::take_route_cache);
+        let outcome = self.authorize_publish(id, session_id, publish, topic);
+        let cache = self.publisher_cache.take();
+        if let Some(conn) = self.cx.clients.conn(id) {
             conn.return_route_cache(cache);
         }
         outcome
     }
 
-    fn publish_cached(
+    fn authorize_publish(
         &mut self,
         id: ConnId,
         session_id: SessionId,
@@ -145,45 +145,45 @@ impl Shard {
         topic: &str,
     ) -> Result<(), Violation> {
         let rules = self.cx.rules_version;
-        let known_topic = self.route_now.as_ref().is_some_and(|c| c.knows(topic, rules));
-        check_publish(&self.cx.plane.settings, publish, topic, known_topic)?;
-        if let Some(conn) = self.cx.plane.conn(id)
+        let known_topic = self.publisher_cache.as_ref().is_some_and(|c| c.has_topic(topic, rules));
+        check_publish(&self.cx.clients.settings, publish, topic, known_topic)?;
+        if let Some(conn) = self.cx.clients.conn(id)
             && conn.quota().limits_packets()
         {
             let tenant = conn.tenant();
-            self.quotas.check_limited(&mut self.cx.plane, id, tenant, publish, topic)?;
+            self.quotas.check_limited(&mut self.cx.clients, id, tenant, publish, topic)?;
         }
-        let wall = self.cx.plane.now.wall;
-        let expiry = cap_expiry(publish.props.message_expiry(), &self.cx.plane.settings);
-        let Some(session) = self.cx.plane.live_session(session_id) else { return Ok(()) };
+        let wall = self.cx.clients.now.wall;
+        let expiry = cap_expiry(publish.props.message_expiry(), &self.cx.clients.settings);
+        let Some(session) = self.cx.clients.live_session(session_id) else { return Ok(()) };
         let (mount, uid) = (session.mount(), session.uid());
         let known = publish.qos == QoS::ExactlyOnce && session.inbound().is_accepted(publish.packet_id);
         let unreleased = session.inbound().len();
         let stores_id = publish.qos == QoS::ExactlyOnce
             && session.is_persistent()
             && !session.inbound().contains(publish.packet_id);
-        if !known_topic || self.route_now.as_ref().is_some_and(|c| c.by_quality) {
+        if !known_topic || self.publisher_cache.as_ref().is_some_and(|c| c.per_publish) {
             let request = Request::publish(topic, publish.qos, publish.retain);
             let reserved = Verdict::before_rules(&request).filter(|_| {
                 !(topic.starts_with("$SYS/broker/connection/")
                     && session.client_id().starts_with(CONNECTOR_PREFIX))
             });
-            let (denied, by_quality) = match (reserved, session.permissions()) {
-                (None, Some(rights)) => {
-                    let verdict = rights.check(&request);
-                    (Some(verdict).filter(|v| !v.allowed), rights.asks_quality())
+            let (denied, per_publish) = match (reserved, session.permissions()) {
+                (None, Some(permissions)) => {
+                    let verdict = permissions.check(&request);
+                    (Some(verdict).filter(|v| !v.allowed), permissions.asks_quality())
                 }
                 (decided, _) => (decided, false),
             };
-            let cache = self.route_now.get_or_insert_default();
+            let cache = self.publisher_cache.get_or_insert_default();
             if known_topic {
                 cache.denied = denied;
             } else {
-                cache.learn(topic, rules, denied, by_quality);
+                cache.reset_for(topic, rules, denied, per_publish);
             }
         }
-        let denied = self.route_now.as_ref().and_then(|c| c.denied);
-        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(()) };
+        let denied = self.publisher_cache.as_ref().and_then(|c| c.denied);
+        let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
         let version = conn.version();
         let pending =
             publish.qos == QoS::ExactlyOnce && conn.acks().contains(AckKind::PubRec, publish.packet_id);
@@ -221,7 +221,7 @@ impl Shard {
                 verdict,
             );
             let lost = Lost::packet(topic, publish.qos, publish.payload);
-            self.cx.plane.dropped_of(session_id, Role::Publisher, Drop::NotAuthorized, &lost);
+            self.cx.clients.dropped_of(session_id, Role::Publisher, Drop::NotAuthorized, &lost);
             self.deny(id, version, publish, verdict);
             return Ok(());
         }
@@ -256,18 +256,18 @@ impl Shard {
         };
         let state =
             if version == Version::V5 { AckState::Denied(verdict) } else { AckState::Ready(Reason::SUCCESS) };
-        self.decide_now(id, kind, publish.packet_id, state);
+        self.ack_in_order(id, kind, publish.packet_id, state);
     }
 
     /// Sends an acknowledgement as soon as the earlier ones have been sent.
     fn ack_now(&mut self, id: ConnId, kind: AckKind, packet_id: u16, reason: Reason) {
-        self.decide_now(id, kind, packet_id, AckState::Ready(reason));
+        self.ack_in_order(id, kind, packet_id, AckState::Ready(reason));
     }
 
-    fn decide_now(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
-        let Some(conn) = self.cx.plane.live_conn(id) else { return };
+    fn ack_in_order(&mut self, id: ConnId, kind: AckKind, packet_id: u16, state: AckState) {
+        let Some(conn) = self.cx.clients.live_conn(id) else { return };
         if conn.acks().is_empty() {
-            self.put_decided(id, kind, packet_id, state);
+            self.put_publish_ack(id, kind, packet_id, state);
         } else {
             conn.acks_mut().push(kind, packet_id, state);
         }
@@ -285,12 +285,12 @@ impl Shard {
     ) {
         let Some(kind) = kind else {
             let lost = Lost::parts(parts, parts.qos);
-            self.cx.plane.dropped_of(session, Role::Publisher, refused.as_drop(), &lost);
+            self.cx.clients.dropped_of(session, Role::Publisher, refused.as_drop(), &lost);
             return;
         };
-        self.cx.plane.counters.refusals[refused as usize] += 1;
-        if self.cx.plane.conn(id).is_some_and(|c| c.version() == Version::V5) {
-            self.decide_now(id, kind, packet_id, AckState::Refused(refused));
+        self.cx.clients.counters.refusals[refused as usize] += 1;
+        if self.cx.clients.conn(id).is_some_and(|c| c.version() == Version::V5) {
+            self.ack_in_order(id, kind, packet_id, AckState::Refused(refused));
         } else {
             self.disconnect(id, Reason::QUOTA_EXCEEDED);
         }
@@ -309,13 +309,13 @@ impl Shard {
     /// the later steps, so a repeat of the connection's last topic costs two comparisons.
     pub(crate) fn is_over_match_budget(&mut self, topic: TenantTopic<'_>, qos: QoS) -> bool {
         let (tenant, topic) = (topic.tenant(), topic.local());
-        let budget = self.cx.plane.settings.max_match_nodes;
+        let budget = self.cx.clients.settings.max_match_nodes;
         let may_log = self.may_log(qos);
         let Some(tenant) = self.cx.tenants.get_mut(tenant.0 as usize) else { return false };
-        let cache = &mut self.route_now;
+        let cache = &mut self.publisher_cache;
         let (live, durable) = (tenant.index().generation(), tenant.durable().generation());
         let mut visited = 0;
-        if !cache.as_ref().is_some_and(|c| c.knows_lists(live)) {
+        if !cache.as_ref().is_some_and(|c| c.has_lists(live)) {
             self.cx.lists.clear();
             visited = tenant.index().matches_within(topic, budget, &mut self.cx.lists);
             if visited <= budget
@@ -327,7 +327,7 @@ impl Shard {
         if visited <= budget
             && may_log
             && !tenant.durable().is_empty()
-            && !cache.as_ref().is_some_and(|c| c.knows_durable(durable))
+            && !cache.as_ref().is_some_and(|c| c.has_durable(durable))
         {
             self.cx.lists.clear();
             visited = tenant.durable().matches_within(topic, budget, &mut self.cx.lists);
@@ -337,7 +337,7 @@ impl Shard {
                 cache.set_durable(topic, durable, !self.cx.lists.is_empty());
             }
         }
-        self.cx.plane.counters.match_over_budget += u64::from(visited > budget);
+        self.cx.clients.counters.match_over_budget += u64::from(visited > budget);
         visited > budget
     }
 
@@ -356,7 +356,7 @@ impl Shard {
         let mut retained = None;
         if parts.retain && !parts.payload.is_empty() {
             let size = (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64;
-            match self.quotas.retain_room(&mut self.cx, id, topic, size) {
+            match self.quotas.acquire_retained(&mut self.cx, id, topic, size) {
                 Ok(held) => retained = held.then(|| (parts.tenant, Box::from(parts.topic))),
                 Err(()) => {
                     self.refuse((id, session_id), packet_id, kind, &parts, Refused::RetainedLimit);
@@ -364,25 +364,25 @@ impl Shard {
                 }
             }
         }
-        let outstanding = self.cx.plane.conn(id).is_some_and(|c| c.publishes().appends() > 0);
+        let outstanding = self.cx.clients.conn(id).is_some_and(|c| c.publishes().appends() > 0);
         let held_up = outstanding && {
             let key = self.order_key(parts.topic, parts.qos);
-            self.cx.plane.conn(id).is_some_and(|c| c.publishes().is_appending(key))
+            self.cx.clients.conn(id).is_some_and(|c| c.publishes().is_appending(key))
         };
         let mut log = self.may_log(parts.qos) && self.wants_log(topic);
         if log && parts.qos == QoS::AtMostOnce && offline::is_offline_full(&mut self.cx, topic) {
             // QoS 0 cannot be refused, so only online subscribers receive it.
             let lost = Lost::parts(&parts, parts.qos);
-            self.cx.plane.dropped_of(session_id, Role::Publisher, Drop::OfflineLimit, &lost);
+            self.cx.clients.dropped_of(session_id, Role::Publisher, Drop::OfflineLimit, &lost);
             log = false;
         }
         let persistent =
-            self.cx.plane.session(session_id).is_some_and(|s| s.is_persistent() && s.is_stored());
+            self.cx.clients.session(session_id).is_some_and(|s| s.is_persistent() && s.is_stored());
         let durable_id = parts.qos == QoS::ExactlyOnce && persistent;
         // A stored packet ID must be committed with its message, or a retry could deliver the message twice.
         if !(log || parts.retain || held_up || durable_id) {
             if parts.qos == QoS::ExactlyOnce
-                && let Some(session) = self.cx.plane.session(session_id)
+                && let Some(session) = self.cx.clients.session(session_id)
             {
                 session.inbound_mut().accept(packet_id);
             }
@@ -405,10 +405,10 @@ impl Shard {
             spill: None,
         };
         writes.push(Write::Append(append));
-        self.cx.plane.counters.appended += 1;
+        self.cx.clients.counters.appended += 1;
         let mut inbound = None;
         if parts.qos == QoS::ExactlyOnce
-            && let Some(session) = self.cx.plane.session(session_id)
+            && let Some(session) = self.cx.clients.session(session_id)
         {
             let again = session.inbound_mut().begin_write(packet_id);
             inbound = Some(InboundId { session: session_id, packet_id, again });
@@ -426,7 +426,7 @@ impl Shard {
             }
         }
         let key = self.order_key(parts.topic, parts.qos);
-        let Some(conn) = self.cx.plane.live_conn(id) else { return };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let number = kind.map(|kind| conn.acks_mut().push(kind, packet_id, AckState::Waiting));
         conn.publishes_mut().begin_append(key);
         persistence::commit_for(
@@ -436,7 +436,7 @@ impl Shard {
             writes,
         );
         if is_planted(Planted::AckBeforeStore)
-            && let (Some(number), Some(conn)) = (number, self.cx.plane.conn(id))
+            && let (Some(number), Some(conn)) = (number, self.cx.clients.conn(id))
         {
             conn.acks_mut().resolve(number, Reason::SUCCESS);
         }
@@ -444,7 +444,7 @@ impl Shard {
 
     /// The success code for a publish. Only MQTT 5 can report that no subscriber matched.
     fn reason_matched(&mut self, id: ConnId, matched: bool) -> Reason {
-        let v5 = self.cx.plane.conn(id).is_some_and(|c| c.version() == Version::V5);
+        let v5 = self.cx.clients.conn(id).is_some_and(|c| c.version() == Version::V5);
         if matched || !v5 { Reason::SUCCESS } else { Reason::NO_MATCHING_SUBSCRIBERS }
     }
 
@@ -455,7 +455,7 @@ impl Shard {
         number: Option<u64>,
         key: u64,
         inbound: Option<InboundId>,
-        retained: Option<HeldRoom>,
+        retained: Option<RetainReservation>,
         result: &CommitResult,
     ) {
         if let Some((tenant, topic)) = retained.filter(|_| !matches!(result, CommitResult::Done { .. })) {
@@ -475,18 +475,18 @@ impl Shard {
             reason = Reason::SUCCESS;
         }
         if let Some(InboundId { session, packet_id, .. }) = inbound
-            && let Some(session) = self.cx.plane.session(session).filter(|_| !unknown)
+            && let Some(session) = self.cx.clients.session(session).filter(|_| !unknown)
         {
             session.inbound_mut().end_write(packet_id, !reason.is_error());
         }
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         conn.publishes_mut().end_append(key);
         let v5 = conn.version() == Version::V5;
         match number {
             None => {
                 if reason.is_error() {
                     let (session, lost) = (conn.session(), Lost::unseen(1, Some(QoS::AtMostOnce)));
-                    self.cx.plane.dropped_of(session, Role::Publisher, Drop::StoreRefused, &lost);
+                    self.cx.clients.dropped_of(session, Role::Publisher, Drop::StoreRefused, &lost);
                 }
             }
             // No reason code means "unknown", so disconnect and let the client's retry with the same ID
@@ -497,14 +497,14 @@ impl Shard {
             }
             Some(number) => {
                 conn.acks_mut().resolve(number, reason);
-                while let Some(conn) = self.cx.plane.conn(id)
+                while let Some(conn) = self.cx.clients.conn(id)
                     && let Some(ack) = conn.acks_mut().pop_ready()
                 {
-                    self.put_decided(id, ack.kind, ack.packet_id, ack.state);
+                    self.put_publish_ack(id, ack.kind, ack.packet_id, ack.state);
                 }
             }
         }
-        self.cx.unhold(id);
+        self.cx.resume_input(id);
     }
 
     /// The key of the publishes of one connection that must stay in order: those with the same topic and QoS.
@@ -517,7 +517,7 @@ impl Shard {
     }
 
     fn may_log(&self, qos: QoS) -> bool {
-        qos > QoS::AtMostOnce || self.cx.plane.settings.keep_qos0
+        qos > QoS::AtMostOnce || self.cx.clients.settings.keep_qos0
     }
 
     /// Whether a persistent session or a durable group on any shard may need this topic logged.
@@ -527,7 +527,7 @@ impl Shard {
             // The subscriptions on other nodes are unknown.
             return true;
         }
-        if !self.cx.unheard.is_empty() || self.groups.is_rejoining() {
+        if !self.cx.restoring_shards.is_empty() || self.groups.is_rejoining() {
             // After startup, log everything until the other shards have announced their interest and the
             // groups have rejoined.
             return true;
@@ -535,12 +535,12 @@ impl Shard {
         let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
         if !tenant.durable().is_empty() {
             let generation = tenant.durable().generation();
-            let known = self.route_now.as_ref().and_then(|c| c.durable(topic, generation));
+            let known = self.publisher_cache.as_ref().and_then(|c| c.durable(topic, generation));
             let matched = known.unwrap_or_else(|| {
                 self.cx.lists.clear();
                 tenant.durable().matches(topic, &mut self.cx.lists);
                 let matched = !self.cx.lists.is_empty();
-                if let Some(cache) = &mut self.route_now {
+                if let Some(cache) = &mut self.publisher_cache {
                     cache.set_durable(topic, generation, matched);
                 }
                 matched
@@ -556,7 +556,7 @@ impl Shard {
     fn wants_live(&mut self, topic: TenantTopic<'_>) -> bool {
         let (tenant, topic) = (topic.tenant().0 as usize, topic.local());
         let Some(tenant) = self.cx.tenants.get_mut(tenant) else { return false };
-        let known = self.route_now.as_ref().and_then(|c| c.lists(topic, tenant.index().generation()));
+        let known = self.publisher_cache.as_ref().and_then(|c| c.lists(topic, tenant.index().generation()));
         let here = match known {
             Some(lists) => !lists.is_empty(),
             None => {
@@ -591,16 +591,16 @@ impl Shard {
         packet_id: u16,
         result: &CommitResult,
     ) {
-        if let Some(conn) = self.cx.plane.conn(conn) {
+        if let Some(conn) = self.cx.clients.conn(conn) {
             conn.pipeline_mut().end_release();
         }
-        self.cx.unhold(conn);
+        self.cx.resume_input(conn);
         match result {
             CommitResult::Done { .. } => {
-                if let Some(session) = self.cx.plane.session(id) {
+                if let Some(session) = self.cx.clients.session(id) {
                     session.inbound_mut().release(packet_id);
                 }
-                if self.cx.plane.conn(conn).is_some_and(|c| c.is_online()) {
+                if self.cx.clients.conn(conn).is_some_and(|c| c.is_online()) {
                     self.cx.put_ack(conn, AckKind::PubComp, packet_id, Reason::SUCCESS);
                 }
             }

@@ -16,8 +16,8 @@ use bytes::Bytes;
 
 impl Shard {
     pub(crate) fn received(&mut self, id: ConnId, bytes: &[u8]) {
-        self.cx.plane.counters.bytes_in += bytes.len() as u64;
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        self.cx.clients.counters.bytes_in += bytes.len() as u64;
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         if conn.is_closing() {
             return;
         }
@@ -31,7 +31,7 @@ impl Shard {
             // whole read tripled the cost of 1 KiB messages.
             bytes = conn.complete_frame(bytes);
             self.process_held(id);
-            let Some(conn) = self.cx.plane.live_conn(id) else { return };
+            let Some(conn) = self.cx.clients.live_conn(id) else { return };
             if conn.is_closing() || bytes.is_empty() {
                 return;
             }
@@ -53,7 +53,7 @@ impl Shard {
         let used = self.process(id, bytes);
         let rest = &bytes[used..];
         if !rest.is_empty()
-            && let Some(conn) = self.cx.plane.conn(id)
+            && let Some(conn) = self.cx.clients.conn(id)
         {
             conn.buffer(rest);
         }
@@ -62,11 +62,11 @@ impl Shard {
 
     /// Processes buffered input, unless the connection is blocked.
     pub(crate) fn process_held(&mut self, id: ConnId) {
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         if conn.may_process() && !conn.unprocessed().is_empty() {
             let hold = conn.take_unprocessed();
             let used = self.process(id, &hold);
-            if let Some(conn) = self.cx.plane.conn(id) {
+            if let Some(conn) = self.cx.clients.conn(id) {
                 conn.return_unprocessed(hold, used);
             }
         }
@@ -75,7 +75,7 @@ impl Shard {
 
     /// Pauses or resumes reading, depending on whether the connection is blocked.
     pub(crate) fn check_pause(&mut self, id: ConnId) {
-        let Some(conn) = self.cx.plane.live_conn(id) else { return };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return };
         if conn.update_pause() {
             let paused = conn.is_paused();
             let limited = paused && conn.quota().limits_packets() && conn.is_held_by_receive_maximum();
@@ -89,14 +89,14 @@ impl Shard {
                 self.quotas.count_limit_hit(tenant, Row::ReceiveMaximum);
             }
         }
-        self.end_if_read(id);
+        self.close_if_finished(id);
     }
 
     /// Handles the complete packets in `buf` until one has to wait. Returns the number of bytes consumed.
     fn process(&mut self, id: ConnId, buf: &[u8]) -> usize {
         let mut at = 0;
         loop {
-            let Some(conn) = self.cx.plane.live_conn(id) else { return buf.len() };
+            let Some(conn) = self.cx.clients.live_conn(id) else { return buf.len() };
             if conn.is_closing() {
                 return buf.len();
             }
@@ -129,7 +129,7 @@ impl Shard {
                 return at;
             }
             if frame.first >> 4 == PacketType::Auth as u8
-                && self.cx.plane.conn(id).is_none_or(Conn::defer_auth)
+                && self.cx.clients.conn(id).is_none_or(Conn::defer_auth)
             {
                 return at;
             }
@@ -138,14 +138,14 @@ impl Shard {
             }
             at += frame.total;
 
-            let now = self.cx.plane.now.mono;
-            if let Some(conn) = self.cx.plane.conn(id) {
+            let now = self.cx.clients.now.mono;
+            if let Some(conn) = self.cx.clients.conn(id) {
                 conn.packet_received(frame.total, now);
             }
             // A `Packet` is as large as a CONNECT, so it is neither built for a PUBLISH nor moved.
             let outcome = if frame.first >> 4 == PacketType::Publish as u8 {
                 codec::decode_publish(&frame, version)
-                    .and_then(|publish| self.publish_in(id, session, &publish))
+                    .and_then(|publish| self.handle_publish(id, session, &publish))
             } else {
                 match &codec::decode(&frame, version) {
                     Ok(packet) => self.dispatch(id, session, version, packet),
@@ -170,7 +170,7 @@ impl Shard {
         packet: &Packet<'_>,
     ) -> Result<(), Violation> {
         match packet {
-            Packet::Publish(publish) => self.publish_in(id, session, publish),
+            Packet::Publish(publish) => self.handle_publish(id, session, publish),
             Packet::PubAck(ack) => qos::puback(&mut self.cx, session, ack.packet_id),
             Packet::PubRec(ack) => qos::pubrec(&mut self.cx, id, session, ack.packet_id, ack.reason),
             Packet::PubRel(ack) => {
@@ -182,12 +182,12 @@ impl Shard {
             Packet::Unsubscribe(unsubscribe) => self.unsubscribe(id, session, unsubscribe),
             Packet::PingReq => {
                 // [MQTT-3.12.4-1]
-                self.cx.plane.write(id, |conn| conn.out_mut().tail().extend_from_slice(&[0xD0, 0x00]));
+                self.cx.clients.write(id, |conn| conn.out_mut().tail().extend_from_slice(&[0xD0, 0x00]));
                 Ok(())
             }
             Packet::Disconnect(disconnect) => {
                 codec::check_from_client(packet)?;
-                self.disconnect_in(id, session, disconnect)
+                self.handle_disconnect(id, session, disconnect)
             }
             Packet::Auth(auth) if version == Version::V5 => self.reauthenticate(id, auth),
             // [MQTT-3.1.0-2]
@@ -203,7 +203,7 @@ impl Shard {
     /// Starts a re-authentication step (MQTT 5, 4.12.1). It must use the Authentication Method of the
     /// CONNECT.
     fn reauthenticate(&mut self, id: ConnId, auth: &codec::Auth<'_>) -> Result<(), Violation> {
-        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
         let Some(method) = conn.auth_method().map(Box::<str>::from) else {
             return Err(protocol_error("AUTH without an authentication method in CONNECT", "MQTT-4.12.0-6"));
         };
@@ -215,8 +215,11 @@ impl Shard {
         }
         conn.begin_auth();
         let session = conn.session();
-        let client_id =
-            self.cx.plane.session(session).map_or_else(|| Box::from(""), |s| Box::<str>::from(s.client_id()));
+        let client_id = self
+            .cx
+            .clients
+            .session(session)
+            .map_or_else(|| Box::from(""), |s| Box::<str>::from(s.client_id()));
         let data = auth.props.auth_data().map(Bytes::copy_from_slice);
         let op = self.cx.begin(Op::Auth { conn: id });
         let question = AuthQuestion::Step { client_id, method, data };
@@ -226,16 +229,16 @@ impl Shard {
 
     pub(crate) fn reauthenticated(&mut self, id: ConnId, answer: crate::conn::handshake::AuthAnswer) {
         use crate::conn::handshake::AuthAnswer;
-        let Some(conn) = self.cx.plane.conn(id) else { return };
+        let Some(conn) = self.cx.clients.conn(id) else { return };
         if conn.end_auth() {
-            self.cx.unhold(id);
+            self.cx.resume_input(id);
         }
-        let Some(conn) = self.cx.plane.live_conn(id) else { return };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let method = Box::<str>::from(conn.auth_method().unwrap_or_default());
         let (reason, data) = match answer {
             AuthAnswer::Continue { data } => (Reason::CONTINUE_AUTHENTICATION, Some(data)),
             AuthAnswer::Accept { identity, data } => {
-                let same = self.cx.plane.conn(id).map(|c| (c.tenant(), c.username().map(Box::from)));
+                let same = self.cx.clients.conn(id).map(|c| (c.tenant(), c.username().map(Box::from)));
                 let expires = identity.expires;
                 let claims = identity.claims;
                 if same != Some((identity.tenant, identity.principal)) {
@@ -244,10 +247,10 @@ impl Shard {
                     return;
                 }
                 // The new credential's expiry and claims replace the old ones.
-                if let Some(conn) = self.cx.plane.conn(id) {
+                if let Some(conn) = self.cx.clients.conn(id) {
                     conn.renew_credential(expires);
                 }
-                self.claim_anew(id, claims);
+                self.renew_claims(id, claims);
                 (Reason::SUCCESS, data)
             }
             AuthAnswer::Refuse { reason } => {
@@ -263,7 +266,7 @@ impl Shard {
         let packet = Packet::Auth(codec::Auth { reason, props: props.as_props() });
         let mut failed = !fits;
         self.cx
-            .plane
+            .clients
             .write(id, |conn| failed |= packet.encode(conn.version(), conn.out_mut().tail()).is_err());
         if failed {
             self.disconnect(id, Reason::UNSPECIFIED_ERROR);
@@ -271,23 +274,23 @@ impl Shard {
     }
 
     /// Applies the claims from a re-authentication, and updates the permissions if they changed.
-    fn claim_anew(&mut self, id: ConnId, claims: Claims) {
-        let Some(session_id) = self.cx.plane.live_conn(id).map(|c| c.session()) else { return };
+    fn renew_claims(&mut self, id: ConnId, claims: Claims) {
+        let Some(session_id) = self.cx.clients.live_conn(id).map(|c| c.session()) else { return };
         // The connection may have closed during the check, and its session with it.
-        let Some(session) = self.cx.plane.session(session_id) else { return };
+        let Some(session) = self.cx.clients.session(session_id) else { return };
         if !session.renew_claims(claims) {
             return;
         }
         let Some(session) = self
             .cx
-            .plane
+            .clients
             .sessions
             .get(session_id.idx, session_id.generation)
             .debug_expect("the session was just found")
         else {
             return;
         };
-        let rights = permissions::rights_of(
+        let permissions = permissions::resolve(
             &self.cx.tenants,
             &self.cx.tenancy,
             session.tenant(),
@@ -295,13 +298,13 @@ impl Shard {
             session.client_id(),
             session.claims(),
         );
-        permissions::give_rights(&mut self.cx, session_id, rights);
+        permissions::apply(&mut self.cx, session_id, permissions);
     }
 
     /// Resumes throttled publishers in order, each with an equal share of the tokens.
     pub(crate) fn wake_publishers(&mut self, tenant: TenantId) {
-        let Some(mut round) = self.quotas.begin_round(self.cx.plane.now.mono, tenant) else { return };
-        while let Some(conn) = self.quotas.next_publisher(&mut self.cx.plane, &mut round) {
+        let Some(mut round) = self.quotas.begin_round(self.cx.clients.now.mono, tenant) else { return };
+        while let Some(conn) = self.quotas.next_publisher(&mut self.cx.clients, &mut round) {
             self.process_held(conn);
         }
         self.quotas.schedule_publishers(&mut self.cx, tenant);

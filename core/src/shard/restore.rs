@@ -10,11 +10,11 @@ use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
 use crate::pending::ops::Op;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::{Feed, Source};
-use crate::session::outflow::{Inflight, Stage};
 use crate::session::record::{
     CursorRecord, FilterRecord, SessionRecord, decode_watermark, inbound_tail, parse_inbound_tail,
 };
 use crate::session::retained_summary::{Summary, summaries};
+use crate::session::window::{Inflight, Stage};
 use crate::session::{ClientKey, Session, Subscription};
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
@@ -32,7 +32,7 @@ use smallvec::SmallVec;
 
 /// The records of one session that have been read so far.
 #[derive(Debug, Default)]
-struct Parts {
+struct SessionRecords {
     record: Option<(SessionRecord, Seq)>,
     cursor: Option<CursorRecord>,
     filters: Vec<(Box<str>, FilterRecord, Seq)>,
@@ -41,11 +41,11 @@ struct Parts {
     keys: Vec<Key>,
 }
 
-crate::field::fields! { Parts { record, cursor, filters, inbound, keys } }
+crate::field::fields! { SessionRecords { record, cursor, filters, inbound, keys } }
 
-impl Parts {
+impl SessionRecords {
     /// Adds a record; `None` if it is malformed. `tail` is the part of its key after the client ID.
-    fn take(&mut self, space: Space, tail: &[u8], value: &[u8], revision: Seq) -> Option<()> {
+    fn add(&mut self, space: Space, tail: &[u8], value: &[u8], revision: Seq) -> Option<()> {
         match space {
             Space::Session => self.record = Some((SessionRecord::decode(value)?, revision)),
             Space::Cursor => self.cursor = Some(CursorRecord::decode(value)?),
@@ -69,7 +69,7 @@ impl Parts {
 /// Records collected until the restore ends.
 #[derive(Debug, Default)]
 pub(crate) struct Restoring {
-    sessions: BTreeMap<(TenantId, Box<str>), Parts>,
+    sessions: BTreeMap<(TenantId, Box<str>), SessionRecords>,
     watermarks: BTreeMap<(TenantId, u16), (u64, Position)>,
 }
 
@@ -96,9 +96,9 @@ impl Shard {
                 self.cx.set_stored_retained(partition, seq, &message);
             }
             Restored::End { head } => {
-                self.cx.plane.head = head;
+                self.cx.clients.head = head;
                 self.finish_restoring();
-                let head = self.cx.plane.head.clone();
+                let head = self.cx.clients.head.clone();
                 self.scans.head_moved(&head);
                 self.scans.answer_early_gets(&mut self.cx);
             }
@@ -149,7 +149,7 @@ impl Shard {
         }
         let parts = self.restored.sessions.entry((tenant, Box::from(client))).or_default();
         parts.keys.push(key.clone());
-        parts.take(space, tail, value, revision)
+        parts.add(space, tail, value, revision)
     }
 
     fn finish_restoring(&mut self) {
@@ -161,7 +161,7 @@ impl Shard {
             let owner = parts.record.as_ref().map(|(record, _)| record.owner);
             let watermark = owner.and_then(|owner| watermarks.get(&(tenant, owner)));
             let changes = changes.entry(tenant).or_default();
-            self.put_together(tenant, client_id, parts, watermark, &mut orphans, changes);
+            self.assemble_session(tenant, client_id, parts, watermark, &mut orphans, changes);
         }
         for changes in changes.into_values() {
             self.cx.announce(changes);
@@ -171,7 +171,7 @@ impl Shard {
             self.quotas.report_usage(&mut self.cx, tenant);
         }
         if self.cx.is_clustered() || !self.groups.is_rejoining() {
-            self.tell_restored();
+            self.announce_restored();
         }
         if !orphans.is_empty() {
             let writes = orphans.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }).collect();
@@ -180,8 +180,13 @@ impl Shard {
         self.quotas.answer_early_requests(&mut self.cx);
         self.begin_lease();
         self.scans.cache().load_limited(&mut self.cx, &self.quotas);
-        let ids: Vec<SessionId> =
-            self.cx.plane.sessions.iter().map(|(idx, generation, _)| SessionId { idx, generation }).collect();
+        let ids: Vec<SessionId> = self
+            .cx
+            .clients
+            .sessions
+            .iter()
+            .map(|(idx, generation, _)| SessionId { idx, generation })
+            .collect();
         for id in ids {
             self.after_restart(id);
         }
@@ -189,7 +194,7 @@ impl Shard {
 
     /// Sends an empty interest change to tell the other shards that all restored interest has been announced.
     /// A group led by another shard is announced by that shard, once this shard's sessions have joined it.
-    pub(crate) fn tell_restored(&mut self) {
+    pub(crate) fn announce_restored(&mut self) {
         let token = self.cx.new_token();
         for peer in self.cx.peers() {
             self.cx.send(peer, PeerMsg::Interest { token, changes: Vec::new() });
@@ -197,11 +202,11 @@ impl Shard {
     }
 
     /// Builds a session from its records. Keys that belong to no current session are added to `orphans`.
-    fn put_together(
+    fn assemble_session(
         &mut self,
         tenant: TenantId,
         client_id: Box<str>,
-        mut parts: Parts,
+        mut parts: SessionRecords,
         watermark: Option<&(u64, Position)>,
         orphans: &mut Vec<Key>,
         changes: &mut Vec<InterestChange>,
@@ -226,7 +231,7 @@ impl Shard {
         parts.inbound.retain(|(_, owner)| *owner == uid);
         let cursor = parts.cursor.filter(|c| c.owner == uid).unwrap_or_default();
         let id = self.rebuild(tenant, client_id, record, revision, watermark, &cursor);
-        if let Some(session) = self.cx.plane.session(id) {
+        if let Some(session) = self.cx.clients.session(id) {
             parts.inbound.into_iter().for_each(|(packet_id, _)| session.inbound_mut().accept(packet_id));
         }
         for (filter, record, revision) in parts.filters {
@@ -238,31 +243,31 @@ impl Shard {
         Some(id)
     }
 
-    /// Builds a session that this node has taken over. `claimed` is the revision of its record.
+    /// Builds a session that this node has taken over. `claim_stored` is the revision of its record.
     pub(crate) fn rebuild_from(
         &mut self,
         client: &ClientKey,
         records: Vec<(Key, Bytes, Seq)>,
         claimed: Seq,
     ) -> Option<SessionId> {
-        let mut parts = Parts::default();
+        let mut parts = SessionRecords::default();
         for (key, value, revision) in records {
             let Some((space, _, rest)) = key.split() else { continue };
             let end = rest.iter().position(|b| *b == 0).unwrap_or(rest.len());
             let tail = rest.get(end + 1..).unwrap_or_default().to_vec();
-            if parts.take(space, &tail, &value, revision).is_none() {
+            if parts.add(space, &tail, &value, revision).is_none() {
                 self.cx.log(LogEvent::BadRecord { space: space_name(space) });
             }
             parts.keys.push(key);
         }
         let run = parts.cursor.as_ref().map_or(0, |c| c.live);
-        let mark = self.cluster.as_ref().and_then(|c| c.mark_before(run, claimed)).cloned();
+        let mark = self.cluster.as_ref().and_then(|c| c.watermark_before(run, claimed)).cloned();
         let watermark = mark.map(|position| (run, position));
         let (mut orphans, mut changes) = (Vec::new(), Vec::new());
         let (tenant, name) = client.clone();
-        let id = self.put_together(tenant, name, parts, watermark.as_ref(), &mut orphans, &mut changes);
+        let id = self.assemble_session(tenant, name, parts, watermark.as_ref(), &mut orphans, &mut changes);
         self.cx.announce(changes);
-        if let Some(session) = id.and_then(|id| self.cx.plane.session(id)) {
+        if let Some(session) = id.and_then(|id| self.cx.clients.session(id)) {
             let (filters, persistent) = (session.subscriptions().len() as u64, session.is_persistent());
             self.quotas.charge(&mut self.cx, tenant, Row::PersistentSessions, u64::from(persistent));
             self.quotas.charge(&mut self.cx, tenant, Row::Subscriptions, filters);
@@ -285,8 +290,8 @@ impl Shard {
         watermark: Option<&(u64, Position)>,
         cursor: &CursorRecord,
     ) -> SessionId {
-        let now = self.cx.plane.now;
-        let rights = permissions::rights_of(
+        let now = self.cx.clients.now;
+        let permissions = permissions::resolve(
             &self.cx.tenants,
             &self.cx.tenancy,
             tenant,
@@ -296,7 +301,7 @@ impl Shard {
         );
         let was_online = record.away_since.is_none();
         let mut session = Session::restored(Mount::new(tenant), client_id, record, revision, now);
-        session.set_permissions(rights);
+        session.set_permissions(permissions);
         let mut base = cursor.base.clone();
         if let (true, Some((run, watermark))) = (was_online, watermark)
             && cursor.live == *run
@@ -345,7 +350,7 @@ impl Shard {
         cursor: &CursorRecord,
         revision: Position,
     ) {
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         let Some(subscription) =
             session.subscriptions().get(filter).cloned().debug_expect("the filter was just restored")
         else {
@@ -362,7 +367,7 @@ impl Shard {
         changes: &mut Vec<InterestChange>,
     ) {
         let me = self.cx.me;
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         let (tenant_id, persistent, uid) = (session.tenant(), session.is_persistent(), session.uid());
         let options: SubOptions = record.options;
         let start = record.start.clone();
@@ -379,11 +384,12 @@ impl Shard {
                 if persistent && durable {
                     changes.extend(entry.add_durable());
                 }
-                self.cx.want(tenant_id, &filter);
+                self.cx.add_demand(tenant_id, &filter);
             }
             Some(shared) => {
-                let (token, holds) = (self.cx.new_token(), sharing::held_of_groups(&mut self.cx.plane, id));
-                let since = sharing::revision_of(&mut self.cx.plane, id);
+                let (token, holds) =
+                    (self.cx.new_token(), sharing::started_group_deliveries(&mut self.cx.clients, id));
+                let since = sharing::revision_of(&mut self.cx.clients, id);
                 self.groups.expect_rejoin(token, filter.clone());
                 let join = GroupJoin {
                     tenant: tenant_id,
@@ -406,8 +412,8 @@ impl Shard {
     /// Ends a restored session or schedules its deadlines. If it was connected when the node failed, its will
     /// delay and expiry count from the restart, because the client could not reconnect earlier.
     pub(crate) fn after_restart(&mut self, id: SessionId) {
-        let awaited = self.awaits_moved(id);
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let awaited = self.awaits_redirect(id);
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         if !session.outlives_connection() && !awaited {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
@@ -415,9 +421,9 @@ impl Shard {
         }
         // The expiry times in its backlog are unknown.
         let tenant = session.tenant();
-        self.expiry.schedule(tenant, self.cx.plane.now.wall);
-        self.arm_away(id);
-        self.expiry_due_soon(id);
+        self.expiry.schedule(tenant, self.cx.clients.now.wall);
+        self.schedule_deadlines(id);
+        self.schedule_remaining_expiry(id);
         offline::watch_backlog(&mut self.cx, id);
     }
 }

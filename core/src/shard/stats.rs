@@ -37,7 +37,7 @@ impl Shard {
     /// The shard's cumulative counters.
     #[must_use]
     pub fn counters(&self) -> &Counters {
-        &self.cx.plane.counters
+        &self.cx.clients.counters
     }
 
     /// Name and counters of every tenant that was not removed.
@@ -49,14 +49,14 @@ impl Shard {
     /// Name and drop statistics of every tenant that was not removed and has dropped messages.
     pub fn dropped(&self) -> impl Iterator<Item = (&str, &TenantDrops)> {
         let ids = self.cx.tenancy.registry.ids();
-        ids.filter_map(|id| Some((&*self.cx.tenants.get(id.0 as usize)?.name, self.cx.plane.drops.of(id)?)))
+        ids.filter_map(|id| Some((&*self.cx.tenants.get(id.0 as usize)?.name, self.cx.clients.drops.of(id)?)))
     }
 
     /// Name, limits and usage of every tenant that was not removed, as counted by this shard.
     pub fn tenant_usage(&self) -> impl Iterator<Item = (&str, crate::sys::TenantUsage)> {
         let named = |id: crate::ids::TenantId| self.cx.tenants.get(id.0 as usize).map(|t| &*t.name);
         self.cx.tenancy.registry.ids().filter_map(move |id| {
-            Some((named(id)?, self.quotas.usage_of(&self.cx.plane, &self.cx.tenants, id)?))
+            Some((named(id)?, self.quotas.usage_of(&self.cx.clients, &self.cx.tenants, id)?))
         })
     }
 
@@ -68,9 +68,9 @@ impl Shard {
         let Some(id) = self.cx.tenancy.registry.id(name) else { return usage };
         let Some(tenant) = self.cx.tenants.get(id.0 as usize) else { return usage };
         let online = |c: &&Conn| c.tenant() == id && c.is_online();
-        let clients = self.cx.plane.conns.iter().filter_map(Option::as_deref).filter(|c| !c.is_connector());
-        usage.connections = clients.filter(online).count() as u64;
-        for (_, _, session) in self.cx.plane.sessions.iter().filter(|(_, _, s)| s.tenant() == id) {
+        let conns = self.cx.clients.conns.iter().filter_map(Option::as_deref).filter(|c| !c.is_connector());
+        usage.connections = conns.filter(online).count() as u64;
+        for (_, _, session) in self.cx.clients.sessions.iter().filter(|(_, _, s)| s.tenant() == id) {
             usage.persistent_sessions += u64::from(session.is_persistent());
             usage.subscriptions += session.subscriptions().len() as u64;
         }
@@ -87,7 +87,7 @@ impl Shard {
     #[must_use]
     pub fn movers(&self, name: &str) -> u64 {
         let id = self.cx.tenancy.registry.id(name);
-        let conns = self.cx.plane.conns.iter().filter_map(Option::as_deref);
+        let conns = self.cx.clients.conns.iter().filter_map(Option::as_deref);
         conns.filter(|c| Some(c.tenant()) == id && c.quota().is_moved()).count() as u64
     }
 
@@ -106,10 +106,10 @@ impl Shard {
     pub fn census(&self) -> Census {
         let (groups, joins) = self.groups.census();
         Census {
-            connections: self.cx.plane.conns.iter().flatten().count(),
-            sessions: self.cx.plane.sessions.len(),
+            connections: self.cx.clients.conns.iter().flatten().count(),
+            sessions: self.cx.clients.sessions.len(),
             operations: self.cx.ops.len(),
-            gates: self.gates.len(),
+            gates: self.pending_acks.len(),
             tokens: self.tokens.len()
                 + joins
                 + self.quotas.pending_requests()
@@ -117,7 +117,7 @@ impl Shard {
             scans: self.scans.len(),
             groups,
             work: self.work.len(),
-            absences: self.absences.len(),
+            absences: self.deadlines.len(),
             clients: self.cx.tenants.iter().map(|t| t.clients.len()).sum(),
             filters: self
                 .cx
@@ -154,8 +154,8 @@ impl Shard {
     #[must_use]
     pub fn places_wanted(&self) -> BTreeSet<(Place, bool)> {
         let mut places = BTreeSet::new();
-        for (_, _, session) in self.cx.plane.sessions.iter() {
-            let conn = session.conn().and_then(|id| self.cx.plane.conns.get(id.idx as usize)?.as_deref());
+        for (_, _, session) in self.cx.clients.sessions.iter() {
+            let conn = session.conn().and_then(|id| self.cx.clients.conns.get(id.idx as usize)?.as_deref());
             let online = conn.is_some_and(|conn| conn.is_online());
             for (filter, subscription) in session.subscriptions() {
                 let Ok(Some(shared)) = topic::split_share(filter) else { continue };

@@ -19,14 +19,14 @@ use alloc::vec::Vec;
 
 /// The request that is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GateKind {
+pub(crate) enum RequestKind {
     Subscribe,
     Unsubscribe,
 }
 
 /// A filter whose record is being written or deleted.
 #[derive(Debug)]
-pub(crate) struct Stored {
+pub(crate) struct FilterWrite {
     pub filter: Box<str>,
     /// The index of its reason code in the acknowledgement.
     pub index: usize,
@@ -38,8 +38,8 @@ pub(crate) struct Stored {
 
 /// A SUBACK or UNSUBACK that has not been sent yet.
 #[derive(Debug)]
-pub(crate) struct Gate {
-    pub kind: GateKind,
+pub(crate) struct PendingSubAck {
+    pub kind: RequestKind,
     pub conn: ConnId,
     pub session: SessionId,
     pub packet_id: u16,
@@ -51,87 +51,89 @@ pub(crate) struct Gate {
     /// Retained messages to send afterwards.
     pub scans: Vec<ScanRequest>,
     /// The filters in the commit, which are rolled back if it fails.
-    pub stored: Vec<Stored>,
+    pub stored: Vec<FilterWrite>,
     /// The token, filter and index in `codes` of each group join, sorted by token.
     pub joins: Vec<(u64, Box<str>, usize)>,
 }
 
 impl Shard {
     /// Registers a pending acknowledgement. The connection's later publishes wait for it.
-    pub(crate) fn set_gate(&mut self, gate: Gate) -> (u32, u32) {
-        if let Some(conn) = self.cx.plane.conn(gate.conn) {
+    pub(crate) fn add_pending_ack(&mut self, ack: PendingSubAck) -> (u32, u32) {
+        if let Some(conn) = self.cx.clients.conn(ack.conn) {
             conn.pipeline_mut().begin_subscription();
         }
-        self.gates.insert(gate)
+        self.pending_acks.insert(ack)
     }
 
     /// Handles the result of the commit for a SUBSCRIBE or UNSUBSCRIBE.
-    pub(crate) fn gate_stored(&mut self, gate_id: (u32, u32), result: &CommitResult) {
-        let Some(gate) =
-            self.gates.get_mut(gate_id.0, gate_id.1).debug_expect("an acknowledgement waits for its commit")
+    pub(crate) fn subscription_stored(&mut self, ack_id: (u32, u32), result: &CommitResult) {
+        let Some(ack) = self
+            .pending_acks
+            .get_mut(ack_id.0, ack_id.1)
+            .debug_expect("an acknowledgement waits for its commit")
         else {
             return;
         };
-        gate.pending -= 1;
-        let (session, kind) = (gate.session, gate.kind);
-        let stored = core::mem::take(&mut gate.stored);
+        ack.pending -= 1;
+        let (session, kind) = (ack.session, ack.kind);
+        let stored = core::mem::take(&mut ack.stored);
         let reason = reason_of(result);
         match (kind, reason.is_error()) {
-            (GateKind::Subscribe, false) => {
-                for Stored { filter, index, .. } in stored {
-                    let present = self.cx.plane.session(session).and_then(|s| s.subscription_mut(&filter));
+            (RequestKind::Subscribe, false) => {
+                for FilterWrite { filter, index, .. } in stored {
+                    let present = self.cx.clients.session(session).and_then(|s| s.subscription_mut(&filter));
                     let Some(subscription) = present else { continue };
                     subscription.confirm();
                     let qos = subscription.options().qos;
                     if let Ok(Some(shared)) = topic::split_share(&filter) {
                         let token = self.groups.request_join(&mut self.cx, session, shared, qos, None);
-                        self.wait_for_join(gate_id, token, &filter, index);
+                        self.wait_for_join(ack_id, token, &filter, index);
                     }
                 }
             }
-            (GateKind::Subscribe, true) => {
-                let scans = core::mem::take(&mut gate.scans);
+            (RequestKind::Subscribe, true) => {
+                let scans = core::mem::take(&mut ack.scans);
                 for stored in &stored {
-                    gate.codes[stored.index] = reason.0;
+                    ack.codes[stored.index] = reason.0;
                 }
-                if let Some(session) = self.cx.plane.session(session) {
+                if let Some(session) = self.cx.clients.session(session) {
                     scans.iter().for_each(|scan| session.replays_mut().end(scan.replay));
                 }
-                self.take_back(session, stored, result);
+                self.roll_back_subscribe(session, stored, result);
             }
-            (GateKind::Unsubscribe, false) => {
-                for Stored { filter, serial, .. } in stored {
-                    self.leave_filter(session, &filter, serial);
+            (RequestKind::Unsubscribe, false) => {
+                for FilterWrite { filter, serial, .. } in stored {
+                    self.finish_unsubscribe(session, &filter, serial);
                 }
                 // [MQTT-3.10.4-2], [MQTT-3.10.4-3] Unsent messages are dropped; started deliveries are completed.
                 self.drop_unmatched(session);
             }
-            (GateKind::Unsubscribe, true) => {
+            (RequestKind::Unsubscribe, true) => {
                 // UNSUBACK has few reason codes (MQTT 5, 3.11.3), and only this one fits a store failure.
                 for stored in &stored {
-                    gate.codes[stored.index] = Reason::UNSPECIFIED_ERROR.0;
+                    ack.codes[stored.index] = Reason::UNSPECIFIED_ERROR.0;
                 }
                 self.keep_filters(session, &stored, result);
-                self.refuse_unsubscribe(gate_id);
+                self.refuse_unsubscribe(ack_id);
             }
         }
-        self.try_open(gate_id);
+        self.send_ack_if_ready(ack_id);
     }
 
     /// Makes the SUBACK wait for the response of a group's leader.
-    fn wait_for_join(&mut self, gate_id: (u32, u32), token: u64, filter: &str, index: usize) {
-        self.tokens.insert(token, gate_id);
-        if let Some(gate) = self.gates.get_mut(gate_id.0, gate_id.1) {
-            gate.pending += 1;
-            gate.joins.push((token, Box::from(filter), index));
+    fn wait_for_join(&mut self, ack_id: (u32, u32), token: u64, filter: &str, index: usize) {
+        self.tokens.insert(token, ack_id);
+        if let Some(ack) = self.pending_acks.get_mut(ack_id.0, ack_id.1) {
+            ack.pending += 1;
+            ack.joins.push((token, Box::from(filter), index));
         }
     }
 
     /// Removes the new subscriptions of a SUBSCRIBE that could not be stored.
-    fn take_back(&mut self, session: SessionId, failed: Vec<Stored>, result: &CommitResult) {
-        let mut owed = Vec::new();
-        for Stored { filter, serial, new, .. } in failed {
-            let present = self.cx.plane.session(session).and_then(|s| s.subscription_mut(&filter));
+    fn roll_back_subscribe(&mut self, session: SessionId, failed: Vec<FilterWrite>, result: &CommitResult) {
+        let mut uncertain = Vec::new();
+        for FilterWrite { filter, serial, new, .. } in failed {
+            let present = self.cx.clients.session(session).and_then(|s| s.subscription_mut(&filter));
             // Skip a subscription that has been removed since, or that existed before.
             let Some(present) = present.filter(|_| new) else { continue };
             if *result == CommitResult::Unknown {
@@ -144,90 +146,90 @@ impl Shard {
             let doubtful = present.is_doubtful();
             self.drop_subscription(session, &filter);
             if doubtful {
-                owed.push(filter);
+                uncertain.push(filter);
             }
         }
         self.drop_unmatched(session);
         // A write that timed out may have been applied, so its records are deleted.
-        filters::mark_uncertain(&mut self.cx, session, owed);
+        filters::mark_uncertain(&mut self.cx, session, uncertain);
     }
 
     /// Keeps the subscriptions of an UNSUBSCRIBE that could not be stored. After a timeout, their records may have been
     /// deleted, so they are written again.
-    fn keep_filters(&mut self, session: SessionId, failed: &[Stored], result: &CommitResult) {
-        let mut owed = Vec::new();
-        for Stored { filter, serial, .. } in failed {
-            let Some(state) = self.cx.plane.session(session) else { return };
+    fn keep_filters(&mut self, session: SessionId, failed: &[FilterWrite], result: &CommitResult) {
+        let mut uncertain = Vec::new();
+        for FilterWrite { filter, serial, .. } in failed {
+            let Some(state) = self.cx.clients.session(session) else { return };
             if let Some(subscription) = state.subscription_mut(filter).filter(|s| s.serial() == *serial) {
                 subscription.cancel_leaving();
                 if *result == CommitResult::Unknown {
-                    owed.push(filter.clone());
+                    uncertain.push(filter.clone());
                 }
             }
         }
-        filters::mark_uncertain(&mut self.cx, session, owed);
+        filters::mark_uncertain(&mut self.cx, session, uncertain);
     }
 
     /// Disconnects an MQTT 3.x client whose UNSUBSCRIBE failed, because its UNSUBACK cannot report a failure.
-    fn refuse_unsubscribe(&mut self, gate_id: (u32, u32)) {
+    fn refuse_unsubscribe(&mut self, ack_id: (u32, u32)) {
         let Some(conn) = self
-            .gates
-            .get(gate_id.0, gate_id.1)
+            .pending_acks
+            .get(ack_id.0, ack_id.1)
             .map(|g| g.conn)
             .debug_expect("the caller has found the acknowledgement")
         else {
             return;
         };
-        if self.cx.plane.conn(conn).is_some_and(|c| c.version() < Version::V5) {
+        if self.cx.clients.conn(conn).is_some_and(|c| c.version() < Version::V5) {
             self.disconnect(conn, Reason::UNSPECIFIED_ERROR);
         }
     }
 
     /// Handles another shard's confirmation of an interest change.
-    pub(crate) fn gate_token(&mut self, token: u64) {
+    pub(crate) fn interest_confirmed(&mut self, token: u64) {
         if self.groups.join_step_done(&mut self.cx, token) {
             return;
         }
-        let Some(gate_id) = self.tokens.get(&token).copied() else { return };
-        let Some(gate) = self.gates.get_mut(gate_id.0, gate_id.1) else {
+        let Some(ack_id) = self.tokens.get(&token).copied() else { return };
+        let Some(ack) = self.pending_acks.get_mut(ack_id.0, ack_id.1) else {
             self.tokens.remove(&token);
             return;
         };
-        gate.pending -= 1;
-        self.try_open(gate_id);
+        ack.pending -= 1;
+        self.send_ack_if_ready(ack_id);
     }
 
     /// Handles a group leader's response to a join. The join belongs to a SUBSCRIBE, to a subscription that is rejoining,
     /// or to a session that has moved away; or the response is a duplicate.
-    pub(crate) fn joined(&mut self, token: u64, member: SessionId, group: GroupRef, ok: bool) {
+    pub(crate) fn join_answered(&mut self, token: u64, member: SessionId, group: GroupRef, ok: bool) {
         if self.orphan_joined(token, group, ok) {
             return;
         }
-        let gate_id = self.tokens.remove(&token);
+        let ack_id = self.tokens.remove(&token);
         let rejoined = self.groups.finish_join(token);
         let mut filter = None;
-        if let Some((idx, generation)) = gate_id
-            && let Some(gate) = self.gates.get_mut(idx, generation)
-            && let Ok(at) = gate.joins.binary_search_by_key(&token, |join| join.0)
+        if let Some((idx, generation)) = ack_id
+            && let Some(ack) = self.pending_acks.get_mut(idx, generation)
+            && let Ok(at) = ack.joins.binary_search_by_key(&token, |join| join.0)
         {
-            let (_, name, index) = gate.joins[at].clone();
-            gate.pending -= 1;
+            let (_, name, index) = ack.joins[at].clone();
+            ack.pending -= 1;
             if !ok {
-                gate.codes[index] = Reason::QUOTA_EXCEEDED.0;
+                ack.codes[index] = Reason::QUOTA_EXCEEDED.0;
             }
             filter = Some(name);
         } else if let Some(name) = rejoined {
             filter = Some(name);
             if !self.cx.is_clustered() && !self.groups.is_rejoining() {
-                self.tell_restored();
+                self.announce_restored();
             }
         } else if ok {
             sharing::joined_again(&mut self.cx, member, group);
         }
         if let Some(filter) = filter {
-            let uid = self.cx.plane.uid_of(member);
+            let uid = self.cx.clients.uid_of(member);
             let member_ref = crate::peer::MemberRef { shard: self.cx.me, session: member, uid };
-            match self.cx.plane.session(member).and_then(|s| s.subscription_mut(&filter)) {
+            match self.cx.clients.session(member).and_then(|s| s.subscription_mut(&filter)) {
                 Some(subscription) if ok => {
                     subscription.join_group(group);
                     // The session may have come online since it sent the join.
@@ -243,68 +245,68 @@ impl Shard {
                 None => {}
             }
         }
-        if let Some(gate_id) = gate_id {
-            self.try_open(gate_id);
+        if let Some(ack_id) = ack_id {
+            self.send_ack_if_ready(ack_id);
         }
     }
 
     /// Sends the acknowledgement if no response is missing, and then starts sending the retained messages.
-    pub(crate) fn try_open(&mut self, gate_id: (u32, u32)) {
-        if self.gates.get(gate_id.0, gate_id.1).is_none_or(|g| g.pending > 0) {
+    pub(crate) fn send_ack_if_ready(&mut self, ack_id: (u32, u32)) {
+        if self.pending_acks.get(ack_id.0, ack_id.1).is_none_or(|g| g.pending > 0) {
             return;
         }
-        let Some(gate) =
-            self.gates.remove(gate_id.0, gate_id.1).debug_expect("the acknowledgement was just found")
+        let Some(ack) =
+            self.pending_acks.remove(ack_id.0, ack_id.1).debug_expect("the acknowledgement was just found")
         else {
             return;
         };
-        self.tokens.retain(|_, g| *g != gate_id);
-        if let Some(conn) = self.cx.plane.conn(gate.conn) {
+        self.tokens.retain(|_, g| *g != ack_id);
+        if let Some(conn) = self.cx.clients.conn(ack.conn) {
             conn.pipeline_mut().end_subscription();
         }
-        self.cx.unhold(gate.conn);
-        if !self.cx.plane.conn(gate.conn).is_some_and(|c| c.is_online()) {
+        self.cx.resume_input(ack.conn);
+        if !self.cx.clients.conn(ack.conn).is_some_and(|c| c.is_online()) {
             // A persistent session receives its retained messages when it reconnects.
-            for request in gate.scans.into_iter().filter(|r| r.replay > 0) {
-                self.scans.begin(&mut self.cx, gate.session, request);
+            for request in ack.scans.into_iter().filter(|r| r.replay > 0) {
+                self.scans.begin(&mut self.cx, ack.session, request);
             }
             return;
         }
-        let mut codes = gate.codes;
-        if gate.kind == GateKind::Subscribe {
+        let mut codes = ack.codes;
+        if ack.kind == RequestKind::Subscribe {
             for refused in codes.iter().filter_map(|code| FilterRefused::of(*code)) {
-                self.cx.plane.counters.filters_refused[refused as usize] += 1;
+                self.cx.clients.counters.filters_refused[refused as usize] += 1;
             }
         }
-        let Some(conn) = self.cx.plane.live_conn(gate.conn) else { return };
+        let Some(conn) = self.cx.clients.live_conn(ack.conn) else { return };
         if conn.version() < Version::V5 {
             // The only failure code of MQTT 3.1.1 is 0x80. MQTT 3.1 has none, but its clients read 0x80 as "not granted".
             for code in &mut codes {
                 *code = if *code >= 0x80 { 0x80 } else { *code };
             }
         }
-        let mut props = if gate.why.is_empty() {
+        let mut props = if ack.why.is_empty() {
             PropsBuf::new()
         } else {
-            permissions::explanation(&mut self.cx.plane, gate.conn, &gate.why)
+            permissions::explanation(&mut self.cx.clients, ack.conn, &ack.why)
         };
-        let Some(conn) = self.cx.plane.live_conn(gate.conn) else { return };
-        let long = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };
+        let Some(conn) = self.cx.clients.live_conn(ack.conn) else { return };
+        let long = SubAck { packet_id: ack.packet_id, props: props.as_props(), codes: &codes };
         if Packet::SubAck(long).encoded_len(conn.version()) > conn.max_packet_out() as usize {
             // [MQTT-3.9.2-1] The Reason String is omitted if it does not fit.
             props = PropsBuf::new();
         }
-        let ack = SubAck { packet_id: gate.packet_id, props: props.as_props(), codes: &codes };
-        let packet = match gate.kind {
-            GateKind::Subscribe => Packet::SubAck(ack),
-            GateKind::Unsubscribe => Packet::UnsubAck(ack),
+        let body = SubAck { packet_id: ack.packet_id, props: props.as_props(), codes: &codes };
+        let packet = match ack.kind {
+            RequestKind::Subscribe => Packet::SubAck(body),
+            RequestKind::Unsubscribe => Packet::UnsubAck(body),
         };
-        if !self.cx.plane.write_if_fits(gate.conn, &packet) {
-            self.disconnect(gate.conn, Reason::PACKET_TOO_LARGE);
+        if !self.cx.clients.write_if_fits(ack.conn, &packet) {
+            self.disconnect(ack.conn, Reason::PACKET_TOO_LARGE);
             return;
         }
-        for request in gate.scans {
-            self.scans.begin(&mut self.cx, gate.session, request);
+        for request in ack.scans {
+            self.scans.begin(&mut self.cx, ack.session, request);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::retained::scan::ScanRequest;
 use crate::session::feed::Source;
 use crate::session::{Sub, SubKey, Subscription};
 use crate::shard::Shard;
-use crate::shard::suback::{Gate, GateKind, Stored};
+use crate::shard::suback::{FilterWrite, PendingSubAck, RequestKind};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
 use crate::tenant::limits::Row;
@@ -27,8 +27,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 /// The acknowledgement, writes and interest changes that the filters of one SUBSCRIBE accumulate.
-struct Pass {
-    gate: Gate,
+struct SubscribeBatch {
+    ack: PendingSubAck,
     writes: Vec<Write>,
     changes: Vec<InterestChange>,
 }
@@ -50,18 +50,18 @@ impl Shard {
         packet: &Subscribe<'_>,
     ) -> Result<(), Violation> {
         let sub_id = packet.props.subscription_id().unwrap_or(0);
-        if sub_id != 0 && !self.cx.plane.settings.subscription_id_available {
+        if sub_id != 0 && !self.cx.clients.settings.subscription_id_available {
             return Err(Violation {
                 reason: Reason::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED,
                 why: "subscription identifier, but they are off",
                 statement: "",
             });
         }
-        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
         check_syntax(conn.version(), packet.filters.iter().map(|(filter, _)| filter))?;
         let (bridge, limited, tenant) = (conn.is_bridge(), conn.quota().limits_packets(), conn.tenant());
-        let gate = Gate {
-            kind: GateKind::Subscribe,
+        let ack = PendingSubAck {
+            kind: RequestKind::Subscribe,
             conn: id,
             session,
             packet_id: packet.packet_id,
@@ -72,16 +72,17 @@ impl Shard {
             stored: Vec::new(),
             joins: Vec::new(),
         };
-        let mut pass = Pass { gate, writes: Vec::new(), changes: Vec::new() };
+        let mut batch = SubscribeBatch { ack, writes: Vec::new(), changes: Vec::new() };
         for (filter, mut options) in packet.filters.iter() {
             if bridge && !filter.starts_with("$share") {
                 options.no_local = true;
                 options.retain_as_published = true;
             }
-            let code = if pass.gate.codes.len() >= self.cx.plane.settings.max_filters_per_subscribe as usize {
+            let code = if batch.ack.codes.len() >= self.cx.clients.settings.max_filters_per_subscribe as usize
+            {
                 Reason::QUOTA_EXCEEDED
             } else {
-                self.subscribe_one(id, session, filter, options, sub_id, &mut pass)
+                self.subscribe_one(id, session, filter, options, sub_id, &mut batch)
             };
             if let Some(qos) = ["0", "1", "2"].get(usize::from(code.0)) {
                 client_events::emit(
@@ -91,36 +92,36 @@ impl Shard {
                     &[("filter", filter), ("qos", qos)],
                 );
             }
-            pass.gate.codes.push(code.0);
+            batch.ack.codes.push(code.0);
         }
         if limited {
             self.quotas.release_filters(&mut self.cx, id, tenant);
         }
-        self.close_pass(session, pass);
+        self.commit_subscribe(session, batch);
         Ok(())
     }
 
     /// Announces the interest changes and commits the writes. The SUBACK is sent once both are confirmed.
-    fn close_pass(&mut self, session: SessionId, pass: Pass) {
-        let Pass { mut gate, writes, changes } = pass;
+    fn commit_subscribe(&mut self, session: SessionId, batch: SubscribeBatch) {
+        let SubscribeBatch { mut ack, writes, changes } = batch;
         let announced = self.cx.announce(changes);
-        gate.pending = u32::from(!writes.is_empty())
+        ack.pending = u32::from(!writes.is_empty())
             + announced.map_or(0, |_| u32::from(self.cx.shards) - 1)
-            + gate.joins.len() as u32;
-        let tokens: Vec<u64> = announced.into_iter().chain(gate.joins.iter().map(|j| j.0)).collect();
-        let gate_id = self.set_gate(gate);
+            + ack.joins.len() as u32;
+        let tokens: Vec<u64> = announced.into_iter().chain(ack.joins.iter().map(|j| j.0)).collect();
+        let ack_id = self.add_pending_ack(ack);
         for token in tokens {
-            self.tokens.insert(token, gate_id);
+            self.tokens.insert(token, ack_id);
         }
         if !writes.is_empty() {
             persistence::commit_for(
                 &mut self.cx,
                 session,
-                Op::Gate { idx: gate_id.0, generation: gate_id.1 },
+                Op::Subscription { idx: ack_id.0, generation: ack_id.1 },
                 writes,
             );
         }
-        self.try_open(gate_id);
+        self.send_ack_if_ready(ack_id);
     }
 
     /// Handles one filter of a SUBSCRIBE and returns its reason code. `raw` includes any `$share/…` prefix.
@@ -131,9 +132,9 @@ impl Shard {
         raw: &str,
         mut options: SubOptions,
         sub_id: u32,
-        pass: &mut Pass,
+        batch: &mut SubscribeBatch,
     ) -> Reason {
-        let settings = &self.cx.plane.settings;
+        let settings = &self.cx.clients.settings;
         let shared = match topic::split_share(raw) {
             Ok(shared) => shared,
             Err(_) => return Reason::TOPIC_FILTER_INVALID,
@@ -149,20 +150,20 @@ impl Shard {
             return Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED;
         }
         let max_filters = settings.max_filters_per_session as usize;
-        let limited = self.cx.plane.conn(conn).filter(|c| c.quota().limits_packets()).map(|c| c.tenant());
+        let limited = self.cx.clients.conn(conn).filter(|c| c.quota().limits_packets()).map(|c| c.tenant());
         if let Some(tenant) = limited
             && let Err(reason) = self.quotas.check_filter(tenant, filter, shared.is_some(), &mut options)
         {
             return reason;
         }
         let serial = self.cx.new_token();
-        let head = self.cx.plane.head.clone();
-        let Some(session) = self.cx.plane.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
+        let head = self.cx.clients.head.clone();
+        let Some(session) = self.cx.clients.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
         let verdict = session
             .permissions()
             .map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)));
         if !verdict.allowed {
-            self.deny_filter(id, raw, verdict, pass);
+            self.deny_filter(id, raw, verdict, batch);
             return Reason::NOT_AUTHORIZED;
         }
         let existing = session.subscriptions().get(raw).cloned();
@@ -175,13 +176,13 @@ impl Shard {
         {
             return Reason::QUOTA_EXCEEDED;
         }
-        let Some(session) = self.cx.plane.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
+        let Some(session) = self.cx.clients.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
         let subscription =
             Subscription::new(options, sub_id, serial, &head, existing.as_ref(), session.is_stored());
         let (persistent, client_id) = (session.is_persistent(), Box::<str>::from(session.client_id()));
         let (tenant, stored) = (session.tenant(), session.stored().revision());
         session.subscribe(Box::from(raw), subscription.clone());
-        let index = pass.gate.codes.len();
+        let index = batch.ack.codes.len();
         // [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11]
         let wants_retained = shared.is_none()
             && match options.retain_handling {
@@ -195,15 +196,15 @@ impl Shard {
         // If this SUBSCRIBE wants no retained messages, the record keeps naming an earlier one's unfinished replay.
         let named = if wants_retained { replay } else { session.replays().latest_of(raw) };
         if let (true, Some(revision)) = (persistent, stored) {
-            if pass.writes.is_empty() {
-                pass.writes.push(Write::Check {
+            if batch.writes.is_empty() {
+                batch.writes.push(Write::Check {
                     key: self.cx.tenants.key(tenant, Space::Session, &[client_id.as_bytes()]),
                     expect: Expect::Revision(revision),
                 });
             }
-            pass.writes.extend(filters::filter_put(&mut self.cx.plane, &self.cx.tenants, id, raw, named));
+            batch.writes.extend(filters::filter_put(&mut self.cx.clients, &self.cx.tenants, id, raw, named));
             let new = !subscription.is_confirmed();
-            pass.gate.stored.push(Stored { filter: Box::from(raw), index, serial, new });
+            batch.ack.stored.push(FilterWrite { filter: Box::from(raw), index, serial, new });
         }
         match shared {
             // Join only once the subscription is stored. If it were refused later, the group would lose the messages
@@ -211,13 +212,13 @@ impl Shard {
             Some(_) if persistent && stored.is_some() => {}
             Some(shared) => {
                 let token = self.groups.request_join(&mut self.cx, id, shared, options.qos, None);
-                pass.gate.joins.push((token, Box::from(raw), index));
+                batch.ack.joins.push((token, Box::from(raw), index));
             }
             None => {
-                self.subscribe_plain(id, raw, &subscription, existing.as_ref(), pass);
+                self.index_subscription(id, raw, &subscription, existing.as_ref(), batch);
                 if wants_retained {
                     let (filter, qos) = (Box::from(raw), options.qos);
-                    pass.gate.scans.push(ScanRequest { filter, qos, sub_id, replay, resumed: false });
+                    batch.ack.scans.push(ScanRequest { filter, qos, sub_id, replay, resumed: false });
                 }
             }
         }
@@ -230,12 +231,12 @@ impl Shard {
     }
 
     /// Records that a rule denied a filter, and adds the explanation to the SUBACK.
-    fn deny_filter(&mut self, id: SessionId, raw: &str, verdict: Verdict, pass: &mut Pass) {
+    fn deny_filter(&mut self, id: SessionId, raw: &str, verdict: Verdict, batch: &mut SubscribeBatch) {
         permissions::note_denial(&mut self.cx, Requester::Session(id), Access::Subscribe, raw, verdict);
-        let Some(tenant) = self.cx.plane.live_session(id).map(|s| s.tenant()) else { return };
-        if self.cx.plane.settings.explain_denials {
+        let Some(tenant) = self.cx.clients.live_session(id).map(|s| s.tenant()) else { return };
+        if self.cx.clients.settings.explain_denials {
             let why = permissions::reason_of_denial(&self.cx.tenancy, tenant, verdict);
-            let why_all = &mut pass.gate.why;
+            let why_all = &mut batch.ack.why;
             if !why_all.is_empty() {
                 why_all.push_str("; ");
             }
@@ -246,28 +247,28 @@ impl Shard {
     }
 
     /// Adds a subscription that is not shared to its tenant's indexes.
-    fn subscribe_plain(
+    fn index_subscription(
         &mut self,
         id: SessionId,
         filter: &str,
         subscription: &Subscription,
         existing: Option<&Subscription>,
-        pass: &mut Pass,
+        batch: &mut SubscribeBatch,
     ) {
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         let (persistent, mount) = (session.is_persistent(), session.mount());
         let was_durable = existing.is_some_and(Subscription::is_durable);
-        self.cx.want(mount.tenant(), filter);
+        self.cx.add_demand(mount.tenant(), filter);
         let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter)) else { return };
         entry.insert(Sub::new(SubKey::session(id), subscription.options(), subscription.id()));
         if existing.is_none() {
-            pass.changes.extend(entry.add_live());
+            batch.changes.extend(entry.add_live());
         }
         if persistent && subscription.is_durable() && !was_durable {
-            pass.changes.extend(entry.add_durable());
+            batch.changes.extend(entry.add_durable());
         }
         if persistent && !subscription.is_durable() && was_durable {
-            pass.changes.extend(entry.remove_durable());
+            batch.changes.extend(entry.remove_durable());
         }
     }
 
@@ -277,7 +278,7 @@ impl Shard {
         session: SessionId,
         packet: &Unsubscribe<'_>,
     ) -> Result<(), Violation> {
-        let Some(conn) = self.cx.plane.live_conn(id) else { return Ok(()) };
+        let Some(conn) = self.cx.clients.live_conn(id) else { return Ok(()) };
         check_syntax(conn.version(), packet.filters.iter())?;
         let mut codes = Vec::new();
         let mut writes = Vec::new();
@@ -290,7 +291,7 @@ impl Shard {
             let malformed = match topic::split_share(filter) {
                 Ok(shared) => {
                     let inner = shared.map_or(filter, |s| s.filter);
-                    topic::check_filter(inner, &self.cx.plane.settings.topic_limits).is_err()
+                    topic::check_filter(inner, &self.cx.clients.settings.topic_limits).is_err()
                 }
                 Err(_) => true,
             };
@@ -299,19 +300,24 @@ impl Shard {
                 continue;
             }
             let known =
-                self.cx.plane.session(session).is_some_and(|s| s.subscriptions().contains_key(filter));
+                self.cx.clients.session(session).is_some_and(|s| s.subscriptions().contains_key(filter));
             if !known {
                 codes.push(Reason::NO_SUBSCRIPTION_EXISTED.0);
                 continue;
             }
             let serial = self.mark_leaving(session, filter);
-            match filters::filter_delete(&mut self.cx.plane, &self.cx.tenants, session, filter) {
+            match filters::filter_delete(&mut self.cx.clients, &self.cx.tenants, session, filter) {
                 Some(write) => {
                     writes.push(write);
-                    stored.push(Stored { filter: Box::from(filter), index: codes.len(), serial, new: false });
+                    stored.push(FilterWrite {
+                        filter: Box::from(filter),
+                        index: codes.len(),
+                        serial,
+                        new: false,
+                    });
                 }
                 None => {
-                    self.leave_filter(session, filter, serial);
+                    self.finish_unsubscribe(session, filter, serial);
                     left = true;
                 }
             }
@@ -321,8 +327,8 @@ impl Shard {
             // [MQTT-3.10.4-2], [MQTT-3.10.4-3] Unsent messages are dropped; started deliveries are completed.
             self.drop_unmatched(session);
         }
-        let gate = Gate {
-            kind: GateKind::Unsubscribe,
+        let ack = PendingSubAck {
+            kind: RequestKind::Unsubscribe,
             conn: id,
             session,
             packet_id: packet.packet_id,
@@ -333,28 +339,28 @@ impl Shard {
             stored,
             joins: Vec::new(),
         };
-        let gate_id = self.set_gate(gate);
+        let ack_id = self.add_pending_ack(ack);
         if !writes.is_empty() {
             persistence::commit_for(
                 &mut self.cx,
                 session,
-                Op::Gate { idx: gate_id.0, generation: gate_id.1 },
+                Op::Subscription { idx: ack_id.0, generation: ack_id.1 },
                 writes,
             );
         }
-        self.try_open(gate_id);
+        self.send_ack_if_ready(ack_id);
         Ok(())
     }
 
     /// Records that an UNSUBSCRIBE of the filter is in progress. Returns the serial number of the SUBSCRIBE that it ends.
     fn mark_leaving(&mut self, id: SessionId, filter: &str) -> u64 {
-        let subscription = self.cx.plane.session(id).and_then(|s| s.subscription_mut(filter));
+        let subscription = self.cx.clients.session(id).and_then(|s| s.subscription_mut(filter));
         subscription.map_or(0, Subscription::begin_leaving)
     }
 
     /// Completes an UNSUBSCRIBE of the filter, unless a later SUBSCRIBE has replaced the subscription.
-    pub(crate) fn leave_filter(&mut self, id: SessionId, filter: &str, serial: u64) {
-        let present = self.cx.plane.session(id).and_then(|s| s.subscriptions().get(filter));
+    pub(crate) fn finish_unsubscribe(&mut self, id: SessionId, filter: &str, serial: u64) {
+        let present = self.cx.clients.session(id).and_then(|s| s.subscriptions().get(filter));
         if present.is_some_and(|s| s.serial() == serial) {
             self.drop_subscription(id, filter);
         }
@@ -363,12 +369,12 @@ impl Shard {
     /// Removes a subscription from its session, the indexes, the announced interest and its group.
     pub(crate) fn drop_subscription(&mut self, id: SessionId, filter: &str) {
         let me = self.cx.me;
-        if !self.cx.plane.session(id).is_some_and(|s| s.subscriptions().contains_key(filter)) {
+        if !self.cx.clients.session(id).is_some_and(|s| s.subscriptions().contains_key(filter)) {
             return;
         }
         // The session may have gone offline before its SUBSCRIBE failed. Its backlog is then counted anew, without the filter.
         offline::unwatch_backlog(&mut self.cx, id);
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         let Some(subscription) = session.unsubscribe(filter).debug_expect("the filter was just found") else {
             return;
         };
@@ -399,7 +405,7 @@ impl Shard {
 
     /// Removes the queued messages that no subscription matches any more.
     pub(crate) fn drop_unmatched(&mut self, id: SessionId) {
-        let Some(session) = self.cx.plane.session(id) else { return };
+        let Some(session) = self.cx.clients.session(id) else { return };
         let (tenant, uid) = (session.tenant(), session.uid());
         // Matching in the index costs as much as one publish, however many filters the session has.
         let Some(index) = self.cx.tenants.get(tenant.0 as usize).map(|t| t.index()) else { return };
@@ -415,6 +421,6 @@ impl Shard {
             subs.any(|sub| !(own && sub.no_local()))
         });
 
-        self.cx.plane.pump(id);
+        self.cx.clients.pump(id);
     }
 }

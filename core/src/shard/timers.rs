@@ -1,4 +1,5 @@
-//! Runs the shard's timers, which are all on one wheel. Deadlines that can be weeks away are in [`Absences`](crate::session::deadlines::Absences).
+//! Runs the shard's timers, which are all on one wheel. Deadlines that can be weeks away are in
+//! [`Deadlines`](crate::session::deadlines::Deadlines).
 
 use crate::cluster::links::RESEND_MS;
 use crate::delivery::{offline, pages};
@@ -18,10 +19,10 @@ pub(crate) const FLOOR_MS: u64 = 5_000;
 
 impl Shard {
     pub(crate) fn arm_periodic(&mut self) {
-        let now = self.cx.plane.now.mono;
+        let now = self.cx.clients.now.mono;
         self.cx.wheel.insert(now.after_millis(FLOOR_MS), Timer::Floor);
-        if self.cx.plane.settings.sys_interval_ms > 0 {
-            self.cx.wheel.insert(now.after_millis(self.cx.plane.settings.sys_interval_ms), Timer::Sys);
+        if self.cx.clients.settings.sys_interval_ms > 0 {
+            self.cx.wheel.insert(now.after_millis(self.cx.clients.settings.sys_interval_ms), Timer::Sys);
         }
     }
 
@@ -31,15 +32,15 @@ impl Shard {
 
     /// The earliest pending timer or session deadline.
     pub(crate) fn next_timer(&self) -> Option<Mono> {
-        self.cx.wheel.next_wake().into_iter().chain(self.absences.next()).min()
+        self.cx.wheel.next_wake().into_iter().chain(self.deadlines.next()).min()
     }
 
     pub(crate) fn run_timers(&mut self) {
-        let now = self.cx.plane.now.mono;
+        let now = self.cx.clients.now.mono;
         if self.next_timer().is_none_or(|at| at > now) {
             return;
         }
-        for (session, due) in self.absences.take(now) {
+        for (session, due) in self.deadlines.take(now) {
             match due {
                 Due::End => self.expiry_due(session),
                 Due::Will => self.will_due(session),
@@ -55,30 +56,30 @@ impl Shard {
     }
 
     fn narrow_demand(&mut self) {
-        let subscribed = self.cx.plane.sessions.iter().flat_map(|(_, _, session)| {
+        let subscribed = self.cx.clients.sessions.iter().flat_map(|(_, _, session)| {
             let own = session.subscriptions().keys().filter(|filter| !filter.starts_with("$share/"));
             own.map(|filter| (session.tenant(), &**filter))
         });
         self.cx.demand.narrow(
-            self.cx.plane.now.mono,
+            self.cx.clients.now.mono,
             subscribed.chain(self.groups.filters()).chain(self.scans.cache().filters()),
         );
     }
 
     fn fire(&mut self, timer: Timer) {
-        let now = self.cx.plane.now.mono;
+        let now = self.cx.clients.now.mono;
         match timer {
             Timer::Idle(conn) => {
                 if let Some(reason) = timeouts::idle_due(&mut self.cx, conn) {
                     self.disconnect(conn, reason);
                 }
             }
-            Timer::Sweep => {
+            Timer::OpTimeouts => {
                 for (id, op) in self.cx.ops.overdue(now) {
                     self.overdue(id, op);
                 }
                 if !self.cx.ops.is_empty() {
-                    self.cx.arm_sweep();
+                    self.cx.arm_op_timeouts();
                 }
             }
             Timer::Flush => {
@@ -86,22 +87,22 @@ impl Shard {
             }
             Timer::Floor => {
                 #[cfg(debug_assertions)]
-                self.cx.plane.check_invariants();
-                self.tell_floors();
+                self.cx.clients.check_invariants();
+                self.report_low_water_marks();
                 self.narrow_demand();
                 self.review_directory();
                 self.scans.cache().evict(&mut self.cx, &self.quotas);
                 self.groups.expire_orphans(&mut self.cx);
-                self.scans.sweep_expired(&self.cx.plane, &mut self.cx.tenants);
+                self.scans.sweep_expired(&self.cx.clients, &mut self.cx.tenants);
                 self.expiry.sweep_expired(&mut self.cx);
                 self.groups.expire_backlogs(&mut self.cx);
-                self.cx.at(now.after_millis(FLOOR_MS), Timer::Floor);
+                self.cx.set_timer(now.after_millis(FLOOR_MS), Timer::Floor);
             }
             Timer::Sys => {
                 sys_topics::publish_sys(&mut self.cx);
-                let every = self.cx.plane.settings.sys_interval_ms;
+                let every = self.cx.clients.settings.sys_interval_ms;
                 if every > 0 {
-                    self.cx.at(now.after_millis(every), Timer::Sys);
+                    self.cx.set_timer(now.after_millis(every), Timer::Sys);
                 }
             }
             Timer::Retry(session) => {
@@ -109,41 +110,43 @@ impl Shard {
                 pages::read_next(&mut self.cx, &self.quotas, session);
             }
             Timer::EmptyGroup(id) => self.groups.end_if_empty(&mut self.cx, &self.quotas, id),
-            Timer::Sharing => self.quotas.report_due(&mut self.cx),
-            Timer::Brought(session) => self.brought_for(session),
+            Timer::UsageReport => self.quotas.report_due(&mut self.cx),
+            Timer::LoadedSession(session) => self.check_loaded_session(session),
             Timer::Joins => self.groups.joins_due(&mut self.cx, &self.quotas),
-            Timer::Amend(session) => filters::amend(&mut self.cx, session),
+            Timer::RewriteFilters(session) => filters::rewrite(&mut self.cx, session),
             Timer::Backlog(session) => offline::backlog_due(&mut self.cx, session),
-            Timer::Absence { group, member } => self.groups.absence_due(&mut self.cx, group, member),
+            Timer::OfflineMember { group, member } => {
+                self.groups.offline_member_due(&mut self.cx, group, member)
+            }
             Timer::Rates(tenant) => {
                 if self.quotas.refill(&mut self.cx, tenant) {
                     self.wake_publishers(tenant);
                     self.quotas.wake_deliveries(&mut self.cx, tenant);
                 }
             }
-            Timer::Bring => {
-                self.bring_due();
+            Timer::RetryFailed => {
+                self.retry_takeovers();
                 self.scans.retry(&mut self.cx);
             }
             Timer::Lease => self.lease_due(),
             Timer::Inherit => self.inherit_due(),
-            Timer::Unlead => self.groups.retry_resignations(&mut self.cx),
-            Timer::Letters => {
+            Timer::Resign => self.groups.retry_resignations(&mut self.cx),
+            Timer::Retransmit => {
                 if self.cx.links.retransmit(&mut self.cx.effects) {
-                    self.cx.arm_once(Timer::Letters, RESEND_MS);
+                    self.cx.arm_once(Timer::Retransmit, RESEND_MS);
                 }
             }
-            Timer::Move => self.move_some(),
+            Timer::Move => self.redirect_due_clients(),
         }
     }
 
     /// Reports each tenant's low-water mark on this shard to the store.
-    pub(crate) fn tell_floors(&mut self) {
+    pub(crate) fn report_low_water_marks(&mut self) {
         self.groups.delete_memberless(&mut self.cx);
-        let head = self.cx.plane.head.clone();
+        let head = self.cx.clients.head.clone();
         // Messages after the head may be needed by a session that does not exist yet.
         let mut floors: Vec<Position> = self.cx.tenants.iter().map(|_| head.clone()).collect();
-        for (_, _, session) in self.cx.plane.sessions.iter() {
+        for (_, _, session) in self.cx.clients.sessions.iter() {
             if session.needs_log()
                 && !session.subscriptions().is_empty()
                 && let Some(floor) = floors.get_mut(session.tenant().0 as usize)

@@ -26,8 +26,8 @@ impl Shard {
     /// write that removes the will. A will that needs no storage is routed immediately, unless `again`
     /// indicates that a timed-out write may already have published it.
     pub(crate) fn fire_will(&mut self, id: SessionId, again: bool) -> Vec<Write> {
-        let wall = self.cx.plane.now.wall;
-        let Some(session) = self.cx.plane.session(id) else { return Vec::new() };
+        let wall = self.cx.clients.now.wall;
+        let Some(session) = self.cx.clients.session(id) else { return Vec::new() };
         let Some(will) = session.take_will() else { return Vec::new() };
         if is_planted(Planted::WillTwice) {
             session.return_will(will.clone());
@@ -37,11 +37,11 @@ impl Shard {
         // The permission may have been revoked since CONNECT.
         let request = Request::publish(message.topic(), message.qos, message.retain);
         let verdict = Verdict::before_rules(&request)
-            .or_else(|| session.permissions().map(|rights| rights.check(&request)))
+            .or_else(|| session.permissions().map(|permissions| permissions.check(&request)))
             .unwrap_or(Verdict::OPEN);
         if !verdict.allowed {
             let lost = Lost::message(&message, message.qos);
-            self.cx.plane.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
+            self.cx.clients.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
             permissions::note_denial(
                 &mut self.cx,
                 Requester::Session(id),
@@ -54,7 +54,7 @@ impl Shard {
         if self.is_over_match_budget(MountedMessage::of(&message).tenant_topic(), message.qos) {
             // There is no client to notify. A full offline backlog, by contrast, does not stop a will.
             let lost = Lost::message(&message, message.qos);
-            self.cx.plane.dropped_of(id, Role::Publisher, Drop::MatchBudget, &lost);
+            self.cx.clients.dropped_of(id, Role::Publisher, Drop::MatchBudget, &lost);
             return Vec::new();
         }
         // If the session is stored, a will that must not be duplicated is published by the commit that
@@ -71,12 +71,12 @@ impl Shard {
 
     /// Publishes a will if its delay has passed, and otherwise reschedules it.
     pub(crate) fn will_due(&mut self, id: SessionId) {
-        let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
-        let Some(session) = self.cx.plane.session(id).filter(|s| s.away().is_some()) else { return };
+        let (now, hold_secs) = (self.cx.clients.now, self.cx.will_hold_secs());
+        let Some(session) = self.cx.clients.session(id).filter(|s| s.away().is_some()) else { return };
         let Some(will) = session.will().filter(|_| session.conn().is_none()) else { return };
-        let left = session.absence_left(will.delay_secs, hold_secs, now);
+        let left = session.offline_millis_left(will.delay_secs, hold_secs, now);
         if session.is_busy() && session.is_stored() || left > 0 {
-            self.absences.set(id, Due::Will, now.mono.after_millis(left.max(20)));
+            self.deadlines.set(id, Due::Will, now.mono.after_millis(left.max(20)));
             return;
         }
         if session.stored().is_unsure() {
@@ -84,20 +84,20 @@ impl Shard {
             // ambiguous.
             session.begin_record_write();
             let write = persistence::session_write(&mut self.cx, id);
-            let class = self.cx.class();
-            self.cx.commit(Op::Away { session: id, cursor: false }, alloc::vec![write], class);
-            self.absences.set(id, Due::Will, now.mono.after_millis(RETRY_MS));
+            let durability = self.cx.durability();
+            self.cx.commit(Op::Offline { session: id, cursor: false }, alloc::vec![write], durability);
+            self.deadlines.set(id, Due::Will, now.mono.after_millis(RETRY_MS));
             return;
         }
         self.send_will(id, false);
     }
 
     fn send_will(&mut self, id: SessionId, again: bool) {
-        let found = self.cx.plane.session(id).and_then(|s| Some((s.tenant(), Box::new(s.will()?.clone()))));
+        let found = self.cx.clients.session(id).and_then(|s| Some((s.tenant(), Box::new(s.will()?.clone()))));
         let Some((tenant, will)) = found else { return };
         let mut writes = self.fire_will(id, again);
         let stored = !writes.is_empty();
-        let Some(session) = self.cx.plane.live_session(id) else { return };
+        let Some(session) = self.cx.clients.live_session(id) else { return };
         if session.is_stored() {
             session.begin_record_write();
             // One commit publishes the will and removes it from the record, so it is published once.
@@ -106,22 +106,22 @@ impl Shard {
         if writes.is_empty() {
             return;
         }
-        let class = self.cx.class();
+        let durability = self.cx.durability();
         // A will without an append has already been routed, whether or not the record is stored.
         let op = if stored {
             Op::Will { tenant, session: id, will, again }
         } else {
-            Op::Away { session: id, cursor: false }
+            Op::Offline { session: id, cursor: false }
         };
-        self.cx.commit(op, writes, class);
+        self.cx.commit(op, writes, durability);
     }
 
     /// Whether an offline session has a will whose delay has passed.
     pub(crate) fn will_is_due(&mut self, id: SessionId) -> bool {
-        let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
-        let Some(session) = self.cx.plane.session(id).filter(|s| s.away().is_some()) else { return false };
+        let (now, hold_secs) = (self.cx.clients.now, self.cx.will_hold_secs());
+        let Some(session) = self.cx.clients.session(id).filter(|s| s.away().is_some()) else { return false };
         let Some(will) = session.will() else { return false };
-        session.conn().is_none() && session.absence_left(will.delay_secs, hold_secs, now) == 0
+        session.conn().is_none() && session.offline_millis_left(will.delay_secs, hold_secs, now) == 0
     }
 
     /// Handles the result of a will's commit. A refused commit is retried. One that timed out is retried only
@@ -137,17 +137,17 @@ impl Shard {
             && matches!(result, CommitResult::Unknown | CommitResult::Refused(Refusal::Conflict { .. }))
         {
             // The stored session record shows whether the will was published.
-            self.doubt_session(id);
+            self.reload_session(id);
             return;
         }
-        let recorded = self.cx.plane.session(id).is_some_and(|s| s.is_stored());
+        let recorded = self.cx.clients.session(id).is_some_and(|s| s.is_stored());
         let retry = match result {
             CommitResult::Done { .. } => None,
             CommitResult::Refused(Refusal::Conflict { .. }) => {
                 if again {
                     // The first attempt was applied and changed the record's revision.
-                    self.away_stored(id, &CommitResult::Unknown);
-                    self.away_stored(id, result);
+                    self.offline_record_stored(id, &CommitResult::Unknown);
+                    self.offline_record_stored(id, result);
                     return;
                 }
                 None
@@ -155,7 +155,7 @@ impl Shard {
             CommitResult::Refused(_) => Some(again),
             CommitResult::Unknown => recorded.then_some(true),
         };
-        if let (Some(again), Some(session)) = (retry, self.cx.plane.session(id))
+        if let (Some(again), Some(session)) = (retry, self.cx.clients.session(id))
             && !session.has_waiting_connect()
             && session.conn().is_none()
         {
@@ -169,24 +169,24 @@ impl Shard {
                 return;
             }
             self.cx.readmit.extend(session.end_record_write());
-            let at = self.cx.plane.now.mono.after_millis(RETRY_MS);
-            self.absences.set(id, Due::Will, at);
+            let at = self.cx.clients.now.mono.after_millis(RETRY_MS);
+            self.deadlines.set(id, Due::Will, at);
             return;
         }
         if !matches!(result, CommitResult::Done { .. }) {
             // The session may have ended by now.
             let client_id =
-                self.cx.plane.session(id).map(|s| Box::<str>::from(s.client_id())).unwrap_or_default();
+                self.cx.clients.session(id).map(|s| Box::<str>::from(s.client_id())).unwrap_or_default();
             let who = Party { tenant, role: Role::Publisher, name: &client_id };
             let lost = Lost::packet(&will.topic, will.qos, &will.payload);
-            self.cx.plane.dropped(Drop::StoreRefused, &who, &lost);
+            self.cx.clients.dropped(Drop::StoreRefused, &who, &lost);
         }
-        self.away_stored(id, result);
+        self.offline_record_stored(id, result);
     }
 
     /// Whether the session's client was redirected to another node and its will is still held back.
-    pub(crate) fn awaits_moved(&mut self, id: SessionId) -> bool {
-        let (now, hold_secs) = (self.cx.plane.now, self.cx.will_hold_secs());
-        self.cx.plane.session(id).is_some_and(|s| s.awaits_moved(hold_secs, now))
+    pub(crate) fn awaits_redirect(&mut self, id: SessionId) -> bool {
+        let (now, hold_secs) = (self.cx.clients.now, self.cx.will_hold_secs());
+        self.cx.clients.session(id).is_some_and(|s| s.awaits_redirect(hold_secs, now))
     }
 }

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 /// Maximum number of entries per tenant on one shard.
 const ENTRIES: usize = 64;
 /// Drops per tenant, reason and second that are all recorded in detail. Beyond that, one in [`SAMPLED`] is.
-const LOOKED_AT: u32 = 1000;
+const UNSAMPLED_PER_SECOND: u32 = 1000;
 /// The average distance between samples.
 const SAMPLED: u64 = 16;
 
@@ -144,7 +144,7 @@ impl DropTotals {
 
 /// The sampling state for one reason in the current second.
 #[derive(Clone, Copy, Debug, Default)]
-struct Flood {
+struct Sampling {
     second: u64,
     seen: u32,
     /// Number of drops to skip before the next sample.
@@ -154,24 +154,24 @@ struct Flood {
     bytes: u64,
 }
 
-crate::field::fields! { Flood { second, seen, skip, count, bytes } }
+crate::field::fields! { Sampling { second, seen, skip, count, bytes } }
 
 /// One tenant's drop statistics on one shard.
 #[derive(Clone, Debug)]
 pub struct TenantDrops {
     totals: DropTotals,
-    floods: [Flood; DROPS.len()],
+    sampling: [Sampling; DROPS.len()],
     kinds: RecentEvents<Dropped>,
     rng: Rng,
 }
 
-crate::field::fields! { TenantDrops { totals, floods, kinds, rng } }
+crate::field::fields! { TenantDrops { totals, sampling, kinds, rng } }
 
 impl TenantDrops {
     fn new(seed: u64) -> TenantDrops {
         TenantDrops {
             totals: DropTotals::default(),
-            floods: Default::default(),
+            sampling: Default::default(),
             kinds: RecentEvents::new(seed),
             rng: Rng::new(seed),
         }
@@ -215,38 +215,38 @@ impl TenantDrops {
     /// If this drop is sampled, returns the number of messages and bytes that it represents. Sample distances
     /// are random, because a fixed one could pick the same client of a fan-out every time.
     fn sample(&mut self, now: Wall, reason: Drop, lost: &Lost<'_>) -> Option<(u64, u64)> {
-        let flood = &mut self.floods[reason as usize];
+        let sampling = &mut self.sampling[reason as usize];
         let second = now.0 / 1000;
-        if flood.second != second {
+        if sampling.second != second {
             // Drops skipped at the end of the previous second remain only in the totals.
-            *flood = Flood { second, ..Flood::default() };
+            *sampling = Sampling { second, ..Sampling::default() };
         }
-        flood.count += lost.count;
-        flood.bytes += lost.bytes;
-        if flood.seen < LOOKED_AT {
-            flood.seen += 1;
-        } else if flood.skip > 0 {
-            flood.skip -= 1;
+        sampling.count += lost.count;
+        sampling.bytes += lost.bytes;
+        if sampling.seen < UNSAMPLED_PER_SECOND {
+            sampling.seen += 1;
+        } else if sampling.skip > 0 {
+            sampling.skip -= 1;
             return None;
         } else {
-            flood.skip = self.rng.below(2 * SAMPLED - 1) as u32;
+            sampling.skip = self.rng.below(2 * SAMPLED - 1) as u32;
         }
-        Some((core::mem::take(&mut flood.count), core::mem::take(&mut flood.bytes)))
+        Some((core::mem::take(&mut sampling.count), core::mem::take(&mut sampling.bytes)))
     }
 }
 
 /// One shard's drop statistics, indexed by tenant ID.
 #[derive(Debug)]
-pub(crate) struct DropLedger {
+pub(crate) struct DropStats {
     seed: u64,
     tenants: Vec<Option<Box<TenantDrops>>>,
 }
 
-crate::field::fields! { DropLedger { seed, tenants } }
+crate::field::fields! { DropStats { seed, tenants } }
 
-impl DropLedger {
-    pub fn new(seed: u64) -> DropLedger {
-        DropLedger { seed, tenants: Vec::new() }
+impl DropStats {
+    pub fn new(seed: u64) -> DropStats {
+        DropStats { seed, tenants: Vec::new() }
     }
 
     /// Counts a drop. Only this updates the shard's drop counters, so they always agree with the tenants'
@@ -297,7 +297,7 @@ impl DropLedger {
 
 #[cfg(test)]
 mod tests {
-    use super::{DropLedger, Lost, Party, Role};
+    use super::{DropStats, Lost, Party, Role};
     use crate::ids::TenantId;
     use crate::message::QoS;
     use crate::sys::{Counters, Drop};
@@ -313,44 +313,44 @@ mod tests {
     }
 
     #[test]
-    fn equal_drops_are_one_entry_with_count_bytes_and_times() {
-        let (mut ledger, mut counters) = (DropLedger::new(1), Counters::default());
+    fn equal_drops_share_one_entry_with_count_bytes_and_times() {
+        let (mut stats, mut counters) = (DropStats::new(1), Counters::default());
         for n in 0..5 {
             let lost = Lost::packet("t", QoS::AtMostOnce, b"abc");
-            ledger.note((&mut counters, at(10 + n)), Drop::Expired, &receiver(2, "c"), &lost);
+            stats.note((&mut counters, at(10 + n)), Drop::Expired, &receiver(2, "c"), &lost);
         }
         let many = Lost::unseen(7, None);
-        ledger.note((&mut counters, at(20)), Drop::OfflineLimit, &receiver(2, "c"), &many);
-        ledger.note((&mut counters, at(20)), Drop::OfflineLimit, &receiver(1, "c"), &Lost::unseen(0, None));
-        let own = ledger.of(TenantId(2)).expect("drops");
+        stats.note((&mut counters, at(20)), Drop::OfflineLimit, &receiver(2, "c"), &many);
+        stats.note((&mut counters, at(20)), Drop::OfflineLimit, &receiver(1, "c"), &Lost::unseen(0, None));
+        let own = stats.of(TenantId(2)).expect("drops");
         let entry = own.iter().find(|d| d.reason == Drop::Expired).expect("an entry");
         assert_eq!((entry.count, entry.bytes, entry.first, entry.last), (5, 15, Wall(10), Wall(14)));
         assert_eq!((own.iter().count(), own.totals().sum()), (2, 12));
         assert_eq!(own.totals().0[Drop::Expired as usize], [5, 0, 0, 0]);
         assert_eq!(own.totals().0[Drop::OfflineLimit as usize], [0, 0, 0, 7]);
         assert_eq!(counters.drops[Drop::OfflineLimit as usize], 7);
-        assert!(ledger.of(TenantId(1)).is_none());
-        ledger.forget(TenantId(2));
-        assert!(ledger.of(TenantId(2)).is_none());
+        assert!(stats.of(TenantId(1)).is_none());
+        stats.forget(TenantId(2));
+        assert!(stats.of(TenantId(2)).is_none());
     }
 
     #[test]
-    fn of_a_flood_the_totals_are_exact_and_the_entries_near_it() {
-        let (mut ledger, mut counters) = (DropLedger::new(1), Counters::default());
+    fn at_high_drop_rates_totals_are_exact_and_entries_are_approximate() {
+        let (mut stats, mut counters) = (DropStats::new(1), Counters::default());
         let rare = Lost::packet("rare", QoS::AtLeastOnce, b"");
-        ledger.note((&mut counters, at(0)), Drop::SlowConsumerQos0, &receiver(0, "rare"), &rare);
+        stats.note((&mut counters, at(0)), Drop::SlowConsumerQos0, &receiver(0, "rare"), &rare);
         let names: [_; 16] = core::array::from_fn(|n| format!("c{n}"));
         for n in 0..160_000 {
             let lost = Lost::packet("loud", QoS::AtMostOnce, b"x");
             let who = receiver(0, &names[n % 16]);
-            ledger.note((&mut counters, at(n as u64 / 100)), Drop::SlowConsumerQos0, &who, &lost);
+            stats.note((&mut counters, at(n as u64 / 100)), Drop::SlowConsumerQos0, &who, &lost);
         }
         for n in 0..10_000 {
             let topic = format!("other{n}");
             let lost = Lost::packet(&topic, QoS::AtMostOnce, b"x");
-            ledger.note((&mut counters, at(n)), Drop::SlowConsumerQos0, &receiver(0, "noisy"), &lost);
+            stats.note((&mut counters, at(n)), Drop::SlowConsumerQos0, &receiver(0, "noisy"), &lost);
         }
-        let own = ledger.of(TenantId(0)).expect("drops");
+        let own = stats.of(TenantId(0)).expect("drops");
         assert_eq!(own.totals().of(Drop::SlowConsumerQos0), 170_001);
         assert_eq!(own.iter().count(), super::ENTRIES);
         assert!(own.iter().any(|d| &*d.topic == "rare"), "a rare topic keeps its entry");
@@ -364,11 +364,11 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_another_tenant_is_in_no_ledger() {
-        let (mut ledger, mut counters) = (DropLedger::new(1), Counters::default());
+    fn a_drop_of_another_tenants_message_is_not_recorded() {
+        let (mut stats, mut counters) = (DropStats::new(1), Counters::default());
         let lost = Lost { tenant: Some(TenantId(1)), ..Lost::packet("t", QoS::AtMostOnce, b"") };
-        ledger.note((&mut counters, at(0)), Drop::Expired, &receiver(2, "c"), &lost);
-        assert!(ledger.of(TenantId(1)).is_none() && ledger.of(TenantId(2)).is_none());
+        stats.note((&mut counters, at(0)), Drop::Expired, &receiver(2, "c"), &lost);
+        assert!(stats.of(TenantId(1)).is_none() && stats.of(TenantId(2)).is_none());
         assert_eq!((counters.canary, counters.drops.iter().sum::<u64>()), (1, 0));
     }
 }

@@ -74,13 +74,13 @@ impl Load {
 pub(crate) struct SysTree {
     reports: BTreeMap<ShardIx, TenantCounters>,
     loads: Vec<Load>,
-    most_clients: u64,
+    max_clients: u64,
     uptime_ms: u64,
 }
 
 crate::field::fields! {
     Load { total, averages }
-    SysTree { reports, loads, most_clients, uptime_ms }
+    SysTree { reports, loads, max_clients, uptime_ms }
 }
 
 impl SysTree {
@@ -94,10 +94,10 @@ impl SysTree {
     pub fn sample(&mut self, uptime_ms: u64) -> Vec<(String, String)> {
         let sum = |counter: Counter| self.reports.values().map(counter).sum::<u64>();
         let elapsed_ms = uptime_ms - core::mem::replace(&mut self.uptime_ms, uptime_ms);
-        self.most_clients = self.most_clients.max(sum(|c| c.connected));
+        self.max_clients = self.max_clients.max(sum(|c| c.connected));
         let mut values: Vec<_> =
             TOTALS.iter().map(|(name, of)| (name.to_string(), sum(*of).to_string())).collect();
-        values.push(("clients/maximum".into(), self.most_clients.to_string()));
+        values.push(("clients/maximum".into(), self.max_clients.to_string()));
         values.push(("uptime".into(), format!("{} seconds", uptime_ms / 1000)));
         values.push(("version".into(), concat!("mast ", env!("CARGO_PKG_VERSION")).into()));
         if sum(|c| c.connects) > 0 {

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removed_tenant_s_number_is_nobody_s_and_its_name_comes_back_under_another() {
+    fn a_removed_tenants_id_is_not_reused_when_its_name_is_added_again() {
         let first = Registry::new(&["a", "b"]).expect("good names");
         let b = first.id("b").expect("b");
         let second = first.without(b);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn names_come_together_and_those_that_are_there_cost_no_copy() {
+    fn adding_several_names_copies_the_registry_only_if_one_is_new() {
         let first = Registry::placed(&[("a", true), ("b", false), ("a", false)]).expect("good names");
         assert_eq!(
             (first.numbers(), first.is_spread(TenantId(0))),

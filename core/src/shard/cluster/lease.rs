@@ -2,7 +2,7 @@
 //! sessions by hash: offline ones at once, the rest after a grace period.
 
 use crate::cluster::links::Epoch;
-use crate::cluster::moving::{MOVE_MS, MoveOrder};
+use crate::cluster::moving::{MoveOrder, REDIRECT_INTERVAL_MS};
 use crate::cluster::node_key;
 use crate::codec::Reason;
 use crate::ids::{ConnId, NodeId, ShardIx};
@@ -15,7 +15,7 @@ use crate::quota::nodes;
 use crate::raw::{In, Out};
 use crate::session::ClientKey;
 use crate::shard::Shard;
-use crate::shard::cluster::Elsewhere;
+use crate::shard::cluster::RemoteSession;
 use crate::store::port::{Expect, ReadResult, Write};
 use crate::store::position::{Position, Seq};
 use alloc::collections::BTreeSet;
@@ -27,22 +27,22 @@ const FORMAT: u8 = 1;
 /// The flag after the format byte that marks a draining node.
 const LEAVING: u8 = 1;
 /// Maximum number of concurrent session takeovers per shard.
-const AT_ONCE: usize = 128;
+const MAX_CONCURRENT_TAKEOVERS: usize = 128;
 /// Interval between checks for sessions to take over, in ms.
-const TAKE_MS: u64 = 100;
+const TAKEOVER_INTERVAL_MS: u64 = 100;
 /// The same interval while there is nothing to take over before a grace period ends.
-const IDLE_MS: u64 = 1000;
+const IDLE_INTERVAL_MS: u64 = 1000;
 
 impl Shard {
     pub(crate) fn link_message(&mut self, from: NodeId, shard: ShardIx, letter: Letter) {
-        let now = self.cx.plane.now.mono;
+        let now = self.cx.clients.now.mono;
         match self.cx.links.check_epoch((from, shard), &letter, now) {
             Epoch::Current => {}
             Epoch::Contested => return,
             Epoch::Replaced(former) => self.groups.link_reset(&mut self.cx, &self.quotas, former),
         }
         if let Some((sender, msg)) = self.cx.links.receive((from, shard), letter, now, &mut self.cx.effects) {
-            self.peer(sender, msg);
+            self.handle_peer(sender, msg);
         }
     }
 
@@ -55,7 +55,7 @@ impl Shard {
     }
 
     /// Whether this shard renews the node's lease.
-    fn speaks(&self) -> bool {
+    fn renews_lease(&self) -> bool {
         self.cx.is_clustered() && self.cx.me == ShardIx(0)
     }
 
@@ -63,62 +63,62 @@ impl Shard {
     pub(crate) fn begin_lease(&mut self) {
         let (Some(cluster), Some(membership)) = (&self.cluster, &self.cx.membership) else { return };
         let owners = cluster
-            .elsewhere
+            .remote_sessions
             .values()
             .map(|e| e.owner)
             .chain(self.groups.leaders())
-            .chain(cluster.sweeps.owners());
+            .chain(cluster.owner_index.owners());
         let departed: BTreeSet<NodeId> = owners.filter(|node| !membership.is_live(*node)).collect();
         for node in departed {
             self.depart(node);
         }
         nodes::schedule_report(&mut self.cx);
-        if self.speaks() {
+        if self.renews_lease() {
             self.lease_due();
         }
     }
 
     fn depart(&mut self, node: NodeId) {
         if let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) {
-            cluster.sweeps.add(node);
+            cluster.owner_index.add(node);
         }
-        let now = self.cx.plane.now.mono;
+        let now = self.cx.clients.now.mono;
         if self.cx.membership.as_mut().is_some_and(|membership| membership.depart(node, now)) {
-            self.cx.at(now, Timer::Inherit);
+            self.cx.set_timer(now, Timer::Inherit);
         }
     }
 
     /// Renews this node's lease and deletes the expired ones.
     pub(crate) fn lease_due(&mut self) {
-        let now = self.cx.plane.now.mono;
+        let now = self.cx.clients.now.mono;
         let Some(membership) = self.cx.membership.as_ref().debug_expect("only a cluster node has a lease")
         else {
             return;
         };
         let (expired, period) = (membership.expired(now), membership.config().lease_ms * 1000);
-        self.cx.at(now.after_micros(period / 4), Timer::Lease);
+        self.cx.set_timer(now.after_micros(period / 4), Timer::Lease);
         self.renew_lease();
         for (node, revision) in expired {
             let delete = Write::Delete { key: node_key(node), expect: Expect::Revision(revision) };
-            self.cx.commit(Op::Lease, alloc::vec![delete], self.cx.class());
+            self.cx.commit(Op::Lease, alloc::vec![delete], self.cx.durability());
         }
     }
 
     /// Writes this node's record.
     pub(crate) fn renew_lease(&mut self) {
-        let Some(node) = self.cx.node().filter(|_| self.speaks() && !self.cx.draining) else { return };
-        let leaving = self.moving.is_on();
+        let Some(node) = self.cx.node().filter(|_| self.renews_lease() && !self.cx.draining) else { return };
+        let leaving = self.redirects.is_active();
         let mut value = Out(alloc::vec![FORMAT]);
         if self.cx.is_partitioned() {
             value.u8(if leaving { LEAVING } else { 0 });
-            value.position(&self.cx.plane.head);
+            value.position(&self.cx.clients.head);
         } else if leaving {
             value.u8(LEAVING);
         }
         let value = Bytes::from(value.0);
         let put = Write::Put { key: node_key(node), value, expect: Expect::Any };
-        let class = self.cx.class();
-        self.cx.commit(Op::Lease, alloc::vec![put], class);
+        let durability = self.cx.durability();
+        self.cx.commit(Op::Lease, alloc::vec![put], durability);
     }
 
     /// A node's lease was written or deleted.
@@ -133,9 +133,9 @@ impl Shard {
                 cluster.heads.insert(node, head);
             }
             let leaving = value.get(1) == Some(&LEAVING);
-            let joined = membership.renewed(node, seq, leaving, self.cx.plane.now.mono);
+            let joined = membership.renewed(node, seq, leaving, self.cx.clients.now.mono);
             if leaving && own {
-                self.begin_moving();
+                self.begin_redirects();
             }
             if joined && !own {
                 self.reopen_links(node);
@@ -158,21 +158,23 @@ impl Shard {
     }
 
     fn read_owned(&mut self) {
-        if let Some(cluster) = self.cluster.as_mut().filter(|cluster| cluster.bringing.len() < AT_ONCE) {
-            cluster.sweeps.read(&mut self.cx);
+        if let Some(cluster) =
+            self.cluster.as_mut().filter(|cluster| cluster.takeovers.len() < MAX_CONCURRENT_TAKEOVERS)
+        {
+            cluster.owner_index.read(&mut self.cx);
         }
     }
 
     /// Takes over this node's share of a page of a departed node's sessions.
     pub(crate) fn owned_read(&mut self, node: NodeId, result: ReadResult) {
         let Some((due, more)) =
-            self.cluster.as_mut().and_then(|cluster| cluster.sweeps.page_read(&self.cx, node, result))
+            self.cluster.as_mut().and_then(|cluster| cluster.owner_index.page_read(&self.cx, node, result))
         else {
             return;
         };
         for client in due {
             if self.inherits(&client, node) && self.cx.tenants.session_of(&client).is_none() {
-                self.bring(client, None);
+                self.take_over(client, None);
             }
         }
         if more {
@@ -183,35 +185,37 @@ impl Shard {
     /// Takes over the sessions of departed nodes that are due.
     pub(crate) fn inherit_due(&mut self) {
         self.read_owned();
-        let now = self.cx.plane.now.mono;
+        let now = self.cx.clients.now.mono;
         let (Some(cluster), Some(membership)) = (&self.cluster, &self.cx.membership) else { return };
-        let room = AT_ONCE.saturating_sub(cluster.bringing.len());
-        let due = |e: &Elsewhere| membership.may_take_over(e.owner, e.offline, now);
-        let soon = now.after_millis(IDLE_MS);
+        let room = MAX_CONCURRENT_TAKEOVERS.saturating_sub(cluster.takeovers.len());
+        let due = |e: &RemoteSession| membership.may_take_over(e.owner, e.offline, now);
+        let soon = now.after_millis(IDLE_INTERVAL_MS);
         let busy = membership.first_grace_end().is_some_and(|at| at <= soon)
-            || cluster.sweeps.is_busy()
-            || cluster.elsewhere.values().any(due);
+            || cluster.owner_index.is_busy()
+            || cluster.remote_sessions.values().any(due);
         let ours: Vec<ClientKey> = cluster
-            .elsewhere
+            .remote_sessions
             .iter()
-            .filter(|(client, e)| due(e) && !cluster.bringing.contains_key(client))
+            .filter(|(client, e)| due(e) && !cluster.takeovers.contains_key(client))
             .filter(|(client, _)| self.cx.serves(client.0))
             .filter(|(client, _)| {
-                self.cx.heir_of(client) == self.cx.node() && self.cx.tenants.session_of(client).is_none()
+                self.cx.successor_for(client) == self.cx.node()
+                    && self.cx.tenants.session_of(client).is_none()
             })
             .take(room)
             .map(|(client, _)| client.clone())
             .collect();
         // A departure can end once the node owns no more sessions.
         let owners: alloc::collections::BTreeSet<NodeId> =
-            cluster.elsewhere.values().map(|e| e.owner).chain(cluster.sweeps.owners()).collect();
+            cluster.remote_sessions.values().map(|e| e.owner).chain(cluster.owner_index.owners()).collect();
         let Some(membership) = self.cx.membership.as_mut().debug_expect("the membership was just found")
         else {
             return;
         };
         let (over, ask) = membership.review_departures(&owners, self.cx.shards - 1, now);
         if membership.first_grace_end().is_some() {
-            self.cx.at(if busy { now.after_millis(TAKE_MS) } else { soon }, Timer::Inherit);
+            self.cx
+                .set_timer(if busy { now.after_millis(TAKEOVER_INTERVAL_MS) } else { soon }, Timer::Inherit);
         }
         for node in ask {
             for peer in self.cx.peers() {
@@ -222,86 +226,88 @@ impl Shard {
             self.groups.delete_abandoned(&mut self.cx, &self.quotas);
         }
         for client in ours {
-            self.bring(client, None);
+            self.take_over(client, None);
         }
     }
 
     /// Offline sessions of departed nodes, and sessions that are being loaded here.
     pub(crate) fn orphans(&self) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
-        let orphaned = cluster.elsewhere.iter().filter(|(_, e)| e.offline && !self.cx.is_live(e.owner));
+        let orphaned = cluster.remote_sessions.iter().filter(|(_, e)| e.offline && !self.cx.is_live(e.owner));
         orphaned.filter(|(client, _)| self.cx.serves(client.0)).count()
-            + cluster.bringing.len()
-            + usize::from(cluster.sweeps.is_busy())
+            + cluster.takeovers.len()
+            + usize::from(cluster.owner_index.is_busy())
     }
 
-    pub(crate) fn remains_asked(&mut self, from: ShardIx, node: NodeId) {
+    pub(crate) fn report_remaining_sessions(&mut self, from: ShardIx, node: NodeId) {
         let any = self.cluster.as_ref().is_some_and(|c| {
-            c.elsewhere.values().any(|e| e.owner == node) || c.sweeps.owners().any(|owner| owner == node)
+            c.remote_sessions.values().any(|e| e.owner == node)
+                || c.owner_index.owners().any(|owner| owner == node)
         });
         self.cx.send(from, PeerMsg::Remains { node, any: Some(any) });
     }
 
-    pub(crate) fn remains_told(&mut self, node: NodeId, any: bool) {
+    pub(crate) fn remaining_sessions_reported(&mut self, node: NodeId, any: bool) {
         if let Some(membership) = &mut self.cx.membership {
-            membership.remains_reported(node, any, self.cx.plane.now.mono);
+            membership.remains_reported(node, any, self.cx.clients.now.mono);
         }
     }
 
     /// Whether a session that `owner` had is to be taken over here.
     pub(crate) fn inherits(&self, client: &ClientKey, owner: NodeId) -> bool {
-        !self.cx.is_live(owner) && self.cx.heir_of(client) == self.cx.node()
+        !self.cx.is_live(owner) && self.cx.successor_for(client) == self.cx.node()
     }
 
     /// Starts or cancels draining this node's clients to other nodes.
     pub(crate) fn move_clients(&mut self, order: Option<MoveOrder>) {
         if self.cx.is_clustered() {
-            self.moving.set_order(order);
+            self.redirects.set_order(order);
             self.renew_lease();
-            self.begin_moving();
+            self.begin_redirects();
         }
     }
 
-    fn begin_moving(&mut self) {
+    fn begin_redirects(&mut self) {
         if self
             .cx
             .membership
             .as_ref()
-            .is_some_and(|membership| self.moving.try_start(&self.cx.plane, membership))
+            .is_some_and(|membership| self.redirects.try_start(&self.cx.clients, membership))
         {
-            self.move_some();
+            self.redirect_due_clients();
         }
     }
 
-    pub(crate) fn move_some(&mut self) {
-        let Some(due) = self.moving.take_due(&self.cx.plane) else { return };
+    pub(crate) fn redirect_due_clients(&mut self) {
+        let Some(due) = self.redirects.take_due(&self.cx.clients) else { return };
         for id in due {
-            self.move_away(id);
+            self.redirect_client(id);
         }
         // A connection whose CONNACK waits for the store moves afterwards.
-        if self.cx.plane.conns.iter().flatten().any(|c| !c.is_closing()) {
-            self.cx.arm_once(Timer::Move, MOVE_MS);
+        if self.cx.clients.conns.iter().flatten().any(|c| !c.is_closing()) {
+            self.cx.arm_once(Timer::Move, REDIRECT_INTERVAL_MS);
         }
     }
 
-    fn move_away(&mut self, id: ConnId) {
-        let session = self.cx.plane.conn(id).map(|c| c.session());
-        if let Some(session) = session.and_then(|s| self.cx.plane.session(s)).filter(|s| s.conn() == Some(id))
+    fn redirect_client(&mut self, id: ConnId) {
+        let session = self.cx.clients.conn(id).map(|c| c.session());
+        if let Some(session) =
+            session.and_then(|s| self.cx.clients.session(s)).filter(|s| s.conn() == Some(id))
         {
             session.redirect();
         }
-        self.cx.plane.counters.moved += 1;
-        let reference = self.moving.next_reference(&mut self.cx.effects);
-        self.disconnect_saying(id, Reason::USE_ANOTHER_SERVER, reference.as_props());
+        self.cx.clients.counters.moved += 1;
+        let reference = self.redirects.next_reference(&mut self.cx.effects);
+        self.disconnect_with_props(id, Reason::USE_ANOTHER_SERVER, reference.as_props());
     }
 
     /// Refuses a CONNECT that has to go to another node. False if it may stay.
-    pub(crate) fn sends_elsewhere(&mut self, id: ConnId) -> bool {
-        if !self.moving.is_on() {
+    pub(crate) fn refuse_if_redirecting(&mut self, id: ConnId) -> bool {
+        if !self.redirects.is_active() {
             return false;
         }
-        let reference = self.moving.next_reference(&mut self.cx.effects);
-        self.refuse_saying(id, Reason::USE_ANOTHER_SERVER, reference.as_props());
+        let reference = self.redirects.next_reference(&mut self.cx.effects);
+        self.refuse_with_props(id, Reason::USE_ANOTHER_SERVER, reference.as_props());
         true
     }
 }

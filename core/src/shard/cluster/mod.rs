@@ -8,7 +8,7 @@
 //! old record.
 
 mod lease;
-mod sweeps;
+mod owner_index;
 mod takeover;
 pub(super) mod trimming;
 
@@ -24,7 +24,7 @@ use crate::pending::ops::Op;
 use crate::session::ClientKey;
 use crate::session::record::{SessionRecord, decode_watermark};
 use crate::shard::Shard;
-use crate::shard::cluster::takeover::Bringing;
+use crate::shard::cluster::takeover::Takeover;
 use crate::store::key::Space;
 use crate::store::partitioned::{Notice, Query, Response, parse_owner_key};
 use crate::store::port::{CommittedRecord, Expect, ReadResult, Write};
@@ -34,11 +34,11 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Number of watermarks kept per shard run. About one is written per second.
-const MARKS_KEPT: usize = 64;
+const WATERMARKS_KEPT: usize = 64;
 
 /// A session that another node owns.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Elsewhere {
+pub(crate) struct RemoteSession {
     pub owner: NodeId,
     pub uid: SessionUid,
     pub revision: Seq,
@@ -51,11 +51,11 @@ pub(crate) struct Elsewhere {
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
     /// With a partitioned store, only the recent changes that can race with a lookup or a write.
-    elsewhere: BTreeMap<ClientKey, Elsewhere>,
+    remote_sessions: BTreeMap<ClientKey, RemoteSession>,
     /// Watermarks by the run of the shard that wrote them, with their revisions.
-    marks: BTreeMap<u64, VecDeque<(Seq, Position)>>,
-    bringing: BTreeMap<ClientKey, Bringing>,
-    sweeps: sweeps::Sweeps,
+    watermarks: BTreeMap<u64, VecDeque<(Seq, Position)>>,
+    takeovers: BTreeMap<ClientKey, Takeover>,
+    owner_index: owner_index::OwnerIndexScans,
     /// Each node's head in a partitioned log at its last lease renewal.
     heads: BTreeMap<NodeId, Position>,
     /// No session lookup is in progress after this time.
@@ -64,31 +64,31 @@ pub(crate) struct Cluster {
     unverified: BTreeSet<ClientKey>,
 }
 
-crate::field::fields! { Cluster { elsewhere, marks, bringing, sweeps, heads, lookups_until, unverified } }
+crate::field::fields! { Cluster { remote_sessions, watermarks, takeovers, owner_index, heads, lookups_until, unverified } }
 
 impl Cluster {
     /// The clients whose sessions are being loaded.
     pub fn loading(&self) -> impl Iterator<Item = &ClientKey> {
-        self.bringing.keys()
+        self.takeovers.keys()
     }
 
     /// The last watermark of a shard's run that was written before `seq`. A later one may cover messages that
     /// arrived after the session had left that shard.
-    pub fn mark_before(&self, run: u64, seq: Seq) -> Option<&Position> {
-        self.marks.get(&run)?.iter().rev().find(|(at, _)| *at < seq).map(|(_, position)| position)
+    pub fn watermark_before(&self, run: u64, seq: Seq) -> Option<&Position> {
+        self.watermarks.get(&run)?.iter().rev().find(|(at, _)| *at < seq).map(|(_, position)| position)
     }
 
     /// Drops the state of a tenant that has been deleted on all nodes.
     pub fn forget_tenant(&mut self, tenant: TenantId) {
-        self.elsewhere.retain(|client, _| client.0 != tenant);
-        self.bringing.retain(|client, _| client.0 != tenant);
+        self.remote_sessions.retain(|client, _| client.0 != tenant);
+        self.takeovers.retain(|client, _| client.0 != tenant);
     }
 
-    fn note_mark(&mut self, run: u64, seq: Seq, position: Position) {
-        let marks = self.marks.entry(run).or_default();
-        marks.push_back((seq, position));
-        if marks.len() > MARKS_KEPT {
-            marks.pop_front();
+    fn add_watermark(&mut self, run: u64, seq: Seq, position: Position) {
+        let watermarks = self.watermarks.entry(run).or_default();
+        watermarks.push_back((seq, position));
+        if watermarks.len() > WATERMARKS_KEPT {
+            watermarks.pop_front();
         }
     }
 }
@@ -107,12 +107,12 @@ impl Shard {
                 let owner = match &record.value {
                     None => None,
                     Some(value) => match SessionRecord::decode(value) {
-                        Some(session) => Some(Elsewhere {
+                        Some(session) => Some(RemoteSession {
                             owner: session.node,
                             uid: session.uid,
                             revision: record.seq,
                             offline: session.away_since.is_some(),
-                            seen: self.cx.plane.now.mono,
+                            seen: self.cx.clients.now.mono,
                         }),
                         None => {
                             self.cx.log(LogEvent::BadRecord { space: "session" });
@@ -125,16 +125,16 @@ impl Shard {
             Space::Owner => {
                 if let (Some(cluster), Some((_, node, _))) = (&mut self.cluster, parse_owner_key(&record.key))
                 {
-                    cluster.sweeps.add(node);
+                    cluster.owner_index.add(node);
                 }
             }
             Space::Watermark => {
                 if let Some(notice) = Notice::parse(record) {
-                    self.notified(notice);
+                    self.handle_notice(notice);
                 } else if let (Some(cluster), Some((run, position))) =
                     (&mut self.cluster, record.value.as_deref().and_then(decode_watermark))
                 {
-                    cluster.note_mark(run, record.seq, position);
+                    cluster.add_watermark(run, record.seq, position);
                 }
             }
             Space::Node => self.node_seen(rest, record.value.as_deref(), record.seq),
@@ -155,12 +155,12 @@ impl Shard {
         }
     }
 
-    fn notified(&mut self, notice: Notice) {
+    fn handle_notice(&mut self, notice: Notice) {
         match notice {
             Notice::ReportLowWater(request) => {
                 // The store has to find the filters that are still being written.
                 let check = Write::Check { key: notice.record().key, expect: Expect::Any };
-                self.cx.commit(Op::LowWater { request }, alloc::vec![check], self.cx.class());
+                self.cx.commit(Op::LowWater { request }, alloc::vec![check], self.cx.durability());
             }
             Notice::Gap(end) => {
                 trimming::skip_gap(&mut self.cx, &self.quotas, &mut self.groups, &end);
@@ -181,8 +181,8 @@ impl Shard {
     /// With a partitioned store, forgets old changes of ownership and looks up the unverified clients.
     pub(crate) fn review_directory(&mut self) {
         let Some(cluster) = self.cluster.as_mut().filter(|_| self.cx.is_partitioned()) else { return };
-        let (now, keep_ms) = (self.cx.plane.now.mono, 2 * self.cx.plane.settings.gate_deadline_ms);
-        cluster.elsewhere.retain(|client, session| {
+        let (now, keep_ms) = (self.cx.clients.now.mono, 2 * self.cx.clients.settings.gate_deadline_ms);
+        cluster.remote_sessions.retain(|client, session| {
             now < session.seen.after_millis(keep_ms) || self.groups.has_orphans(client)
         });
         cluster.unverified.retain(|client| self.cx.tenants.session_of(client).is_some());
@@ -195,35 +195,35 @@ impl Shard {
     }
 
     /// Disconnects an unverified client that turns out to have a stored session. Its next CONNECT then discards or resumes it.
-    pub(crate) fn verified(&mut self, client: ClientKey, result: ReadResult) {
+    pub(crate) fn verification_read(&mut self, client: ClientKey, result: ReadResult) {
         let unstored = self
             .cx
             .tenants
             .session_of(&client)
-            .filter(|id| self.cx.plane.session(*id).is_some_and(|s| !s.is_busy() && !s.is_stored()));
+            .filter(|id| self.cx.clients.session(*id).is_some_and(|s| !s.is_busy() && !s.is_stored()));
         let (Some(id), Some(cluster)) = (unstored, &mut self.cluster) else { return };
         match result.into_response() {
-            Some(Response::Session { stored: true, .. }) => self.lose_session(id),
+            Some(Response::Session { stored: true, .. }) => self.disown_session(id),
             Some(_) => {}
             None => cluster.unverified.extend([client]),
         }
     }
 
     /// Handles a change of a session's record. `owner` is `None` if the session ended.
-    fn owner_seen(&mut self, client: ClientKey, owner: Option<Elsewhere>, seq: Seq) {
+    fn owner_seen(&mut self, client: ClientKey, owner: Option<RemoteSession>, seq: Seq) {
         let me = self.cx.node();
         self.groups.settle_orphans(&mut self.cx, &client, owner.map(|session| session.uid));
         let here = self.cx.tenants.session_of(&client);
         let Some(cluster) = &mut self.cluster else { return };
-        let Some(elsewhere) = owner.filter(|session| Some(session.owner) != me) else {
-            if cluster.elsewhere.get(&client).is_some_and(|e| e.revision < seq) {
-                cluster.elsewhere.remove(&client);
+        let Some(remote_sessions) = owner.filter(|session| Some(session.owner) != me) else {
+            if cluster.remote_sessions.get(&client).is_some_and(|e| e.revision < seq) {
+                cluster.remote_sessions.remove(&client);
             }
-            let (ours, brings) = (owner.is_some(), cluster.bringing.contains_key(&client));
-            match here.and_then(|id| self.cx.plane.session(id)) {
+            let (ours, loading) = (owner.is_some(), cluster.takeovers.contains_key(&client));
+            match here.and_then(|id| self.cx.clients.session(id)) {
                 // A write that timed out was applied after all: this node owns the session but has not loaded
                 // it.
-                None if ours && !brings => self.bring_later(client),
+                None if ours && !loading => self.take_over_later(client),
                 // As above, but the client has reconnected since. Adopt the revision, so that the record is
                 // deleted when this session ends.
                 Some(session) if ours && !session.is_busy() && !session.is_stored() => {
@@ -237,7 +237,7 @@ impl Shard {
                         && session.stored().revision().is_some_and(|revision| revision < seq) =>
                 {
                     if let Some(id) = here {
-                        self.lose_session(id);
+                        self.disown_session(id);
                     }
                 }
                 // The record is deleted, so this session has nothing to remove when it ends.
@@ -252,7 +252,7 @@ impl Shard {
         // If a CONNECT is being stored, its result decides the ownership.
         let connects = |s: &crate::session::Session| s.is_busy() && s.conn().is_some();
         let known = here
-            .and_then(|id| self.cx.plane.session(id))
+            .and_then(|id| self.cx.clients.session(id))
             .map(|s| (s.stored().revision(), s.stored().since(), connects(s)));
         if known.is_some_and(|(revision, since, _)| revision.unwrap_or(since) > seq) {
             // The local session is newer than this record.
@@ -266,35 +266,35 @@ impl Shard {
                     .membership
                     .iter()
                     .flat_map(Membership::departed)
-                    .any(|(node, _)| node == elsewhere.owner)
+                    .any(|(node, _)| node == remote_sessions.owner)
             {
-                cluster.sweeps.add(elsewhere.owner);
+                cluster.owner_index.add(remote_sessions.owner);
             }
             if !partitioned
                 || here.is_some()
-                || elsewhere.seen < cluster.lookups_until
-                || cluster.elsewhere.contains_key(&client)
-                || cluster.bringing.contains_key(&client)
+                || remote_sessions.seen < cluster.lookups_until
+                || cluster.remote_sessions.contains_key(&client)
+                || cluster.takeovers.contains_key(&client)
                 || self.groups.has_orphans(&client)
             {
-                cluster.elsewhere.insert(client, elsewhere);
+                cluster.remote_sessions.insert(client, remote_sessions);
             }
         }
         if let (Some(id), Some((_, _, false))) = (here, known) {
-            self.lose_session(id);
+            self.disown_session(id);
         }
     }
 
     /// Drops a session that another node owns, without writing to the store or publishing its will.
-    pub(crate) fn lose_session(&mut self, id: SessionId) {
-        let Some(session) = self.cx.plane.session(id) else { return };
+    pub(crate) fn disown_session(&mut self, id: SessionId) {
+        let Some(session) = self.cx.clients.session(id) else { return };
         let groups = session.disown();
         let (persistent, uid, conn) = (session.is_persistent(), session.uid(), session.conn());
         let client = session.client_key();
         if let Some(conn) = conn {
-            let hold = self.cx.plane.conn(conn).map(Conn::take_unprocessed);
+            let hold = self.cx.clients.conn(conn).map(Conn::take_unprocessed);
             self.count_unprocessed(conn, id, &hold.unwrap_or_default());
-            self.cx.plane.counters.takeovers += 1;
+            self.cx.clients.counters.takeovers += 1;
             self.cx.log(LogEvent::TakenOver { conn });
             // [MQTT-3.1.4-3]
             self.disconnect(conn, Reason::SESSION_TAKEN_OVER);
@@ -311,12 +311,12 @@ impl Shard {
 
             let group = GroupRef { leader: self.cx.me, idx: 0, generation: 0 };
             for token in self.groups.pending_joins(id) {
-                self.joined(token, id, group, false);
-                self.groups.add_orphan(self.cx.plane.now.mono, &client, uid, id, token);
+                self.join_answered(token, id, group, false);
+                self.groups.add_orphan(self.cx.clients.now.mono, &client, uid, id, token);
             }
             for group in groups {
                 let token = self.cx.new_token();
-                self.groups.add_orphan(self.cx.plane.now.mono, &client, uid, id, token);
+                self.groups.add_orphan(self.cx.clients.now.mono, &client, uid, id, token);
                 self.orphan_joined(token, group, true);
             }
         }
@@ -327,13 +327,13 @@ impl Shard {
     pub(crate) fn still_owned(&mut self, id: SessionId, last: Seq) -> bool {
         let Some(client) = self.cx.client_of(id) else { return true };
         let Some(cluster) = &mut self.cluster else { return true };
-        match cluster.elsewhere.get(&client) {
-            Some(elsewhere) if elsewhere.revision > last => {
-                self.lose_session(id);
+        match cluster.remote_sessions.get(&client) {
+            Some(remote_sessions) if remote_sessions.revision > last => {
+                self.disown_session(id);
                 false
             }
             Some(_) => {
-                cluster.elsewhere.remove(&client);
+                cluster.remote_sessions.remove(&client);
                 true
             }
             None => true,
@@ -343,25 +343,30 @@ impl Shard {
     /// A group responded to a join. Returns true if the session has moved to another node since.
     pub(crate) fn orphan_joined(&mut self, token: u64, group: GroupRef, ok: bool) -> bool {
         let Some(client) = self.groups.orphan_joined(token, group, ok) else { return false };
-        if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.bringing.contains_key(&client))
+        if let Some(cluster) =
+            self.cluster.as_ref().filter(|cluster| !cluster.takeovers.contains_key(&client))
         {
-            let elsewhere = cluster.elsewhere.get(&client).map(|e| e.uid);
-            let here =
-                self.cx.tenants.session_of(&client).and_then(|id| self.cx.plane.session(id)).map(|s| s.uid());
-            self.groups.settle_orphans(&mut self.cx, &client, elsewhere.or(here));
+            let remote_sessions = cluster.remote_sessions.get(&client).map(|e| e.uid);
+            let here = self
+                .cx
+                .tenants
+                .session_of(&client)
+                .and_then(|id| self.cx.clients.session(id))
+                .map(|s| s.uid());
+            self.groups.settle_orphans(&mut self.cx, &client, remote_sessions.or(here));
         }
         true
     }
 
     /// Whether a connection is admitted and still waiting for its session.
-    pub(crate) fn still_connecting(&mut self, id: ConnId) -> bool {
-        self.cx.plane.conn(id).is_some_and(|c| c.is_connecting())
+    pub(crate) fn is_still_connecting(&mut self, id: ConnId) -> bool {
+        self.cx.clients.conn(id).is_some_and(|c| c.is_connecting())
     }
 
     /// Broadcasts that a client without a stored session is online here, so that other nodes drop their
     /// connection for it.
     pub(crate) fn claim_client(&mut self, id: SessionId) {
-        let Some(session) = self.cx.plane.session(id).filter(|s| !s.is_stored()) else { return };
+        let Some(session) = self.cx.clients.session(id).filter(|s| !s.is_stored()) else { return };
         let (tenant, client, at) =
             (session.tenant(), Box::<str>::from(session.client_id()), session.stored().since());
         let principal = session.principal().map(Box::from);
@@ -372,14 +377,14 @@ impl Shard {
     }
 
     /// Handles a broadcast from another node.
-    pub(crate) fn cast_heard(&mut self, from: NodeId, cast: Cast) {
+    pub(crate) fn handle_broadcast(&mut self, from: NodeId, cast: Cast) {
         match cast {
-            Cast::Route(message) => self.routed(message),
-            Cast::Used(told) => self.quotas.usage_reported(&mut self.cx, from, &told),
+            Cast::Route(message) => self.handle_routed(message),
+            Cast::Used(usage) => self.quotas.usage_reported(&mut self.cx, from, &usage),
             Cast::Claim { tenant, client, principal, at } => {
                 let Some(id) = self.cx.tenants.session_of(&(tenant, client)) else { return };
                 let Some(me) = self.cx.node() else { return };
-                let Some(session) = self.cx.plane.session(id).filter(|s| !s.is_stored()) else {
+                let Some(session) = self.cx.clients.session(id).filter(|s| !s.is_stored()) else {
                     return;
                 };
                 let online: Option<ConnId> = session.conn();
@@ -388,7 +393,7 @@ impl Shard {
                 // the later connection loses.
                 let is_taken_over = is_older == (session.principal() == principal.as_deref());
                 if is_taken_over {
-                    self.lose_session(id);
+                    self.disown_session(id);
                 } else if online.is_some() {
                     // The other node missed this node's claim, so repeat it.
                     self.claim_client(id);

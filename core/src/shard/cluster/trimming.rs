@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 pub(crate) fn report_low_water(cx: &mut Context, groups: &mut Groups, request: u64) {
     groups.refresh_cursors(cx);
     let lagging = cx
-        .plane
+        .clients
         .sessions
         .iter()
         .filter(|(_, _, session)| !session.is_persistent() && session.feed().is_behind());
@@ -37,20 +37,20 @@ pub(crate) fn report_low_water(cx: &mut Context, groups: &mut Groups, request: u
 /// Moves the head to `end`. Persistent sessions read the skipped messages from their offline queues. How many a clean session
 /// has lost is unknown, so it counts as one.
 pub(crate) fn skip_gap(cx: &mut Context, quotas: &Quotas, groups: &mut Groups, end: &Position) {
-    let head = cx.plane.head.clone();
+    let head = cx.clients.head.clone();
     let readers = cx
-        .plane
+        .clients
         .sessions
         .iter()
         .filter(|(_, _, session)| session.subscriptions().values().any(Subscription::is_durable));
     for id in readers.map(|(idx, generation, _)| SessionId { idx, generation }).collect::<Vec<_>>() {
-        let Some(session) = cx.plane.session(id) else { continue };
+        let Some(session) = cx.clients.session(id) else { continue };
         session.feed_mut().fall_behind(&head);
         if !session.is_persistent() {
-            cx.plane.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
+            cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
         }
         pages::read_next(cx, quotas, id);
     }
     groups.read_missed(cx);
-    cx.plane.head.raise_to(end);
+    cx.clients.head.raise_to(end);
 }

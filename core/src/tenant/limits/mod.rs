@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_stand_at_their_number_and_have_names_of_their_own() {
+    fn rows_are_at_their_index_and_have_unique_names() {
         for (index, def) in LIMITS.iter().enumerate() {
             assert_eq!(def.row as usize, index, "{}", def.name);
             assert_eq!(Row::named(def.name), Some(def.row));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_s_own_limit_stands_before_that_of_all_and_may_lift_it() {
+    fn a_tenants_own_limit_overrides_or_removes_the_default() {
         let mut all = TenantLimits::default();
         all.set("connections", Some(Limit::enforced(5))).expect("good");
         all.set("subscriptions", Some(Limit::enforced(9))).expect("good");
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_none_and_a_value_out_of_range_are_refused_and_change_nothing() {
+    fn unknown_names_and_out_of_range_values_are_rejected_without_a_change() {
         let mut limits = TenantLimits::default();
         let unknown = limits.set("conections", Some(Limit::enforced(1))).expect_err("no such row");
         assert!(unknown.0.contains("conections"), "{}", unknown.0);

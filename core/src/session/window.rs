@@ -51,7 +51,7 @@ impl Inflight {
 
 /// The in-flight window of one session.
 #[derive(Debug)]
-pub(crate) struct Outflow {
+pub(crate) struct DeliveryWindow {
     /// In order of packet ID allocation.
     inflight: VecDeque<Inflight>,
     /// Window size: the lower of the client's Receive Maximum and the broker's limit [MQTT-3.3.4-9].
@@ -62,18 +62,18 @@ pub(crate) struct Outflow {
     left_over: usize,
 }
 
-crate::field::fields! { Outflow { inflight, size, next_id, serial, left_over } }
+crate::field::fields! { DeliveryWindow { inflight, size, next_id, serial, left_over } }
 
 /// Number of allocations before a packet ID can repeat: slightly less than the number of IDs.
-const TURN: u64 = 65_000;
+const ID_CYCLE: u64 = 65_000;
 
-impl Default for Outflow {
-    fn default() -> Outflow {
-        Outflow { inflight: VecDeque::new(), size: u16::MAX, next_id: 1, serial: 0, left_over: 0 }
+impl Default for DeliveryWindow {
+    fn default() -> DeliveryWindow {
+        DeliveryWindow { inflight: VecDeque::new(), size: u16::MAX, next_id: 1, serial: 0, left_over: 0 }
     }
 }
 
-impl Outflow {
+impl DeliveryWindow {
     pub const fn inflight(&self) -> &VecDeque<Inflight> {
         &self.inflight
     }
@@ -151,7 +151,7 @@ impl Outflow {
     /// IDs increase and wrap around. They cannot collide until the oldest in-flight message is a full cycle
     /// old, so only then is the window searched.
     pub fn next_id(&mut self) -> (u16, u64) {
-        let turned = self.inflight.front().is_some_and(|f| self.serial - f.serial >= TURN);
+        let turned = self.inflight.front().is_some_and(|f| self.serial - f.serial >= ID_CYCLE);
         loop {
             let id = self.next_id;
             self.next_id = if id == u16::MAX { 1 } else { id + 1 };
@@ -165,7 +165,7 @@ impl Outflow {
     /// After a restart, continues after the IDs in use. Their age is unknown, so collisions are checked.
     pub fn resume_ids(&mut self) {
         if let Some(last) = self.inflight.back() {
-            self.serial = TURN;
+            self.serial = ID_CYCLE;
             self.next_id = if last.packet_id == u16::MAX { 1 } else { last.packet_id + 1 };
         }
     }
@@ -188,7 +188,7 @@ impl Outflow {
 
 #[cfg(test)]
 mod tests {
-    use super::{Inflight, Outflow, Stage};
+    use super::{DeliveryWindow, Inflight, Stage};
     use crate::message::QoS;
     use crate::session::feed::Source;
     use smallvec::SmallVec;
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn packet_ids_are_never_zero_and_never_in_use() {
-        let mut out = Outflow { size: 5, ..Outflow::default() };
+        let mut out = DeliveryWindow { size: 5, ..DeliveryWindow::default() };
         for round in 0..200_000u32 {
             let (id, serial) = out.next_id();
             assert_ne!(id, 0);
@@ -227,8 +227,11 @@ mod tests {
 
     /// [MQTT-2.2.1-4]
     #[test]
-    fn after_a_restart_no_id_in_use_is_given_however_far_apart_they_are() {
-        let mut out = Outflow { inflight: [entry((1, 0)), entry((40_000, 0))].into(), ..Outflow::default() };
+    fn packet_ids_in_use_are_not_reallocated_after_a_restart() {
+        let mut out = DeliveryWindow {
+            inflight: [entry((1, 0)), entry((40_000, 0))].into(),
+            ..DeliveryWindow::default()
+        };
         out.resume_ids();
         for _ in 0..60_000 {
             assert!(![1, 40_000].contains(&out.next_id().0));

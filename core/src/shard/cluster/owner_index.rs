@@ -33,17 +33,17 @@ struct Sweep {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Sweeps {
+pub(crate) struct OwnerIndexScans {
     nodes: BTreeMap<NodeId, Sweep>,
 }
 
 crate::field::fields! {
     Found { any, due }
     Sweep { first, after, reading, current, last }
-    Sweeps { nodes }
+    OwnerIndexScans { nodes }
 }
 
-impl Sweeps {
+impl OwnerIndexScans {
     /// Records that a departed node may own a session that no pass has seen.
     pub fn add(&mut self, node: NodeId) {
         let sweep = self.nodes.entry(node).or_default();
@@ -68,7 +68,8 @@ impl Sweeps {
         let departed: BTreeMap<NodeId, Mono> = cx.membership.iter().flat_map(Membership::departed).collect();
         self.nodes.retain(|node, sweep| sweep.reading || departed.contains_key(node));
         for (node, sweep) in self.nodes.iter_mut().filter(|(_, sweep)| !sweep.reading) {
-            if sweep.last.is_none_or(|found| found.due || found.any && departed[node] <= cx.plane.now.mono) {
+            if sweep.last.is_none_or(|found| found.due || found.any && departed[node] <= cx.clients.now.mono)
+            {
                 sweep.reading = true;
                 cx.read(Op::Owned { node: *node }, Query::Owned { node: *node, after: sweep.after }.into());
             }
@@ -87,7 +88,7 @@ impl Sweeps {
         let Response::Owned { mut sessions, next } = result.into_response()? else { return None };
         sessions.retain(|((tenant, client), _)| cx.serves(*tenant) && cx.shard_for(*tenant, client) == cx.me);
         sweep.current.any |= !sessions.is_empty();
-        sessions.retain(|(_, offline)| membership.may_take_over(node, *offline, cx.plane.now.mono));
+        sessions.retain(|(_, offline)| membership.may_take_over(node, *offline, cx.clients.now.mono));
         sweep.current.due |= !sessions.is_empty();
         match next {
             Some(next) if sweep.current.any => sweep.after = next,
