@@ -29,7 +29,9 @@ RESULTS = ROOT / f"tests/mutants-{SEED}.tsv"
 EQUAL = ROOT / "tests/mutants-equal.tsv"
 # The simulator as CI runs it, beside its tests: for whom these do not notice.
 SIMULATED = [["--seeds", "300", "--jobs", "1"], ["--seeds", "100", "--nodes", "3", "--jobs", "1"]]
-SCOPE = ["session/**", "publish/**", "tenant/**", "topic/**", "store/**", "group/log.rs", "shard/context.rs"]
+SCOPE = ["session/**", "clients/**", "delivery/**", "persistence/**", "tenant/**", "topic/**", "store/**", "group/log.rs",
+         "context/mod.rs", "peer/batch.rs", "route_cache.rs",
+         *(f"shard/{flow}.rs" for flow in ("publish", "fanout", "lifecycle", "restore", "will"))]
 # So many are judged, of as many drawn that enough of them compile.
 SAMPLE, DRAWN = 300, 350
 SWITCH = """
