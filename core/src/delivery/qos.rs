@@ -106,11 +106,13 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
 /// Completes an in-flight message and frees its slot in the window.
 fn finish(cx: &mut Context, id: SessionId, index: usize) {
     forget_inflight(&mut cx.clients, id, index);
-    if cx.clients.session(id).is_some_and(|s| s.window().unsent()) {
+    let Some(session) = cx.clients.live_session(id) else { return };
+    // A resend does not change the queue.
+    let more = session.has_more_to_send();
+    if session.window().unsent() {
         resend(cx, id);
     }
-    let Some(session) = cx.clients.live_session(id) else { return };
-    if session.has_more_to_send() {
+    if more {
         cx.clients.pump(id);
     }
 }
