@@ -140,15 +140,15 @@ impl Clients {
     }
 
     /// Counts dropped messages.
-    pub fn dropped(&mut self, reason: Drop, who: &Party<'_>, lost: &Lost<'_>) {
-        self.drops.note((&mut self.counters, self.now), reason, who, lost);
+    pub fn dropped(&mut self, reason: Drop, party: &Party<'_>, lost: &Lost<'_>) {
+        self.drops.note((&mut self.counters, self.now), reason, party, lost);
     }
 
     /// Counts dropped messages for a session's client. Does nothing if the session has ended.
     pub fn dropped_of(&mut self, id: SessionId, role: Role, reason: Drop, lost: &Lost<'_>) {
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
-        let who = Party { role, ..session.receiver() };
-        self.drops.note((&mut self.counters, self.now), reason, &who, lost);
+        let party = Party { role, ..session.receiver() };
+        self.drops.note((&mut self.counters, self.now), reason, &party, lost);
     }
 
     /// The session's unique ID, or 0 if it has ended.

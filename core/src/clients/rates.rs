@@ -72,13 +72,13 @@ pub(crate) fn take(
     now: Mono,
     followups: &mut Vec<Followup>,
 ) -> bool {
-    let Some(Some(own)) = rates.get_mut(parts.tenant.0 as usize) else { return true };
+    let Some(Some(limiter)) = rates.get_mut(parts.tenant.0 as usize) else { return true };
     let amounts = [1, (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64];
     let behind =
-        conn.quota().waits_for_delivery() || !own.waiting.is_empty() && !conn.quota().has_delivery_turn();
+        conn.quota().waits_for_delivery() || !limiter.waiting.is_empty() && !conn.quota().has_delivery_turn();
     let mut ready = true;
-    let mut hits = own.hits;
-    for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
+    let mut hits = limiter.hits;
+    for ((rate, n), hit) in limiter.rates().into_iter().zip(amounts).zip(&mut hits) {
         let Some(rate) = rate.filter(|r| !r.observe) else { continue };
         if behind || !rate.is_ready(n, now) {
             ready = false;
@@ -86,7 +86,7 @@ pub(crate) fn take(
         }
     }
     if ready {
-        for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
+        for ((rate, n), hit) in limiter.rates().into_iter().zip(amounts).zip(&mut hits) {
             match rate {
                 // A waiting message is checked repeatedly, so an observed rate counts it only when it passes.
                 Some(rate) if rate.observe => hit[1] += u64::from(!rate.take_if_available(n, now)),
@@ -96,32 +96,33 @@ pub(crate) fn take(
         }
         conn.quota_mut().count_delivery();
     }
-    own.hits = hits;
+    limiter.hits = hits;
     let joins = !ready && !conn.quota().waits_for_delivery();
     if joins {
         conn.quota_mut().wait_for_delivery();
-        own.waiting.push_back((conn.id(), amounts[1]));
+        limiter.waiting.push_back((conn.id(), amounts[1]));
     }
-    let asks = own.rates().into_iter().flatten().any(|r| r.leased && !r.lease_requested && r.want > 0);
-    if joins || asks {
-        followups.push(Followup::Tokens(own.tenant));
+    let needs_lease =
+        limiter.rates().into_iter().flatten().any(|r| r.leased && !r.lease_requested && r.want > 0);
+    if joins || needs_lease {
+        followups.push(Followup::Tokens(limiter.tenant));
     }
     ready
 }
 
 /// Takes the tokens for a message that is sent even if none are available.
 pub(crate) fn charge(rates: &mut DeliveryRates, parts: &MessageParts<'_>, now: Mono) {
-    let Some(Some(own)) = rates.get_mut(parts.tenant.0 as usize) else { return };
+    let Some(Some(limiter)) = rates.get_mut(parts.tenant.0 as usize) else { return };
     let amounts = [1, (parts.topic.len() + parts.props.len() + parts.payload.len()) as u64];
-    let mut hits = own.hits;
-    for ((rate, n), hit) in own.rates().into_iter().zip(amounts).zip(&mut hits) {
+    let mut hits = limiter.hits;
+    for ((rate, n), hit) in limiter.rates().into_iter().zip(amounts).zip(&mut hits) {
         match rate {
             Some(rate) if rate.observe => hit[1] += u64::from(!rate.take_if_available(n, now)),
             Some(rate) => rate.take(n),
             None => {}
         }
     }
-    own.hits = hits;
+    limiter.hits = hits;
 }
 
 impl Clients {
@@ -130,10 +131,10 @@ impl Clients {
         let now = self.now.mono;
         if ROWS.into_iter().all(|row| limits.get(row).is_none()) {
             if let Some(slot) = self.rates.get_mut(at)
-                && let Some(own) = slot
+                && let Some(limiter) = slot
             {
-                (own.messages, own.bytes) = (None, None);
-                if own.waiting.is_empty() {
+                (limiter.messages, limiter.bytes) = (None, None);
+                if limiter.waiting.is_empty() {
                     *slot = None;
                 }
             }
@@ -142,11 +143,11 @@ impl Clients {
         if self.rates.len() <= at {
             self.rates.resize_with(at + 1, || None);
         }
-        let own = self.rates[at].get_or_insert_with(|| {
+        let limiter = self.rates[at].get_or_insert_with(|| {
             let (messages, bytes, waiting) = (None, None, VecDeque::new());
             Box::new(Deliveries { tenant, messages, bytes, waiting, hits: [[0; 2]; 2] })
         });
-        for (slot, row) in [&mut own.messages, &mut own.bytes].into_iter().zip(ROWS) {
+        for (slot, row) in [&mut limiter.messages, &mut limiter.bytes].into_iter().zip(ROWS) {
             match (limits.get(row), &mut *slot) {
                 (None, _) => *slot = None,
                 (Some(limit), Some(rate)) => rate.change(limit.value, limit.observe, now),
@@ -161,20 +162,20 @@ impl Clients {
     pub(crate) fn wake_deliveries(&mut self, tenant: TenantId) -> bool {
         let now = self.now.mono;
         let at = tenant.0 as usize;
-        let Some(Some(own)) = self.rates.get_mut(at) else { return false };
-        let many = own.waiting.len();
-        let tokens = own.messages.as_mut().filter(|r| !r.observe).map_or(u64::MAX, |r| r.tokens(now));
-        let share = u32::try_from(tokens / (many.max(1) as u64)).unwrap_or(u32::MAX).max(1);
-        for _ in 0..many {
-            let Some(Some(own)) = self.rates.get_mut(at) else { return false };
-            let Some((id, bytes)) = own.waiting.pop_front() else { break };
+        let Some(Some(limiter)) = self.rates.get_mut(at) else { return false };
+        let waiting_count = limiter.waiting.len();
+        let tokens = limiter.messages.as_mut().filter(|r| !r.observe).map_or(u64::MAX, |r| r.tokens(now));
+        let share = u32::try_from(tokens / (waiting_count.max(1) as u64)).unwrap_or(u32::MAX).max(1);
+        for _ in 0..waiting_count {
+            let Some(Some(limiter)) = self.rates.get_mut(at) else { return false };
+            let Some((id, bytes)) = limiter.waiting.pop_front() else { break };
             if self.conn(id).is_none_or(|c| !c.quota().waits_for_delivery()) {
                 continue;
             }
-            let Some(Some(own)) = self.rates.get_mut(at) else { return false };
-            if own.wait(bytes, now).is_some() {
+            let Some(Some(limiter)) = self.rates.get_mut(at) else { return false };
+            if limiter.wait(bytes, now).is_some() {
                 // Tokens accumulate for it because later sessions cannot take any.
-                own.waiting.push_front((id, bytes));
+                limiter.waiting.push_front((id, bytes));
                 break;
             }
             let Some(conn) = self.conn(id) else { continue };
@@ -183,17 +184,17 @@ impl Clients {
             self.pump(session);
         }
         let Some(slot) = self.rates.get_mut(at) else { return false };
-        let Some(own) = slot else { return false };
-        if own.waiting.is_empty() && own.messages.is_none() && own.bytes.is_none() {
+        let Some(limiter) = slot else { return false };
+        if limiter.waiting.is_empty() && limiter.messages.is_none() && limiter.bytes.is_none() {
             // The limits were removed.
             *slot = None;
             return false;
         }
-        many > 0
+        waiting_count > 0
     }
 
     pub(crate) fn delivery_rate(&mut self, tenant: TenantId, row: Row) -> Option<&mut Rate> {
-        let own = self.rates.get_mut(tenant.0 as usize)?.as_mut()?;
-        if row == Row::DeliveriesPerSecond { own.messages.as_mut() } else { own.bytes.as_mut() }
+        let limiter = self.rates.get_mut(tenant.0 as usize)?.as_mut()?;
+        if row == Row::DeliveriesPerSecond { limiter.messages.as_mut() } else { limiter.bytes.as_mut() }
     }
 }

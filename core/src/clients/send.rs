@@ -261,7 +261,7 @@ impl Clients {
             else {
                 return;
             };
-            if !conn.is_online() || session.is_reloading() || session.window().unsent() {
+            if !conn.is_online() || session.is_reloading() || session.window().has_unsent() {
                 return;
             }
             let persistent = session.is_persistent();

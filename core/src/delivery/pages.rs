@@ -93,8 +93,8 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
     let damaged = page.lost.len() as u64;
     for lost in page.lost {
         // A QoS 1 delivery ends here. QoS 2 ends with PUBREL, as for a trimmed body.
-        let is_it = |e: &Inflight| e.pos == Some((EMBEDDED, lost)) && e.stage == Stage::Sent;
-        session.window_mut().retain(|e| !(is_it(e) && e.qos == QoS::AtLeastOnce));
+        let is_lost = |e: &Inflight| e.pos == Some((EMBEDDED, lost)) && e.stage == Stage::Sent;
+        session.window_mut().retain(|e| !(is_lost(e) && e.qos == QoS::AtLeastOnce));
     }
     for entry in page.entries {
         for inflight in session.window_mut().unacknowledged_mut() {
@@ -124,14 +124,14 @@ pub(crate) fn subscribed_since(clients: &mut Clients, id: SessionId) -> bool {
 fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     let head = cx.clients.head.clone();
     let limits = quotas.offline_limits(&cx.clients, id);
-    let least = quotas.unchecked_messages(&cx.clients, id);
+    let unchecked = quotas.unchecked_messages(&cx.clients, id);
     let Some(session) = cx.clients.live_session(id) else { return };
     // Not `distance_to`: this has to be an upper bound even for packs.
     let behind = head
         .iter()
         .map(|(partition, seq)| seq.0.saturating_sub(session.feed().read_pos().get(partition).0))
         .fold(0, u64::saturating_add);
-    if limits.when_full == WhenFull::RefuseNew || !session.feed().is_behind() || behind <= least {
+    if limits.when_full == WhenFull::RefuseNew || !session.feed().is_behind() || behind <= unchecked {
         return;
     }
     let Some(read) = log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };

@@ -142,13 +142,13 @@ pub(crate) fn note_denial(
             (session.tenant(), session.client_id())
         }
     };
-    let most = usize::from(cx.clients.settings.denials_kept);
+    let max_entries = usize::from(cx.clients.settings.denials_kept);
     let (now, rules, seed) = (cx.clients.now.wall, cx.rules_version, cx.hash_seed);
     let policy = cx.tenancy.rules.of(tenant).unwrap_or_default();
-    let Some(tenant) = cx.tenants.get_mut(tenant.0 as usize).filter(|_| most > 0) else { return };
+    let Some(tenant) = cx.tenants.get_mut(tenant.0 as usize).filter(|_| max_entries > 0) else { return };
     let denials = tenant.denials.get_or_insert_with(|| Box::new(Denials::new(seed)));
     let attempt = Attempt { client_id, access, topic, verdict };
-    denials.note(most, now, &attempt, rules, || policy.reason(verdict));
+    denials.note(max_entries, now, &attempt, rules, || policy.reason(verdict));
 }
 
 /// Describes the rule behind a denial.

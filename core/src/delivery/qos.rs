@@ -109,7 +109,7 @@ fn finish(cx: &mut Context, id: SessionId, index: usize) {
     let Some(session) = cx.clients.live_session(id) else { return };
     // A resend does not change the queue.
     let more = session.has_more_to_send();
-    if session.window().unsent() {
+    if session.window().has_unsent() {
         resend(cx, id);
     }
     if more {
@@ -122,10 +122,10 @@ fn finish(cx: &mut Context, id: SessionId, index: usize) {
 pub(super) fn resend(cx: &mut Context, id: SessionId) {
     let mut index = 0;
     let Some(session) = cx.clients.live_session(id) else { return };
-    let mut under_way = session.window_mut().begin_resend();
+    let mut sent = session.window_mut().begin_resend();
     while let Some(session) = cx.clients.sessions.get_mut(id.idx, id.generation) {
         let Some(conn) = session.conn() else { return };
-        let quota = session.window().size() as usize;
+        let window_size = session.window().size() as usize;
         let Some(entry) = session.window().inflight().get(index) else {
             return session.window_mut().end_resend();
         };
@@ -133,18 +133,18 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
             index += 1;
             continue;
         }
-        if under_way >= quota {
+        if sent >= window_size {
             return;
         }
-        let barred = entry.stage == Stage::Sent
+        let denied = entry.stage == Stage::Sent
             && entry.message.as_ref().is_some_and(|m| !session.may_receive(m.topic()));
-        if barred {
+        if denied {
             // The permission was revoked after the first send, so the message is not resent.
             if let Some(message) = &entry.message {
-                let who = session.receiver();
+                let party = session.receiver();
                 let counters = (&mut cx.clients.counters, cx.clients.now);
                 let lost = Lost::message(message, entry.qos);
-                cx.clients.drops.note(counters, Drop::NotAuthorized, &who, &lost);
+                cx.clients.drops.note(counters, Drop::NotAuthorized, &party, &lost);
             }
             if entry.qos == QoS::AtLeastOnce {
                 forget_inflight(&mut cx.clients, id, index);
@@ -154,18 +154,18 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
         let Some(entry) = session.window_mut().get_mut(index).debug_expect("the entry was just found") else {
             return;
         };
-        if barred {
+        if denied {
             // The match below then ends the exchange as for a missing body.
             entry.message = None;
         }
         match entry.stage {
             Stage::Sent if entry.message.is_some() => {
                 entry.sent = true;
-                under_way += 1;
+                sent += 1;
                 let before = session.window().inflight().len();
                 cx.clients.send_inflight(id, index, true);
                 if cx.clients.session(id).is_some_and(|s| s.window().inflight().len() < before) {
-                    under_way -= 1;
+                    sent -= 1;
                     continue;
                 }
             }
@@ -179,11 +179,11 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 // The body is gone (trimmed or no longer permitted), so end the exchange with PUBREL. The
                 // client may have recorded the packet ID as received, so it cannot simply be reused.
                 entry.sent = true;
-                under_way += 1;
+                sent += 1;
                 if session.begin_release(index) {
                     cx.clients.followups.push(Followup::Store(id));
                 }
-                if !barred && cx.is_partitioned() {
+                if !denied && cx.is_partitioned() {
                     cx.clients.dropped_of(
                         id,
                         Role::Receiver,
@@ -194,7 +194,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
             }
             Stage::Released => {
                 entry.sent = true;
-                under_way += 1;
+                sent += 1;
                 let packet_id = entry.packet_id;
                 cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
             }

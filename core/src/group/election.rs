@@ -327,15 +327,15 @@ impl Groups {
     /// Removes members of dead nodes whose sessions no node has taken over: those sessions had ended.
     fn drop_lost_members(&mut self, cx: &mut Context, quotas: &Quotas) {
         let Some(membership) = &cx.membership else { return };
-        let there = |at: &MemberRef| {
+        let is_present = |at: &MemberRef| {
             let node = cx.links.node_at(at.shard);
             node.is_some_and(|node| !membership.is_gone(node))
         };
-        let lost = |group: &crate::group::Group| group.members.iter().any(|m| !there(&m.at));
+        let lost = |group: &crate::group::Group| group.members.iter().any(|m| !is_present(&m.at));
         let groups = self.slab.iter().filter(|(_, _, group)| lost(group));
         let found: Vec<((u32, u32), Vec<SessionUid>)> = groups
             .map(|(idx, generation, group)| {
-                let gone = group.members.iter().filter(|m| !there(&m.at)).map(|m| m.at.uid).collect();
+                let gone = group.members.iter().filter(|m| !is_present(&m.at)).map(|m| m.at.uid).collect();
                 ((idx, generation), gone)
             })
             .collect();

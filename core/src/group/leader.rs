@@ -125,8 +125,8 @@ impl Groups {
             cx.add_demand(join.tenant, &join.filter);
         }
         // The link to the member's shard may have restarted while the join waited for the election.
-        let cut_off = cx.links.closed_at(join.member.shard).is_some();
-        if cut_off {
+        let link_closed = cx.links.closed_at(join.member.shard).is_some();
+        if link_closed {
             rejoin::arm_joins(cx);
         }
         let now = cx.clients.now.mono;
@@ -143,9 +143,9 @@ impl Groups {
             at: join.member,
             qos: join.qos,
             persistent: join.persistent,
-            window: if cut_off || waits && !is_member { 0 } else { join.window },
+            window: if link_closed || waits && !is_member { 0 } else { join.window },
             held: 0,
-            away_since: cut_off.then_some(now),
+            away_since: link_closed.then_some(now),
             since: join.since,
             holds: join.holds,
         };
@@ -277,13 +277,13 @@ impl Groups {
         let id = (at.idx, at.generation);
         // Identify the member by its handle, not its uid. A session that ended before its join was answered reports uid 0.
         // One that has moved to another node and rejoined can still end on its previous node, under the same uid.
-        let is_there = |shard: ShardIx| {
+        let is_same_shard = |shard: ShardIx| {
             let place = cx.links.place_of(shard);
             shard == member.shard || place.is_some() && place == cx.links.place_of(member.shard)
         };
-        let is_it = |at: &MemberRef| at.session == member.session && is_there(at.shard);
+        let is_leaver = |at: &MemberRef| at.session == member.session && is_same_shard(at.shard);
         let Some(group) = self.slab.get(id.0, id.1) else { return };
-        let Some(uid) = group.members.iter().find(|m| is_it(&m.at)).map(|m| m.at.uid) else { return };
+        let Some(uid) = group.members.iter().find(|m| is_leaver(&m.at)).map(|m| m.at.uid) else { return };
         self.remove_members(cx, quotas, id, |m| m.at.uid == uid);
     }
 

@@ -86,8 +86,8 @@ impl Groups {
         let (max_messages, max_bytes) =
             (cx.clients.settings.queue_messages / 2, cx.clients.settings.queue_bytes / 2);
         let Some(group) = self.get(id) else { return };
-        let nobody = group.members.iter().all(|m| m.window == 0);
-        if nobody || !group.feed.wants_page(max_messages, max_bytes) {
+        let all_offline = group.members.iter().all(|m| m.window == 0);
+        if all_offline || !group.feed.wants_page(max_messages, max_bytes) {
             return;
         }
         let read = group.reader(&cx.clients).page();

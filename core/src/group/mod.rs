@@ -125,8 +125,8 @@ impl Group {
             ShareStrategy::RoundRobin => self.turn.wrapping_add(1),
             ShareStrategy::Sticky => self.turn,
             ShareStrategy::Random => random as usize,
-            ShareStrategy::HashClient => spread(queued.message.publisher.0),
-            ShareStrategy::HashTopic => spread(hash(queued.message.topic().as_bytes())),
+            ShareStrategy::HashClient => mix(queued.message.publisher.0),
+            ShareStrategy::HashTopic => mix(hash(queued.message.topic().as_bytes())),
         };
         // Starting at the strategy's choice, skip members that are full or offline.
         let first = first % n;
@@ -181,7 +181,7 @@ impl Group {
     }
 }
 
-fn spread(hash: u64) -> usize {
+fn mix(hash: u64) -> usize {
     (hash.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 33) as usize
 }
 

@@ -291,10 +291,10 @@ fn cursor_writes(cx: &mut Context, id: SessionId) -> Vec<Write> {
         .iter()
         .filter_map(|entry| {
             // The client may know the packet ID of an unlogged QoS 2 message, so the ID must not be reused.
-            let nowhere = (entry.qos == QoS::ExactlyOnce).then_some((EMBEDDED, Seq(0)));
+            let unlogged = (entry.qos == QoS::ExactlyOnce).then_some((EMBEDDED, Seq(0)));
             Some(StoredInflight {
                 packet_id: entry.packet_id,
-                pos: entry.pos.or(nowhere)?,
+                pos: entry.pos.or(unlogged)?,
                 qos: entry.qos,
                 retain: entry.retain,
                 released: matches!(entry.stage, Stage::Releasing | Stage::Released),
@@ -424,8 +424,8 @@ pub(crate) fn make_conditional(cx: &mut Context, id: SessionId, writes: &mut Vec
     }
     // A former owner must not replace a newer retained message either. Other messages, which make up most commits, are not
     // guarded.
-    let lasts = |write: &Write| !matches!(write, Write::Append(append) if !append.retain);
-    if !writes.iter().any(lasts) {
+    let needs_guard = |write: &Write| !matches!(write, Write::Append(append) if !append.retain);
+    if !writes.iter().any(needs_guard) {
         return;
     }
     let Some(revision) = cx.clients.session(id).and_then(|s| s.stored().revision()) else { return };

@@ -215,11 +215,11 @@ impl Quotas {
     }
 
     fn answered(&mut self, cx: &mut Context, answer: &Answer) -> Option<Unblocked> {
-        let asking = self.pending.remove(&answer.token)?;
+        let request = self.pending.remove(&answer.token)?;
         // Grants from an earlier era are no longer accounted for.
         let current = answer.era == cx.rules_version;
         let granted = answer.refused.is_none() && current;
-        match asking {
+        match request {
             PendingRequest::Connect { conn, admission } => {
                 let waits = cx.clients.conn(conn).is_some_and(|c| !c.is_closing());
                 if !waits {

@@ -39,7 +39,7 @@ impl Quotas {
         persistent: bool,
     ) -> QuotaCheck {
         let tenant = admission.identity.tenant;
-        let makes =
+        let creates_session =
             self.caps(&cx.clients.settings, tenant).expiry(connect, admission, &cx.clients.settings) > 0;
         let Some(conn) = cx.clients.live_conn(id) else { return QuotaCheck::Pending };
         let first = conn.quota_mut().begin_check();
@@ -56,9 +56,9 @@ impl Quotas {
             // The session was created while this connection waited, so its reservation is not needed.
             self.release_session(cx, tenant);
         }
-        let has_place = cx.clients.conn(id).is_some_and(|c| c.quota().has_slot());
+        let has_slot = cx.clients.conn(id).is_some_and(|c| c.quota().has_slot());
         // A connection that waited may already hold a slot. The displaced connection then releases its own.
-        let inherits = !has_place
+        let inherits = !has_slot
             && predecessor
                 .and_then(|displaced| cx.clients.conn(displaced))
                 .is_some_and(|c| c.quota().has_slot());
@@ -68,8 +68,11 @@ impl Quotas {
         // Clients must not be able to keep their tenant's connectors from starting or resuming.
         let is_client = !conn.is_connector();
         wants.push(Row::ConnectsPerSecond, is_client && first);
-        wants.push(Row::Connections, is_client && !has_place && !inherits);
-        wants.push(Row::PersistentSessions, makes && !persistent && !conn.quota().has_session_slot());
+        wants.push(Row::Connections, is_client && !has_slot && !inherits);
+        wants.push(
+            Row::PersistentSessions,
+            creates_session && !persistent && !conn.quota().has_session_slot(),
+        );
         if cx.is_spread(tenant) && wants.rows().any(|row| self.limit(tenant, row).is_some()) {
             wants.retain(|row| self.limit(tenant, row).is_some());
             let token = cx.new_token();

@@ -117,7 +117,7 @@ impl Quota {
                 renew(&mut self.accounting.masters[index], row, false);
             }
         }
-        let concerns = [
+        let packet_rows = [
             Row::Subscriptions,
             Row::SubscriptionsPerClient,
             Row::PublishesPerSecond,
@@ -134,7 +134,7 @@ impl Quota {
             Row::SharedSubscriptions,
             Row::Retain,
         ];
-        self.packets = concerns.into_iter().any(|row| limits.get(row).is_some());
+        self.packets = packet_rows.into_iter().any(|row| limits.get(row).is_some());
     }
 }
 

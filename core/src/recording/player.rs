@@ -159,8 +159,8 @@ impl Player {
             return Some(Played::Step);
         }
         // It is a difference if the last poll produced output but the recording has no checksum for it.
-        let is_silent = self.expected_sum.take().is_none();
-        self.compare(is_silent);
+        let none_expected = self.expected_sum.take().is_none();
+        self.compare(none_expected);
         (self.now, self.last) = (now, now);
         if kind == kind::SNAPSHOT {
             self.shard = from.moment()?;

@@ -46,15 +46,15 @@ impl Deadlines {
 
     /// Removes and returns the deadlines that have passed.
     pub fn take(&mut self, now: Mono) -> Vec<(SessionId, Due)> {
-        let mut came = Vec::new();
+        let mut due_now = Vec::new();
         while let Some(&(at, session, due)) = self.order.first()
             && at <= now
         {
             self.order.pop_first();
             self.at.remove(&(session, due));
-            came.push((session, due));
+            due_now.push((session, due));
         }
-        came
+        due_now
     }
 
     /// The earliest deadline.

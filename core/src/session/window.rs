@@ -134,7 +134,7 @@ impl DeliveryWindow {
 
     /// Ends a pass that reached the last entry.
     pub fn end_resend(&mut self) {
-        if !self.unsent() {
+        if !self.has_unsent() {
             self.left_over = 0;
         }
     }
@@ -173,7 +173,7 @@ impl DeliveryWindow {
     /// Whether a message from an earlier connection has yet to be resent on this one. Such entries precede
     /// all new ones. Entries that wait for the store rather than for the window do not count.
     #[inline]
-    pub fn unsent(&self) -> bool {
+    pub fn has_unsent(&self) -> bool {
         self.left_over > 0
             && self.inflight.iter().any(|f| !f.sent && matches!(f.stage, Stage::Sent | Stage::Released))
     }

@@ -148,8 +148,8 @@ impl Shard {
     }
 
     fn remove_retained(&mut self, token: u64, tenant: TenantId, topic: &str) -> Option<Answer> {
-        let there = self.cx.tenants.state_mut(tenant).is_some_and(|t| t.retained.get(topic).is_some());
-        if !there {
+        let exists = self.cx.tenants.state_mut(tenant).is_some_and(|t| t.retained.get(topic).is_some());
+        if !exists {
             return Some(Answer::Missing);
         }
         let write = delete_tenant::retained_delete(Mount::new(tenant).mount(topic));

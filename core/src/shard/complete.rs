@@ -98,14 +98,18 @@ impl Shard {
             Op::End { will } => {
                 if let Some(will) = will.filter(|_| !matches!(result, CommitResult::Done { .. })) {
                     // The session has ended, so the client ID is no longer known.
-                    let who = Party { tenant: will.tenant, role: Role::Publisher, name: "" };
-                    self.cx.clients.dropped(Drop::StoreRefused, &who, &Lost::message(&will, will.qos));
+                    let party = Party { tenant: will.tenant, role: Role::Publisher, name: "" };
+                    self.cx.clients.dropped(Drop::StoreRefused, &party, &Lost::message(&will, will.qos));
                 }
             }
             Op::Event { message } => {
                 if !matches!(result, CommitResult::Done { .. }) {
-                    let who = Party { tenant: message.tenant, role: Role::Publisher, name: "" };
-                    self.cx.clients.dropped(Drop::StoreRefused, &who, &Lost::message(&message, message.qos));
+                    let party = Party { tenant: message.tenant, role: Role::Publisher, name: "" };
+                    self.cx.clients.dropped(
+                        Drop::StoreRefused,
+                        &party,
+                        &Lost::message(&message, message.qos),
+                    );
                 }
             }
             Op::Watermark | Op::Lease => {}

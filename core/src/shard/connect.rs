@@ -100,9 +100,9 @@ impl Shard {
             let verdict = permissions.check(&Request::publish(will.topic, will.qos, will.retain));
             if !verdict.allowed {
                 // Refuse a will that could never be published, before the client relies on it.
-                let who = Party { tenant: mount.tenant(), role: Role::Publisher, name: client_id };
+                let party = Party { tenant: mount.tenant(), role: Role::Publisher, name: client_id };
                 let lost = Lost::packet(will.topic, will.qos, will.payload);
-                self.cx.clients.dropped(Drop::NotAuthorized, &who, &lost);
+                self.cx.clients.dropped(Drop::NotAuthorized, &party, &lost);
                 permissions::note_denial(
                     &mut self.cx,
                     Requester::Connecting(mount.tenant(), client_id),
@@ -154,12 +154,12 @@ impl Shard {
                 return;
             }
             // A session with expiry 0 has just ended with its connection.
-            let (now, awaited) = (self.cx.clients.now, self.awaits_redirect(old));
+            let (now, redirected) = (self.cx.clients.now, self.awaits_redirect(old));
             if let Some(session) = self.cx.clients.session(old) {
                 if connect.clean_start || session.is_over(now) {
                     // [MQTT-3.1.2-4] The session ends, which publishes a pending will (MQTT 5, 3.1.3.2.2),
                     // unless the client was redirected here from another node.
-                    if awaited {
+                    if redirected {
                         session.take_will();
                     }
                     discarded = Some(old);
@@ -194,7 +194,7 @@ impl Shard {
         });
         let caps = self.quotas.caps(&self.cx.clients.settings, mount.tenant());
         // A connector's durability and throughput do not depend on the limits for clients.
-        let (expiry, settings_quota) = if client_id.starts_with(CONNECTOR_PREFIX) {
+        let (expiry, max_window) = if client_id.starts_with(CONNECTOR_PREFIX) {
             (connect.props.session_expiry().unwrap_or(0), u16::MAX)
         } else {
             let settings = &self.cx.clients.settings;
@@ -204,7 +204,7 @@ impl Shard {
                 expiry == 0 && self.cx.clients.session(session_id).is_some_and(|s| !s.is_persistent());
             (expiry, if clean { windows[0].max(windows[1]) } else { windows[0] })
         };
-        let quota = connect.props.receive_maximum().unwrap_or(u16::MAX).min(settings_quota).max(1);
+        let window = connect.props.receive_maximum().unwrap_or(u16::MAX).min(max_window).max(1);
         let will = connect.will.as_ref().map(|w| Box::new(Will::from_packet(w, &self.cx.clients.settings)));
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         conn.bind(session_id);
@@ -213,7 +213,7 @@ impl Shard {
             arrival: conn.arrival(),
             previous_epoch: old_epoch,
             expiry_secs: expiry,
-            window: quota,
+            window,
             claims: identity.claims.clone(),
             permissions,
             will,
@@ -372,9 +372,9 @@ impl Shard {
         if !self.put_connack(id, session, present, &connect, &admission) {
             // The connection was never accepted, so its will is not published.
             self.close(id, false);
-            if let Some(made) = self.cx.clients.session(session).filter(|_| !present) {
+            if let Some(created) = self.cx.clients.session(session).filter(|_| !present) {
                 // The client never learned its client ID, so it could not resume the session.
-                made.set_expiry(0);
+                created.set_expiry(0);
             }
             self.left_while_connecting(session);
             return;

@@ -101,9 +101,9 @@ impl Shard {
 
     /// Ends a session that has lost its connection, or takes it offline if it has to remain.
     pub(crate) fn end_or_go_offline(&mut self, id: SessionId) {
-        let awaited = self.awaits_redirect(id);
+        let redirected = self.awaits_redirect(id);
         let Some(session) = self.cx.clients.live_session(id) else { return };
-        if !session.outlives_connection() && !awaited {
+        if !session.outlives_connection() && !redirected {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
             return;

@@ -310,8 +310,8 @@ impl Shard {
     }
 
     fn has_work(&self) -> bool {
-        let plans = self.scans.has_ready() || self.persistence.is_flushing();
-        plans || !self.work.is_empty() || !self.cx.clients.followups.is_empty()
+        let background = self.scans.has_ready() || self.persistence.is_flushing();
+        background || !self.work.is_empty() || !self.cx.clients.followups.is_empty()
     }
 
     fn do_work(&mut self, budget: &mut u32) -> bool {

@@ -364,8 +364,8 @@ impl Shard {
                 }
             }
         }
-        let outstanding = self.cx.clients.conn(id).is_some_and(|c| c.publishes().appends() > 0);
-        let held_up = outstanding && {
+        let has_appends = self.cx.clients.conn(id).is_some_and(|c| c.publishes().appends() > 0);
+        let follows_append = has_appends && {
             let key = self.order_key(parts.topic, parts.qos);
             self.cx.clients.conn(id).is_some_and(|c| c.publishes().is_appending(key))
         };
@@ -380,7 +380,7 @@ impl Shard {
             self.cx.clients.session(session_id).is_some_and(|s| s.is_persistent() && s.is_stored());
         let durable_id = parts.qos == QoS::ExactlyOnce && persistent;
         // A stored packet ID must be committed with its message, or a retry could deliver the message twice.
-        if !(log || parts.retain || held_up || durable_id) {
+        if !(log || parts.retain || follows_append || durable_id) {
             if parts.qos == QoS::ExactlyOnce
                 && let Some(session) = self.cx.clients.session(session_id)
             {

@@ -412,9 +412,9 @@ impl Shard {
     /// Ends a restored session or schedules its deadlines. If it was connected when the node failed, its will
     /// delay and expiry count from the restart, because the client could not reconnect earlier.
     pub(crate) fn after_restart(&mut self, id: SessionId) {
-        let awaited = self.awaits_redirect(id);
+        let redirected = self.awaits_redirect(id);
         let Some(session) = self.cx.clients.live_session(id) else { return };
-        if !session.outlives_connection() && !awaited {
+        if !session.outlives_connection() && !redirected {
             let writes = self.end_session_writes(id);
             self.commit_end(writes);
             return;

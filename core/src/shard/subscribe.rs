@@ -170,9 +170,9 @@ impl Shard {
         if existing.is_none() && session.subscriptions().len() >= max_filters {
             return Reason::QUOTA_EXCEEDED;
         }
-        let has = session.subscriptions().len() as u64;
+        let count = session.subscriptions().len() as u64;
         if let Some(tenant) = limited.filter(|_| existing.is_none())
-            && !self.quotas.take_filter(&mut self.cx, conn, tenant, has)
+            && !self.quotas.take_filter(&mut self.cx, conn, tenant, count)
         {
             return Reason::QUOTA_EXCEEDED;
         }
@@ -190,11 +190,11 @@ impl Shard {
                 1 => existing.as_ref().is_none_or(|e| e.is_leaving()),
                 _ => false,
             };
-        let kept = persistent && stored.is_some() && options.qos > QoS::AtMostOnce;
-        let remembered = wants_retained && kept && session.replays().has_room();
-        let replay = if remembered { session.replays_mut().begin(raw) } else { 0 };
+        let durable = persistent && stored.is_some() && options.qos > QoS::AtMostOnce;
+        let tracked = wants_retained && durable && session.replays().has_room();
+        let replay = if tracked { session.replays_mut().begin(raw) } else { 0 };
         // If this SUBSCRIBE wants no retained messages, the record keeps naming an earlier one's unfinished replay.
-        let named = if wants_retained { replay } else { session.replays().latest_of(raw) };
+        let recorded_replay = if wants_retained { replay } else { session.replays().latest_of(raw) };
         if let (true, Some(revision)) = (persistent, stored) {
             if batch.writes.is_empty() {
                 batch.writes.push(Write::Check {
@@ -202,7 +202,13 @@ impl Shard {
                     expect: Expect::Revision(revision),
                 });
             }
-            batch.writes.extend(filters::filter_put(&mut self.cx.clients, &self.cx.tenants, id, raw, named));
+            batch.writes.extend(filters::filter_put(
+                &mut self.cx.clients,
+                &self.cx.tenants,
+                id,
+                raw,
+                recorded_replay,
+            ));
             let new = !subscription.is_confirmed();
             batch.ack.stored.push(FilterWrite { filter: Box::from(raw), index, serial, new });
         }

@@ -177,9 +177,9 @@ impl Shard {
             // The session may have ended by now.
             let client_id =
                 self.cx.clients.session(id).map(|s| Box::<str>::from(s.client_id())).unwrap_or_default();
-            let who = Party { tenant, role: Role::Publisher, name: &client_id };
+            let party = Party { tenant, role: Role::Publisher, name: &client_id };
             let lost = Lost::packet(&will.topic, will.qos, &will.payload);
-            self.cx.clients.dropped(Drop::StoreRefused, &who, &lost);
+            self.cx.clients.dropped(Drop::StoreRefused, &party, &lost);
         }
         self.offline_record_stored(id, result);
     }

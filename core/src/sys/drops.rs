@@ -188,10 +188,10 @@ impl TenantDrops {
         self.kinds.iter()
     }
 
-    fn note(&mut self, now: Wall, reason: Drop, who: &Party<'_>, lost: &Lost<'_>) {
+    fn note(&mut self, now: Wall, reason: Drop, party: &Party<'_>, lost: &Lost<'_>) {
         self.totals.0[reason as usize][lost.qos.map_or(QOS_COLUMNS - 1, |qos| qos as usize)] += lost.count;
         let Some((count, bytes)) = self.sample(now, reason, lost) else { return };
-        let mark = self.kinds.mark(reason as u8, (who.role, who.name), (lost.topic, lost.qos));
+        let mark = self.kinds.mark(reason as u8, (party.role, party.name), (lost.topic, lost.qos));
         if let Some(entry) = self.kinds.again(&mark) {
             entry.count += count;
             entry.bytes += bytes;
@@ -200,8 +200,8 @@ impl TenantDrops {
         }
         let entry = Dropped {
             reason,
-            role: who.role,
-            client: Box::from(beginning(who.name)),
+            role: party.role,
+            client: Box::from(beginning(party.name)),
             topic: Box::from(beginning(lost.topic)),
             qos: lost.qos,
             count,
@@ -255,25 +255,25 @@ impl DropStats {
         &mut self,
         (counters, now): (&mut Counters, Now),
         reason: Drop,
-        who: &Party<'_>,
+        party: &Party<'_>,
         lost: &Lost<'_>,
     ) {
         if lost.count == 0 {
             return;
         }
-        if lost.tenant.is_some_and(|tenant| tenant != who.tenant) {
+        if lost.tenant.is_some_and(|tenant| tenant != party.tenant) {
             // Impossible, as in delivery. If it happens anyway, no tenant may see the details.
             counters.canary += 1;
             return;
         }
         counters.drops[reason as usize] += lost.count;
-        let at = who.tenant.0 as usize;
+        let at = party.tenant.0 as usize;
         if self.tenants.len() <= at {
             self.tenants.resize_with(at + 1, || None);
         }
         let seed = self.seed;
         let own = self.tenants[at].get_or_insert_with(|| Box::new(TenantDrops::new(seed)));
-        own.note(now.wall, reason, who, lost);
+        own.note(now.wall, reason, party, lost);
     }
 
     /// A tenant's statistics; `None` if nothing was dropped.
@@ -342,8 +342,8 @@ mod tests {
         let names: [_; 16] = core::array::from_fn(|n| format!("c{n}"));
         for n in 0..160_000 {
             let lost = Lost::packet("loud", QoS::AtMostOnce, b"x");
-            let who = receiver(0, &names[n % 16]);
-            stats.note((&mut counters, at(n as u64 / 100)), Drop::SlowConsumerQos0, &who, &lost);
+            let party = receiver(0, &names[n % 16]);
+            stats.note((&mut counters, at(n as u64 / 100)), Drop::SlowConsumerQos0, &party, &lost);
         }
         for n in 0..10_000 {
             let topic = format!("other{n}");

@@ -193,7 +193,7 @@ impl Shard {
         let busy = membership.first_grace_end().is_some_and(|at| at <= soon)
             || cluster.owner_index.is_busy()
             || cluster.remote_sessions.values().any(due);
-        let ours: Vec<ClientKey> = cluster
+        let inherited: Vec<ClientKey> = cluster
             .remote_sessions
             .iter()
             .filter(|(client, e)| due(e) && !cluster.takeovers.contains_key(client))
@@ -212,20 +212,20 @@ impl Shard {
         else {
             return;
         };
-        let (over, ask) = membership.review_departures(&owners, self.cx.shards - 1, now);
+        let (departure_ended, to_query) = membership.review_departures(&owners, self.cx.shards - 1, now);
         if membership.first_grace_end().is_some() {
             self.cx
                 .set_timer(if busy { now.after_millis(TAKEOVER_INTERVAL_MS) } else { soon }, Timer::Inherit);
         }
-        for node in ask {
+        for node in to_query {
             for peer in self.cx.peers() {
                 self.cx.send(peer, PeerMsg::Remains { node, any: None });
             }
         }
-        if over {
+        if departure_ended {
             self.groups.delete_abandoned(&mut self.cx, &self.quotas);
         }
-        for client in ours {
+        for client in inherited {
             self.take_over(client, None);
         }
     }

@@ -219,19 +219,19 @@ impl Shard {
             if cluster.remote_sessions.get(&client).is_some_and(|e| e.revision < seq) {
                 cluster.remote_sessions.remove(&client);
             }
-            let (ours, loading) = (owner.is_some(), cluster.takeovers.contains_key(&client));
+            let (owned_here, loading) = (owner.is_some(), cluster.takeovers.contains_key(&client));
             match here.and_then(|id| self.cx.clients.session(id)) {
                 // A write that timed out was applied after all: this node owns the session but has not loaded
                 // it.
-                None if ours && !loading => self.take_over_later(client),
+                None if owned_here && !loading => self.take_over_later(client),
                 // As above, but the client has reconnected since. Adopt the revision, so that the record is
                 // deleted when this session ends.
-                Some(session) if ours && !session.is_busy() && !session.is_stored() => {
+                Some(session) if owned_here && !session.is_busy() && !session.is_stored() => {
                     session.stored_mut().assume_revision(Some(seq));
                 }
                 // Another node took the session over and ended it, and only the second write was seen.
                 Some(session)
-                    if !ours
+                    if !owned_here
                         && !session.is_busy()
                         && session.is_persistent()
                         && session.stored().revision().is_some_and(|revision| revision < seq) =>
@@ -241,7 +241,7 @@ impl Shard {
                     }
                 }
                 // The record is deleted, so this session has nothing to remove when it ends.
-                Some(session) if !ours && !session.is_busy() && !session.is_persistent() => {
+                Some(session) if !owned_here && !session.is_busy() && !session.is_persistent() => {
                     let newer = session.stored().revision().filter(|revision| *revision > seq);
                     session.stored_mut().assume_revision(newer);
                 }

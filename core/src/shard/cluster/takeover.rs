@@ -166,10 +166,10 @@ impl Shard {
         let takeover = cluster.takeovers.entry(client.clone()).or_default();
         let begins = !takeover.in_flight;
         if let Some(waiting) = waiting
-            && let Some((loser, _)) = takeover.waiting.replace(waiting)
+            && let Some((displaced, _)) = takeover.waiting.replace(waiting)
         {
             // Only the latest CONNECT waits; it displaces an earlier one.
-            self.refuse_admission(loser, Reason::SERVER_BUSY);
+            self.refuse_admission(displaced, Reason::SERVER_BUSY);
         }
         if begins {
             self.read_session_records(client);
@@ -321,9 +321,9 @@ impl Shard {
             self.refuse_takeover(&client, Reason::IMPLEMENTATION_SPECIFIC_ERROR);
             return;
         };
-        let stranger =
+        let other_user =
             |(_, admission): &mut (ConnId, Box<Admission>)| admission.identity.principal != record.principal;
-        let refused = self.takeover_mut(&client).and_then(|b| b.waiting.take_if(stranger));
+        let refused = self.takeover_mut(&client).and_then(|b| b.waiting.take_if(other_user));
         if let Some((conn, _)) = refused {
             // Only the principal that owns a session may take it over (MQTT 5, 5.4.2).
             self.refuse_admission(conn, Reason::NOT_AUTHORIZED);
@@ -396,9 +396,9 @@ impl Shard {
         if id.is_some() || wanted.is_some() {
             cluster.remote_sessions.remove(client);
         }
-        let lives = cluster.remote_sessions.get(client).map(|e| e.uid);
+        let remote_uid = cluster.remote_sessions.get(client).map(|e| e.uid);
         let here = id.and_then(|id| self.cx.clients.session(id)).map(|s| s.uid());
-        self.groups.settle_orphans(&mut self.cx, client, here.or(lives));
+        self.groups.settle_orphans(&mut self.cx, client, here.or(remote_uid));
         match wanted {
             Some((conn, admission)) if self.is_still_connecting(conn) => {
                 if let Some(conn) = self.cx.clients.conn(conn) {
