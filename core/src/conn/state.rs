@@ -120,7 +120,8 @@ pub(crate) struct Conn {
     expires: Option<Wall>,
     /// A bridge: its subscriptions imply No Local and Retain As Published.
     bridge: bool,
-    auth_method: Option<Box<str>>,
+    /// Few clients have one, so it is boxed twice to take one word instead of two.
+    auth_method: Option<Box<Box<str>>>,
     reauth: Reauth,
     quota: ConnQuota,
     pipeline: Pipeline,
@@ -249,7 +250,7 @@ impl Conn {
     }
 
     pub fn auth_method(&self) -> Option<&str> {
-        self.auth_method.as_deref()
+        self.auth_method.as_deref().map(|method| &**method)
     }
 
     /// Whether this is a connector's own connection. MQTT 5 has no bridge flag that a client could set.
@@ -314,7 +315,7 @@ impl Conn {
         self.username.clone_from(&admission.identity.principal);
         self.expires = admission.identity.expires;
         self.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));
-        self.auth_method.clone_from(&admission.auth_method);
+        self.auth_method = admission.auth_method.clone().map(Box::new);
         self.traffic.received(Packet::Connect(*connect).encoded_len(connect.version));
         self.hold.clone_from(&admission.leftover);
     }
