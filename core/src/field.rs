@@ -73,7 +73,7 @@ impl Sink {
     }
 
     /// Whether a snapshot is being written.
-    pub const fn is_moment(&self) -> bool {
+    pub const fn is_snapshot(&self) -> bool {
         self.shared.is_some()
     }
 
@@ -235,10 +235,10 @@ macro_rules! fields {
 }
 
 /// Skips a field that is empty in every snapshot or can be rebuilt.
-pub(crate) const fn put_none<T>(_: &T, _: &mut Sink) {}
+pub(crate) const fn put_skipped<T>(_: &T, _: &mut Sink) {}
 
 /// Restores a skipped field with its default.
-pub(crate) fn take_new<T: Default>(_: &mut Source<'_>) -> Option<T> {
+pub(crate) fn take_default<T: Default>(_: &mut Source<'_>) -> Option<T> {
     Some(T::default())
 }
 

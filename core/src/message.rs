@@ -171,7 +171,7 @@ impl MessageParts<'_> {
         out.raw(topic.as_bytes());
         out.raw(props);
         // A snapshot needs the broker's own `$SYS` values, because it compares them with new ones.
-        let is_own = out.is_moment() && *publisher == SessionUid(0) && topic.starts_with("$SYS/");
+        let is_own = out.is_snapshot() && *publisher == SessionUid(0) && topic.starts_with("$SYS/");
         if is_own { out.plain(payload) } else { out.payload(Some(*tenant), payload) }
     }
 

@@ -3,7 +3,7 @@
 //! lists for messages from other shards and from the log.
 
 use crate::authz::Verdict;
-use crate::field::{Field, Sink, Source, put_none, take_new};
+use crate::field::{Field, Sink, Source, put_skipped, take_default};
 use crate::ids::{ShardIx, TenantId};
 use crate::topic::ListId;
 use alloc::string::String;
@@ -35,7 +35,7 @@ pub(crate) struct RouteCache {
     peers: Option<(u64, Peers)>,
 }
 
-crate::field::fields! { RouteCache { topic, rules, denied, per_publish, live, durable; peers(put_none, take_new) } }
+crate::field::fields! { RouteCache { topic, rules, denied, per_publish, live, durable; peers(put_skipped, take_default) } }
 
 pub(crate) type Peers = SmallVec<[ShardIx; 8]>;
 

@@ -2,7 +2,7 @@
 //! reach another tenant.
 
 use crate::authz::Denials;
-use crate::field::{put_none, take_new};
+use crate::field::{put_skipped, take_default};
 use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
@@ -107,7 +107,7 @@ pub(crate) struct TenantState {
 crate::field::fields! {
     TenantState {
         name, index, durable, away, full, own_live, own_durable, remote, clients, retained, counters, denials, sys,
-        spread, usage, retained_totals, has_all_retained, retained_resident; remote_version(put_none, take_new),
+        spread, usage, retained_totals, has_all_retained, retained_resident; remote_version(put_skipped, take_default),
     }
 }
 

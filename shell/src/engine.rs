@@ -7,13 +7,13 @@ use crate::admin::Admin;
 use crate::admin::api::wire::Door;
 use crate::admin::connectors;
 use crate::admin::control::Control;
-use crate::admin::desk::{Desk, Questions};
 use crate::admin::drops;
 use crate::admin::edge;
-use crate::admin::follow::Told;
 use crate::admin::handover;
 use crate::admin::reconcile::Cause;
-use crate::admin::write::{AnswerSink, Waiting, Writer};
+use crate::admin::remote_changes::Told;
+use crate::admin::shard_rpc::{PendingRequests, ShardRpc};
+use crate::admin::write::{CommitSink, Waiting, Writer};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::driver::TenantLogins;
@@ -109,7 +109,7 @@ struct Common<'a> {
     log_limit: Arc<RateLimited<&'static str>>,
     pressure: Arc<Pressure>,
     clock: Clock,
-    questions: Arc<Questions>,
+    questions: Arc<PendingRequests>,
     authenticator: Arc<Authenticator>,
     /// The main runtime, which runs slow work such as re-authentication for the shards.
     runtime: tokio::runtime::Handle,
@@ -160,7 +160,7 @@ impl AllInOne {
             .collect();
         let (store_health, shards_health) = (health.register("store"), health.register("shards"));
         let (answers, told) = (Arc::new(Waiting::default()), Arc::new(Told::default()));
-        let sinks = sinks_of(&mailboxes, AnswerSink(Arc::clone(&answers), Arc::clone(&told)));
+        let sinks = sinks_of(&mailboxes, CommitSink(Arc::clone(&answers), Arc::clone(&told)));
         let clock = platform.clock();
         let (store, restored, records, registry) = match &clustered {
             None => open_store(&config, platform, clock, sinks)?,
@@ -240,7 +240,7 @@ impl AllInOne {
             mailboxes.clone(),
         );
         let writer = Writer::new(client.clone(), ShardIx(shards), answers);
-        let desk = Desk::new(mailboxes.clone(), common.questions);
+        let desk = ShardRpc::new(mailboxes.clone(), common.questions);
         let admin = Arc::new(Admin::new((records, told), writer, desk, control, recordings, common.clock));
         let context = Shared {
             admin,
@@ -342,7 +342,7 @@ fn tenancy(registry: &Registry, auth: &crate::auth::AuthState, config: &Config) 
 }
 
 /// The store's event sinks: one for each shard, and one for the admin API.
-fn sinks_of(mailboxes: &[Arc<Mailbox>], answers: AnswerSink) -> Vec<Box<dyn Sink>> {
+fn sinks_of(mailboxes: &[Arc<Mailbox>], answers: CommitSink) -> Vec<Box<dyn Sink>> {
     let mut sinks: Vec<Box<dyn Sink>> =
         mailboxes.iter().map(|m| Box::new(StoreSink(Arc::clone(m))) as Box<dyn Sink>).collect();
     sinks.push(Box::new(answers));
@@ -464,7 +464,7 @@ impl Engine for AllInOne {
         self.context.shards_health.ready();
         self.update_store_health();
         // Before any client connects, apply the stored admin changes and resume unfinished tenant deletions.
-        self.context.admin.control.tell_shards();
+        self.context.admin.control.reconfigure_shards();
         if let Err(problem) = self.context.admin.begin().await {
             return Err(format!("administration: {}; {}", problem.what, problem.way_out));
         }

@@ -13,7 +13,7 @@ use crate::cluster::membership::Membership;
 use crate::codec::{self, AckKind, Reason};
 use crate::conn::handshake::Admission;
 use crate::effect::{Effect, LogEvent};
-use crate::field::{put_none, take_new};
+use crate::field::{put_skipped, take_default};
 use crate::ids::{ConnId, NodeId, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::peer::PeerMsg;
@@ -104,7 +104,7 @@ crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, membership, links, demand, restoring,
         restoring_shards, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
-        effects(put_none, take_new), lists(put_none, take_new)
+        effects(put_skipped, take_default), lists(put_skipped, take_default)
     }
 }
 

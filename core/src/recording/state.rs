@@ -8,7 +8,7 @@ use crate::codec::{AckKind, SubOptions};
 use crate::conn::acks::{AckState, PendingAck};
 use crate::conn::handshake::Admission;
 use crate::conn::quota::RetainDecision;
-use crate::field::{Field, Sink, Source, fields, newtypes, put_none, take_new, variants};
+use crate::field::{Field, Sink, Source, fields, newtypes, put_skipped, take_default, variants};
 use crate::group::election::LeaderRecord;
 use crate::group::{Finished, Group, Member, Outstanding, Waiting};
 use crate::pending::ops::{AdminCommit, Connecting, InboundId, Op};
@@ -42,7 +42,7 @@ fields! {
     Clients {
         now, settings, sessions, conns, dirty, head, counters, drops, followups, rates;
         // Counted before every snapshot.
-        sent(put_none, take_new)
+        sent(put_skipped, take_default)
     }
 
     Now { mono, wall }

@@ -35,7 +35,7 @@ use crate::conn::outbuf::OutBuf;
 use crate::context::Context;
 use crate::delivery::expiry::ExpirySweep;
 use crate::delivery::{offline, permissions};
-use crate::field::{put_none, take_new};
+use crate::field::{put_skipped, take_default};
 use crate::group::Groups;
 use crate::ids::ConnId;
 use crate::pending::timer::Timer;
@@ -103,7 +103,7 @@ crate::field::fields! {
     Shard {
         cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, cluster, pending_acks, tokens, work, commits, restored,
         publisher_cache, routes, started;
-        fired(put_none, take_new)
+        fired(put_skipped, take_default)
     }
 }
 

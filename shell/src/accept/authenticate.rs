@@ -3,11 +3,11 @@
 
 use super::scram::{Renewals, ScramStep};
 use crate::auth::certificate::{self, CertificateNames};
-use crate::auth::refused::Said;
+use crate::auth::refused::RefusalReason;
 use crate::auth::scram::{self, Exchange};
 use crate::auth::{
-    Attempt, AuthState, Circumstances, Credentials, Denial, Identity as Name, LoginGate, Owner, Suspect,
-    Trail, User,
+    Attempt, AuthState, BanCandidate, ConnectionDetails, Credentials, Denial, Identity as Name,
+    LoginDiagnostics, LoginGate, Owner, User,
 };
 use crate::config::bans::{Ban, Banned};
 use crate::config::{Authenticator as Link, Config, Listener};
@@ -98,7 +98,7 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthAnswer {
-        let (mut trail, chain) = (Trail::default(), self.state.chain(listener));
+        let (mut trail, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
         let (client_id, user, mut answer) = match question {
             AuthQuestion::Password { client_id, .. } | AuthQuestion::Step { client_id, .. }
                 if client_id.starts_with(CONNECTOR_PREFIX) =>
@@ -123,7 +123,7 @@ impl Authenticator {
                     chain: &chain,
                     tenant: listener.tenant.as_deref(),
                     allow_anonymous: listener.allow_anonymous,
-                    circumstances: Circumstances {
+                    circumstances: ConnectionDetails {
                         client_id: &client_id,
                         version,
                         clean_start,
@@ -178,7 +178,7 @@ impl Authenticator {
         limit: &'static str,
         now: Now,
     ) {
-        let said = vec![Said { by: "limit", why: limit }];
+        let said = vec![RefusalReason { by: "limit", why: limit }];
         let attempt = Attempt::new(client_id, identity.principal.as_deref(), identity.claims.source, said);
         self.record_refusal(self.registry.load().name(identity.tenant).map(str::to_owned), attempt, now);
     }
@@ -207,7 +207,7 @@ impl Authenticator {
         given: Credentials<'_>,
         certified: impl FnOnce() -> Result<Option<User>, Denial>,
         now: Now,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let (client_id, ip) = (given.circumstances.client_id, given.source);
         // Check bans first, so that a banned client costs no password hash. The claimed user name counts only if every
@@ -249,7 +249,7 @@ impl Authenticator {
         (method, token): (&str, Option<&[u8]>),
         ip: Option<IpAddr>,
         now: Now,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         if method != JWT || !self.state.chain(listener).contains(&Link::Jwt) {
             trail.say("method", "not supported by this listener");
@@ -291,7 +291,7 @@ impl Authenticator {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
         // An invalid token closes the connection, so no rate limit is needed here.
-        let trail = &mut Trail::default();
+        let trail = &mut LoginDiagnostics::default();
         match self.gate.token(&self.state, data.as_deref().unwrap_or_default(), None, now, trail).await {
             Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, trail),
             Some(Err(_)) | None => refuse(Reason::NOT_AUTHORIZED),
@@ -322,7 +322,7 @@ impl Authenticator {
         address: Option<IpAddr>,
         now: Now,
     ) -> bool {
-        let suspect = Suspect { tenant, client_id, user, address };
+        let suspect = BanCandidate { tenant, client_id, user, address };
         let Some(ban) = self.state.bans.refuses(&suspect, now.wall) else { return false };
         let kind = ban.kind().as_str();
         tracing::debug!(kind, reason = ban.reason, "a banned client was refused");
@@ -336,7 +336,7 @@ impl Authenticator {
         client_id: &str,
         answer: AuthAnswer,
         now: Now,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let AuthAnswer::Accept { identity, .. } = &answer else { return answer };
         let registry = self.registry.load();
@@ -376,7 +376,7 @@ impl Authenticator {
         client_id: &str,
         ip: Option<IpAddr>,
         now: Now,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let proven = user.as_ref().and_then(|u| u.tenant.as_deref());
         let name = match (proven, listener_tenant) {
@@ -439,7 +439,7 @@ pub(super) const fn reason(denial: Denial) -> Reason {
     }
 }
 
-fn banned(trail: &mut Trail) -> AuthAnswer {
+fn banned(trail: &mut LoginDiagnostics) -> AuthAnswer {
     trail.say("ban", "the client is banned");
     refuse(reason(Denial::Banned))
 }

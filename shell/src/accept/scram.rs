@@ -2,7 +2,7 @@
 
 use super::authenticate::{Authenticator, reason, refuse};
 use crate::auth::scram::{Exchange, METHOD};
-use crate::auth::{Logins, Trail};
+use crate::auth::{LoginDiagnostics, Logins};
 use bytes::Bytes;
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::AuthAnswer;
@@ -38,7 +38,7 @@ impl Authenticator {
         step: ScramStep<'_>,
         exchange: &mut Option<Box<Exchange>>,
         now: Now,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let ScramStep { logins, tenant, client_id, data, ip } = step;
         let data = data.unwrap_or_default();
@@ -91,7 +91,7 @@ impl Authenticator {
             .map(|(exchange, _)| exchange);
         let logins = self.state.passwords().map(|verifier| verifier.logins());
         let step = ScramStep { logins, tenant, client_id: &key.1, data, ip: None };
-        let answer = self.scram_step(step, &mut exchange, now, &mut Trail::default());
+        let answer = self.scram_step(step, &mut exchange, now, &mut LoginDiagnostics::default());
         renewals
             .extend(exchange.map(|exchange| (key, (exchange, now.mono.after_millis(RENEWAL_TIMEOUT_MS)))));
         answer

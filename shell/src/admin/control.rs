@@ -5,7 +5,7 @@ use super::problem::Problem;
 use super::records::{LimitObject, UserObject};
 use super::rules::{NODE, RulesObject, build};
 use super::state::{State, Stored, Table};
-use crate::accept::{Acceptor, InForce};
+use crate::accept::{Acceptor, ActiveConfig};
 use crate::auth::hash::StoredHash;
 use crate::auth::rights::{Reader, Rights};
 use crate::auth::{AuthState, StoredUser};
@@ -258,7 +258,7 @@ impl Control {
     }
 
     /// Applies a configuration and adds its new tenants. Tenants that it no longer names stay until a restart.
-    pub fn reload(&self, config: &Arc<Config>, in_force: InForce) {
+    pub fn reload(&self, config: &Arc<Config>, in_force: ActiveConfig) {
         self.config.store(Arc::clone(config));
         self.register_tenants(&config.placed_tenants());
         self.reconfigure_shards();

@@ -6,7 +6,7 @@ use super::api::cluster::{NodeState, NodeView};
 use super::api::wire::AdminHandle;
 use super::api::{self, nodes};
 use super::shard_rpc::ShardRpc;
-use crate::cluster::members::{Answerer, Member, Members, Part, Question, Whom};
+use crate::cluster::members::{Member, Members, Part, Question, Recipients, RequestHandler};
 use crate::config::Config;
 use crate::mailbox::Mail;
 use crate::nats::NatsClient;
@@ -51,7 +51,7 @@ pub async fn join(
     let me = Member { name: config.node_name.clone(), part: Part::Edge };
     let gone_after = config.cluster.lease + config.cluster.grace;
     let router = api::router(Arc::clone(handle));
-    let answerer = |members: &Arc<Members>| -> Answerer {
+    let answerer = |members: &Arc<Members>| -> RequestHandler {
         let edge = Arc::new(Edge::new(&config, Arc::clone(members), health.clone(), admin.desk.clone()));
         let edge = Arc::clone(admin.edge.get_or_init(|| edge));
         let admin = Arc::downgrade(admin);
@@ -97,7 +97,7 @@ impl Edge {
 
     /// The other edges that accept clients.
     pub async fn others(&self) -> impl Iterator<Item = NodeView> {
-        let responses = self.members.ask(Whom::Edges, &Question::Status, STATUS_TIMEOUT).await;
+        let responses = self.members.ask(Recipients::Edges, &Question::Status, STATUS_TIMEOUT).await;
         let views =
             responses.replies.into_values().filter_map(|r| serde_json::from_value::<NodeView>(r.body).ok());
         views.filter(|view| view.state == NodeState::Ready)

@@ -2,7 +2,7 @@
 
 use super::Admin;
 use super::shard_rpc::TimedOut;
-use crate::auth::{Bans, Suspect};
+use crate::auth::{BanCandidate, Bans};
 use mast_core::ask::{Answer, Ask, SessionFilter};
 use mast_core::codec::Reason;
 use mast_core::ids::{ShardIx, TenantId};
@@ -57,8 +57,12 @@ async fn banned_on(
         let (Answer::Sessions { sessions, next }, peers) = admin.desk.ask(shard, ask).await? else { break };
         for (session, peer) in sessions.into_iter().zip(peers) {
             let user = session.user.as_deref();
-            let suspect =
-                Suspect { tenant: Some(name), client_id: &session.client, user, address: address(&peer) };
+            let suspect = BanCandidate {
+                tenant: Some(name),
+                client_id: &session.client,
+                user,
+                address: address(&peer),
+            };
             if bans.find(&suspect, now).is_some() {
                 found.push(session.client);
             }

@@ -49,7 +49,7 @@ pub(crate) async fn recover(admin: &Admin, members: &Members) {
     let Some((own, mut others)) = nodes(admin).await else { return };
     others.retain(|node| *node != own);
     for node in others.iter().filter(|node| node.0 >> 32 == own.0 >> 32) {
-        if !members.has_namesake().await {
+        if !members.has_duplicate_name().await {
             release(admin, *node).await;
         }
     }

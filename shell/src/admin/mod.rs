@@ -63,7 +63,7 @@ use self::tenant_deletion::cluster::Deletions;
 use self::write::Writer;
 use crate::clock::Clock;
 use crate::model::excerpt::Excerpt;
-use crate::recording::shelf::Shelf;
+use crate::recording::directory::Shelf;
 use mast_core::ask::Ask;
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;

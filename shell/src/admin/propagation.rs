@@ -2,7 +2,7 @@
 
 use super::Admin;
 use super::connectors::{Name, Start};
-use crate::cluster::members::{ApiRequest, Members, Part, Question, Reply, Whom};
+use crate::cluster::members::{ApiRequest, Members, Part, Question, Recipients, Reply};
 use crate::nats::shared::lock;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -127,7 +127,7 @@ pub(super) async fn confirm(admin: &Admin, change: Change, connector: Option<&Na
 async fn ask(members: &Members, edge: &str, question: &Question) -> Option<Reply> {
     let deadline = Instant::now() + APPLY_TIMEOUT;
     loop {
-        let response = members.ask(Whom::Edge(edge), question, REPLY_TIMEOUT).await;
+        let response = members.ask(Recipients::Edge(edge), question, REPLY_TIMEOUT).await;
         let reply = response.replies.into_values().next()?;
         if reply.status != 202 || Instant::now() >= deadline {
             return Some(reply);

@@ -59,9 +59,12 @@ pub enum BanSource {
     Flapping,
 }
 
+// Released path.
+pub use self::BanCandidate as Suspect;
+
 /// The client to check against the bans, with as much of its identity as is known.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Suspect<'a> {
+pub struct BanCandidate<'a> {
     /// `None` if the tenant is not known yet; then only bans for all tenants apply.
     pub tenant: Option<&'a str>,
     pub client_id: &'a str,
@@ -72,7 +75,7 @@ pub struct Suspect<'a> {
 
 impl Ban {
     /// Whether this ban is active at `now` and matches the client.
-    pub fn holds(&self, suspect: &Suspect<'_>, now: Wall) -> bool {
+    pub fn holds(&self, suspect: &BanCandidate<'_>, now: Wall) -> bool {
         self.in_force(now)
             && self.tenant.as_deref().is_none_or(|t| suspect.tenant == Some(t))
             && match &self.who {
@@ -131,7 +134,7 @@ impl Index {
         index
     }
 
-    fn find(&self, suspect: &Suspect<'_>, now: Wall) -> Option<&Arc<Ban>> {
+    fn find(&self, suspect: &BanCandidate<'_>, now: Wall) -> Option<&Arc<Ban>> {
         let by_client = self.clients.get(suspect.client_id).into_iter().flatten();
         let by_user = suspect.user.and_then(|user| self.users.get(user)).into_iter().flatten();
         let scanned =
@@ -205,12 +208,12 @@ impl Bans {
     }
 
     /// Returns an active ban that matches the client.
-    pub fn find(&self, suspect: &Suspect<'_>, now: Wall) -> Option<Arc<Ban>> {
+    pub fn find(&self, suspect: &BanCandidate<'_>, now: Wall) -> Option<Arc<Ban>> {
         self.index.load().find(suspect, now).cloned()
     }
 
     /// Like [`Bans::find`], for a connecting client: a match is counted in `mast_banned_total`.
-    pub fn refuses(&self, suspect: &Suspect<'_>, now: Wall) -> Option<Arc<Ban>> {
+    pub fn refuses(&self, suspect: &BanCandidate<'_>, now: Wall) -> Option<Arc<Ban>> {
         let ban = self.find(suspect, now)?;
         self.refused[ban.kind() as usize].fetch_add(1, Ordering::Relaxed);
         Some(ban)
@@ -241,8 +244,8 @@ mod tests {
         Ban { id: String::new(), tenant, who, until, reason: String::new() }
     }
 
-    fn client<'a>(tenant: Option<&'a str>, id: &'a str, user: Option<&'a str>) -> Suspect<'a> {
-        Suspect { tenant, client_id: id, user, address: Some([192, 0, 2, 7].into()) }
+    fn client<'a>(tenant: Option<&'a str>, id: &'a str, user: Option<&'a str>) -> BanCandidate<'a> {
+        BanCandidate { tenant, client_id: id, user, address: Some([192, 0, 2, 7].into()) }
     }
 
     fn bans(list: Vec<Ban>) -> Bans {
@@ -253,7 +256,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_ban_matches_only_its_target() {
-        let find = |who: Banned, suspect: Suspect<'_>| {
+        let find = |who: Banned, suspect: BanCandidate<'_>| {
             bans(vec![ban(None, who, None)]).find(&suspect, NOW).is_some()
         };
         let id = |text: &str| Banned::Client(text.to_owned());
@@ -274,7 +277,10 @@ mod tests {
         let net = |text: &str| Banned::Address(Network::parse(text).expect("a network"));
         assert!(find(net("192.0.2.0/24"), client(None, "c", None)));
         assert!(!find(net("192.0.3.0/24"), client(None, "c", None)));
-        assert!(!find(net("0.0.0.0/0"), Suspect { client_id: "c", ..Suspect::default() }), "a unix socket");
+        assert!(
+            !find(net("0.0.0.0/0"), BanCandidate { client_id: "c", ..BanCandidate::default() }),
+            "a unix socket"
+        );
     }
 
     #[test]

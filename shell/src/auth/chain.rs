@@ -14,7 +14,7 @@ use super::{
     http::{HttpLogin, wire::AuthRequest},
     jwt::Token,
     login_rate::{LoginRates, Permit},
-    refused::{Owner, Trail},
+    refused::{LoginDiagnostics, Owner},
     scram::{self, Exchange},
 };
 use crate::{
@@ -44,12 +44,15 @@ pub struct Credentials<'a> {
     /// Whether the listener accepts anonymous clients.
     pub allow_anonymous: bool,
     /// Further details of the connection.
-    pub circumstances: Circumstances<'a>,
+    pub circumstances: ConnectionDetails<'a>,
 }
+
+// Released path.
+pub use self::ConnectionDetails as Circumstances;
 
 /// Details of a connection other than its credentials. They are sent to an HTTP authentication server.
 #[derive(Debug, Clone, Copy)]
-pub struct Circumstances<'a> {
+pub struct ConnectionDetails<'a> {
     pub client_id: &'a str,
     pub version: Version,
     pub clean_start: bool,
@@ -140,7 +143,7 @@ impl LoginGate {
         auth: &AuthState,
         credentials: Credentials<'_>,
         now: Now,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> Result<Identity, Denial> {
         let logins = auth.logins_at(credentials.circumstances.listener);
         let resolve = |name| {
@@ -173,7 +176,7 @@ impl LoginGate {
         credentials: Credentials<'_>,
         now: Now,
         permit: &mut Permit<'_>,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> Result<Identity, Denial> {
         // Whether the client presented credentials that some authenticator handles. If none recognizes them, the client
         // is refused instead of being treated as anonymous.
@@ -248,7 +251,7 @@ impl LoginGate {
         token: &[u8],
         source: Option<IpAddr>,
         now: Now,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let Some(tokens) = auth.tokens() else {
             trail.say(JWT, "it is not configured");
@@ -287,13 +290,13 @@ impl LoginGate {
         credentials: Credentials<'_>,
         now: Now,
         permit: &mut Permit<'_>,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let Some(server) = auth.http() else {
             trail.say(HTTP, "it is not configured");
             return None;
         };
-        let Circumstances { client_id, version, clean_start, listener, certificate_cn } =
+        let ConnectionDetails { client_id, version, clean_start, listener, certificate_cn } =
             credentials.circumstances;
         let client = AuthRequest {
             client_id,
@@ -350,7 +353,7 @@ impl LoginGate {
         logins: Option<Arc<super::Logins>>,
         credentials: Credentials<'_>,
         permit: &mut Permit<'_>,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let (Some(logins), Some(user)) = (logins, credentials.user) else {
             trail.say(
@@ -396,7 +399,7 @@ impl LoginGate {
         (mut exchange, proof): (Exchange, &[u8]),
         source: Option<(Option<&str>, IpAddr)>,
         now: Now,
-        trail: &mut Trail,
+        trail: &mut LoginDiagnostics,
     ) -> Result<(User, Vec<u8>), Denial> {
         let (tenant, name) = (exchange.tenant.clone(), exchange.user.clone());
         trail.owner = tenant.as_ref().map(|tenant| Owner::Tenant(tenant.to_string()));
@@ -461,7 +464,7 @@ mod tests {
             tenant: None,
             source: Some([192, 0, 2, 1].into()),
             allow_anonymous,
-            circumstances: Circumstances {
+            circumstances: ConnectionDetails {
                 client_id: "c",
                 version: Version::V5,
                 clean_start: true,
@@ -478,7 +481,7 @@ mod tests {
     #[tokio::test]
     async fn a_user_name_is_trusted_only_if_its_password_is_correct() {
         let (auth, gate) = setup(Some(&passwords()));
-        let decide = async |g| gate.decide(&auth, g, Now::default(), &mut Trail::default()).await;
+        let decide = async |g| gate.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default()).await;
         let ann = Ok(Identity::User(User { name: "ann".into(), ..User::default() }));
         assert_eq!(decide(credentials(Some("ann"), Some(b"secret"), false)).await, ann);
         let bad = Err(Denial::BadUserNameOrPassword);
@@ -495,7 +498,7 @@ mod tests {
         let decide = async |mut g: Credentials<'static>| {
             // No password authenticator is in the chain.
             g.chain = &[Authenticator::Certificate];
-            gate.decide(&auth, g, Now::default(), &mut Trail::default()).await
+            gate.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default()).await
         };
         assert_eq!(decide(credentials(Some("admin"), Some(b"x"), true)).await, Ok(Identity::Anonymous));
         assert_eq!(decide(credentials(Some("admin"), Some(b"x"), false)).await, Err(Denial::NotAuthorized));
@@ -509,7 +512,12 @@ mod tests {
         both.certificate = Some(&dev);
         let name = async |chain, credentials: Credentials<'_>| {
             let answer = gate
-                .decide(&auth, Credentials { chain, ..credentials }, Now::default(), &mut Trail::default())
+                .decide(
+                    &auth,
+                    Credentials { chain, ..credentials },
+                    Now::default(),
+                    &mut LoginDiagnostics::default(),
+                )
                 .await;
             answer.map(|who| match who {
                 Identity::User(user) => user.name,
@@ -534,7 +542,8 @@ mod tests {
             let mut refused = 0;
             for _ in 0..12 {
                 let credentials = credentials(Some(user), Some(password), false);
-                let answer = gate.decide(&auth, credentials, Now::default(), &mut Trail::default()).await;
+                let answer =
+                    gate.decide(&auth, credentials, Now::default(), &mut LoginDiagnostics::default()).await;
                 refused += u32::from(answer == Err(Denial::TooManyAttempts));
             }
             refused

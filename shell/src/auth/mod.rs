@@ -24,16 +24,18 @@ pub mod success_cache;
 pub mod verifier;
 
 pub use acl_file::AclFileError;
-pub use bans::{BanSource, Bans, Suspect};
+pub use bans::{BanCandidate, BanSource, Bans};
 pub use certificate::{CertificateNameError, CertificateNames};
-pub use chain::{Circumstances, Credentials, Denial, Identity, LoginGate, User};
+pub use chain::{ConnectionDetails, Credentials, Denial, Identity, LoginGate, User};
 pub use flapping::FlapDetector;
 pub use logins::Logins;
 pub use password_file::{PasswordFile, PasswordFileError};
-pub use refused::{Attempt, Attempts, Owner, RefusedLogins, Trail};
+pub use refused::{Attempt, Attempts, LoginDiagnostics, Owner, RefusedLogins};
 pub use state::{AuthError, AuthState, Checked, StoredUser};
 pub use verifier::{Login, PasswordVerifier, VerifierLimits};
 
+// Released path.
+pub use {bans::Suspect, chain::Circumstances, refused::Trail};
 // Released path.
 pub use chain as gate;
 // Released path.

@@ -17,17 +17,20 @@ const MAX_TENANTS: usize = 500;
 /// Client ids and user names are truncated to this length.
 const MAX_TEXT_BYTES: usize = 128;
 
+// Released path.
+pub use self::RefusalReason as Said;
+
 /// The reason why one authenticator, or another check, did not accept a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Said {
+pub struct RefusalReason {
     /// The name of the authenticator or check.
     pub by: &'static str,
     pub why: &'static str,
 }
 
-impl Said {
+impl RefusalReason {
     /// The cause of a refusal after authentication, by its CONNACK reason code.
-    pub(crate) fn by_shard(reason: Reason) -> Said {
+    pub(crate) fn by_shard(reason: Reason) -> RefusalReason {
         let (by, why) = match reason {
             Reason::QUOTA_EXCEEDED => ("limit", "a connection, session or storage limit is reached"),
             Reason::CONNECTION_RATE_EXCEEDED => ("limit", "the tenant's connection rate is exceeded"),
@@ -41,15 +44,18 @@ impl Said {
             }
             _ => ("limit", "the CONNECT asks for more than the tenant's limits allow"),
         };
-        Said { by, why }
+        RefusalReason { by, why }
     }
 }
 
+// Released path.
+pub use self::LoginDiagnostics as Trail;
+
 /// Diagnostics collected while a login passes through the checks.
 #[derive(Debug, Default)]
-pub struct Trail {
+pub struct LoginDiagnostics {
     /// The reason from each check, in order.
-    pub said: Vec<Said>,
+    pub said: Vec<RefusalReason>,
     /// The client's tenant, if it could be determined.
     pub owner: Option<Owner>,
 }
@@ -62,10 +68,10 @@ pub enum Owner {
     Default,
 }
 
-impl Trail {
+impl LoginDiagnostics {
     /// Records that the check `by` did not accept the login, and why.
     pub fn say(&mut self, by: &'static str, why: &'static str) {
-        self.said.push(Said { by, why });
+        self.said.push(RefusalReason { by, why });
     }
 }
 
@@ -78,12 +84,17 @@ pub struct Attempt {
     /// `None`: a unix socket.
     pub address: Option<IpAddr>,
     /// The reason from each check, in order.
-    pub said: Vec<Said>,
+    pub said: Vec<RefusalReason>,
 }
 
 impl Attempt {
     /// Creates an attempt, truncating the client id and user name.
-    pub fn new(client_id: &str, user: Option<&str>, address: Option<IpAddr>, said: Vec<Said>) -> Attempt {
+    pub fn new(
+        client_id: &str,
+        user: Option<&str>,
+        address: Option<IpAddr>,
+        said: Vec<RefusalReason>,
+    ) -> Attempt {
         let truncate = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
         Attempt { client_id: truncate(client_id), user: user.map(truncate), address, said }
     }
@@ -141,7 +152,7 @@ mod tests {
     use super::*;
 
     fn attempt(id: &str) -> Attempt {
-        Attempt::new(id, Some("ann"), None, vec![Said { by: "password", why: "wrong password" }])
+        Attempt::new(id, Some("ann"), None, vec![RefusalReason { by: "password", why: "wrong password" }])
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use super::conf::{self, ServerDir};
 use super::credentials::{Credentials, User};
-use super::members::{Answerer, Member, Members, Part, Question, Reply};
+use super::members::{Member, Members, Part, Question, Reply, RequestHandler};
 use super::monitor::Monitor;
 use super::process::Server;
 use super::status::{NodeState, NodeView};
@@ -89,7 +89,7 @@ async fn join_members(
         let (disk_used, disk_limit) = (Some(view_monitor.seen().bytes), Some(limit));
         NodeView { disk_used, disk_limit, problems, ..NodeView::new(&name, Part::Core, state) }
     };
-    let answerer = |members: &Arc<Members>| -> Answerer {
+    let answerer = |members: &Arc<Members>| -> RequestHandler {
         let members = Arc::downgrade(members);
         Box::new(move |question| match question {
             Question::Status => {

@@ -54,7 +54,7 @@ pub enum Question {
         /// The tenant's name.
         name: String,
         /// The step in question.
-        step: EndStep,
+        step: DeletionStep,
     },
     /// Permanently removes a core. Only the JetStream leader does this; other cores respond with 404.
     RemoveCore {
@@ -65,10 +65,13 @@ pub enum Question {
     Connectors(Vec<(String, String)>),
 }
 
+// Released path.
+pub use self::DeletionStep as EndStep;
+
 /// The steps of a tenant's deletion. All edges must finish one step before any of them starts the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum EndStep {
+pub enum DeletionStep {
     /// The tenant's sessions have ended, and no new one can start.
     End,
     /// The edge holds no state of the tenant in memory.
@@ -133,8 +136,11 @@ struct Envelope<T> {
     content: T,
 }
 
+// Released path.
+pub use self::RequestHandler as Answerer;
+
 /// The handler for requests from other members.
-pub type Answerer =
+pub type RequestHandler =
     Box<dyn Fn(Question) -> Pin<Box<dyn Future<Output = Reply> + Send>> + Send + Sync + 'static>;
 
 // Released path.
@@ -149,9 +155,12 @@ pub struct Responses {
     pub silent: Vec<Member>,
 }
 
+// Released path.
+pub use self::Recipients as Whom;
+
 /// The recipients of a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Whom<'a> {
+pub enum Recipients<'a> {
     /// All other members.
     All,
     /// All other edges.
@@ -175,16 +184,16 @@ pub fn duplicate_name_request(root: &str, name: &str) -> Result<(String, bytes::
     let me = Member { name: name.to_owned(), part: Part::Edge };
     let envelope = Envelope { from: me, process: new_process_id()?, content: Question::Status };
     let text = serde_json::to_vec(&envelope).map_err(|e| e.to_string())?;
-    Ok((subject_of(root, Some(Whom::Edge(name))), text.into()))
+    Ok((subject_of(root, Some(Recipients::Edge(name))), text.into()))
 }
 
 /// The subject for requests to `whom`, or for announcements if it is `None`.
-fn subject_of(root: &str, whom: Option<Whom<'_>>) -> String {
+fn subject_of(root: &str, whom: Option<Recipients<'_>>) -> String {
     match whom {
         None => format!("{root}.member"),
-        Some(Whom::All) => format!("{root}.member.all"),
-        Some(Whom::Edges) => format!("{root}.member.edges"),
-        Some(Whom::Edge(name)) => format!("{root}.member.edge.{}", token_of(name)),
+        Some(Recipients::All) => format!("{root}.member.all"),
+        Some(Recipients::Edges) => format!("{root}.member.edges"),
+        Some(Recipients::Edge(name)) => format!("{root}.member.edge.{}", token_of(name)),
     }
 }
 
@@ -220,7 +229,7 @@ impl Members {
         root: &str,
         me: Member,
         gone_after: Duration,
-        answerer: impl FnOnce(&Arc<Members>) -> Answerer,
+        answerer: impl FnOnce(&Arc<Members>) -> RequestHandler,
     ) -> Result<(Arc<Members>, Vec<JoinHandle<()>>), String> {
         let (known, process, has_older_duplicate) =
             (Mutex::default(), new_process_id()?, AtomicBool::default());
@@ -233,9 +242,11 @@ impl Members {
             process,
             has_older_duplicate,
         });
-        let mut subjects = vec![members.subject(None), members.subject(Some(Whom::All))];
+        let mut subjects = vec![members.subject(None), members.subject(Some(Recipients::All))];
         if members.me.part == Part::Edge {
-            subjects.extend([Whom::Edges, Whom::Edge(&members.me.name)].map(|w| members.subject(Some(w))));
+            subjects.extend(
+                [Recipients::Edges, Recipients::Edge(&members.me.name)].map(|w| members.subject(Some(w))),
+            );
         }
         let mut subscriptions = Vec::new();
         for subject in subjects {
@@ -250,7 +261,7 @@ impl Members {
         Ok((members, tasks))
     }
 
-    fn subject(&self, whom: Option<Whom<'_>>) -> String {
+    fn subject(&self, whom: Option<Recipients<'_>>) -> String {
         subject_of(&self.root, whom)
     }
 
@@ -297,7 +308,7 @@ impl Members {
         }
     }
 
-    async fn receive(self: Arc<Self>, subscriptions: Vec<Subscriber>, answerer: Arc<Answerer>) {
+    async fn receive(self: Arc<Self>, subscriptions: Vec<Subscriber>, answerer: Arc<RequestHandler>) {
         let mut subscriptions = select_all(subscriptions);
         while let Some(message) = subscriptions.next().await {
             let Some(reply) = message.reply else {
@@ -342,9 +353,9 @@ impl Members {
     }
 
     /// Whether another running edge has this edge's name.
-    pub(crate) async fn has_namesake(&self) -> bool {
+    pub(crate) async fn has_duplicate_name(&self) -> bool {
         let Ok(question) = self.encode(&self.me, Question::Status) else { return true };
-        let request = self.client.request(self.subject(Some(Whom::Edge(&self.me.name))), question);
+        let request = self.client.request(self.subject(Some(Recipients::Edge(&self.me.name))), question);
         matches!(tokio::time::timeout(Duration::from_millis(500), request).await, Ok(Ok(_)))
     }
 
@@ -372,15 +383,15 @@ impl Members {
     }
 
     /// The other members that are expected to respond to a request to `whom`.
-    fn expected(&self, whom: Whom<'_>) -> BTreeSet<Member> {
+    fn expected(&self, whom: Recipients<'_>) -> BTreeSet<Member> {
         let known = self.known();
         // If no heartbeats arrive at all, this member is probably the one that is cut off, so assume that the others
         // are alive.
         let is_connected = known.values().any(|known| known.last_heard.elapsed() < 3 * HEARTBEAT_INTERVAL);
         let is_recipient = |member: &Member| match whom {
-            Whom::All => true,
-            Whom::Edges => member.part == Part::Edge,
-            Whom::Edge(name) => member.part == Part::Edge && member.name == name,
+            Recipients::All => true,
+            Recipients::Edges => member.part == Part::Edge,
+            Recipients::Edge(name) => member.part == Part::Edge && member.name == name,
         };
         let is_alive =
             |known: &Peer| !known.stopped && (!is_connected || known.last_heard.elapsed() < self.gone_after);
@@ -390,7 +401,7 @@ impl Members {
     /// The names of the live edges, including this one.
     pub fn edges(&self) -> BTreeSet<String> {
         let mut edges: BTreeSet<String> =
-            self.expected(Whom::Edges).into_iter().map(|member| member.name).collect();
+            self.expected(Recipients::Edges).into_iter().map(|member| member.name).collect();
         edges.insert(self.me.name.clone());
         edges
     }
@@ -401,7 +412,7 @@ impl Members {
     }
 
     /// Sends a request to other members, and waits until all have responded or `timeout` has passed.
-    pub async fn ask(&self, whom: Whom<'_>, question: &Question, timeout: Duration) -> Responses {
+    pub async fn ask(&self, whom: Recipients<'_>, question: &Question, timeout: Duration) -> Responses {
         let mut pending = self.expected(whom);
         let mut responses = Responses::default();
         let send = async {

@@ -1,6 +1,6 @@
 //! Executes the shard's effects. All decisions are made in `mast-core`.
 
-use crate::auth::refused::{Attempt, Said};
+use crate::auth::refused::{Attempt, RefusalReason};
 use crate::driver::Driver;
 use crate::mailbox::ShardMessage;
 use mast_core::ask::{Answer, SessionInfo};
@@ -167,7 +167,7 @@ impl Driver {
             }
             LogEvent::Refused { tenant, client_id, user, source, reason } => {
                 let attempt =
-                    Attempt::new(client_id, user.as_deref(), *source, vec![Said::by_shard(*reason)]);
+                    Attempt::new(client_id, user.as_deref(), *source, vec![RefusalReason::by_shard(*reason)]);
                 if let Some(logins) = &self.setup.logins {
                     logins.refused(tenant, attempt);
                 }

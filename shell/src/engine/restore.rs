@@ -235,7 +235,7 @@ impl Backup {
         write().map_err(RestoreError::Incomplete)?;
         if self.manifest.tenant.is_none() {
             // The backup's tokens have replaced the bootstrap token.
-            crate::admin::tokens::take_away(&config.data_dir);
+            crate::admin::tokens::remove_bootstrap_file(&config.data_dir);
         }
         Ok(())
     }
@@ -251,7 +251,7 @@ impl Backup {
         {
             // A tenant's backup does not contain its listeners, so they stay.
             let only = self.manifest.tenant.as_deref();
-            let stays = only.is_some() && object.kind == crate::admin::doors::DoorObject::KIND;
+            let stays = only.is_some() && object.kind == crate::admin::listeners::ListenerObject::KIND;
             // In a cluster, deleting a tenant's object also discards the messages that are about to be restored.
             let restored = object.kind == TenantObject::KIND
                 && self.tenants.iter().any(|t| object.tenant.as_ref() == Some(t));

@@ -57,10 +57,9 @@ fn imports(source: &str, depth: usize) -> BTreeSet<String> {
     code.split("crate::").skip(1).flat_map(first_segments).map(str::to_owned).collect()
 }
 
-fn check(directory: &str, heading: &str, exceptions: &str) {
+fn check(directory: &str, heading: &str) {
     let (root, order) = (Path::new(ROOT).join(directory), documented_order(heading));
-    let allowed: BTreeSet<&str> = exceptions.split_whitespace().collect();
-    let (mut unused, mut forbidden) = (allowed.clone(), Vec::new());
+    let mut forbidden = Vec::new();
     for file in sources(root.clone()) {
         let path = file.strip_prefix(&root).expect("below the root").with_extension("");
         let modules: Vec<&str> =
@@ -71,25 +70,22 @@ fn check(directory: &str, heading: &str, exceptions: &str) {
         let rank = order.iter().position(|name| name == modules[0]);
         let above = &order[..rank.unwrap_or_else(|| panic!("add {} to docs/architecture.md", modules[0]))];
         for imported in imports(&std::fs::read_to_string(&file).expect("a source file"), modules.len()) {
-            let pair = format!("{}>{imported}", modules[0]);
-            unused.remove(pair.as_str());
-            if above.contains(&imported) && !allowed.contains(pair.as_str()) {
-                forbidden.push(format!("{pair} in {}.rs", path.display()));
+            if above.contains(&imported) {
+                forbidden.push(format!("{imported} in {}.rs", path.display()));
             }
         }
     }
     assert!(forbidden.is_empty(), "imports of a higher layer: {forbidden:?}");
-    assert!(unused.is_empty(), "remove these exceptions: {unused:?}");
 }
 
 #[test]
 fn core_modules_import_only_lower_layers() {
-    check("core/src", "### Core layers", "");
+    check("core/src", "### Core layers");
 }
 
 #[test]
 fn shell_modules_import_only_lower_layers() {
-    check("shell/src", "### Shell layers", "");
+    check("shell/src", "### Shell layers");
 }
 
 #[test]

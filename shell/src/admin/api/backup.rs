@@ -3,7 +3,7 @@
 use super::Routes;
 use super::wire::{Body, Caller};
 use crate::model::problem::Problem;
-use crate::obs::http_door::Streaming;
+use crate::obs::http_server::Streaming;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Deserialize;

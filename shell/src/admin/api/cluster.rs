@@ -5,7 +5,7 @@ use super::nodes::{forward_to_edge, respond};
 use super::wire::{Body, Caller, Names, answer, done};
 use crate::admin::edge::Edge;
 use crate::admin::problem::Problem;
-use crate::cluster::members::{Members, Part, Question, Whom};
+use crate::cluster::members::{Members, Part, Question, Recipients};
 use crate::nats::NatsClient;
 use crate::nats::log::{GrowError, Log, UpgradeError};
 use axum::response::Response;
@@ -144,7 +144,7 @@ async fn nodes(edge: &Edge) -> Vec<NodeView> {
     let members: &Members = &edge.members;
     // Taken before the request: a member that appears while it runs was not asked, and must not be shown as cut off.
     let remembered = members.remembered();
-    let responses = members.ask(Whom::All, &Question::Status, MEMBER_TIMEOUT).await;
+    let responses = members.ask(Recipients::All, &Question::Status, MEMBER_TIMEOUT).await;
     let silent = remembered.into_iter().map(|(member, silent_for, stopped)| {
         let state = if stopped { NodeState::Stopped } else { NodeState::CutOff };
         let silent = format!("last seen {} s ago", silent_for.as_secs());
@@ -388,7 +388,7 @@ pub async fn remove(caller: Caller, Names(node): Names<String>) -> Result<Respon
     caller.may_write()?;
     let edge = edge_of(&caller)?;
     let question = Question::RemoveCore { name: node.clone() };
-    let responses = edge.members.ask(Whom::All, &question, MEMBER_TIMEOUT).await;
+    let responses = edge.members.ask(Recipients::All, &question, MEMBER_TIMEOUT).await;
     let Some(reply) = responses.replies.into_values().find(|reply| reply.status != 404) else {
         let hint = "check `mast cluster status`, and try again when the cores have a leader";
         return Err(Problem::new(503, "no_leader", "no response from the leader of the cores", hint));

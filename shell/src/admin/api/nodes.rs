@@ -5,7 +5,7 @@ use super::wire::{AdminHandle, Caller, answer, caller, escape, page_size};
 use crate::admin::edge::Edge;
 use crate::admin::problem::Problem;
 use crate::admin::{Admin, propagation, tenant_deletion};
-use crate::cluster::members::{ApiRequest, Member, Part, Question, Reply, Whom, token_of};
+use crate::cluster::members::{ApiRequest, Member, Part, Question, Recipients, Reply, token_of};
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Query, Request, State};
@@ -104,7 +104,7 @@ pub async fn forward_to_edge(
     let uri = format!("/api/v1/cluster/nodes/{}/{what}", escape(node));
     let token = caller.credential.clone();
     let question = Question::Api(ApiRequest { method: method.to_owned(), uri, token, body });
-    let responses = edge.members.ask(Whom::Edge(node), &question, WRITE_TIMEOUT).await;
+    let responses = edge.members.ask(Recipients::Edge(node), &question, WRITE_TIMEOUT).await;
     if let Some(reply) = responses.replies.into_values().next() {
         return Ok(respond(&reply));
     }
@@ -154,7 +154,7 @@ pub async fn on_owning_edge(State(handle): State<AdminHandle>, request: Request,
     if own.status != 404 {
         return respond(&own);
     }
-    let responses = edge.members.ask(Whom::Edges, &question, timeout).await;
+    let responses = edge.members.ask(Recipients::Edges, &question, timeout).await;
     if let Some(reply) = responses.replies.values().find(|reply| reply.status != 404) {
         return respond(reply);
     }
@@ -205,7 +205,7 @@ pub(super) async fn gather_from_edges(
     if own.status != 200 {
         return respond(&own);
     }
-    let responses = edge.members.ask(Whom::Edges, &question, READ_TIMEOUT).await;
+    let responses = edge.members.ask(Recipients::Edges, &question, READ_TIMEOUT).await;
     let mut missing = names(&responses.silent);
     for (member, reply) in responses.replies {
         if reply.status == 200 {
@@ -226,7 +226,7 @@ pub(super) async fn get_from_others(caller: &Caller, uri: String) -> Vec<Value> 
     let request =
         ApiRequest { method: "GET".to_owned(), uri, token: caller.credential.clone(), body: Value::Null };
     edge.members
-        .ask(Whom::Edges, &Question::Api(request), READ_TIMEOUT)
+        .ask(Recipients::Edges, &Question::Api(request), READ_TIMEOUT)
         .await
         .replies
         .into_values()
@@ -282,7 +282,7 @@ pub async fn listed(State(handle): State<AdminHandle>, request: Request, next: N
         } else {
             let responses = edge
                 .members
-                .ask(Whom::Edge(&node), &forwarded_request(&request, &caller), READ_TIMEOUT)
+                .ask(Recipients::Edge(&node), &forwarded_request(&request, &caller), READ_TIMEOUT)
                 .await;
             responses.replies.into_values().next()
         };

@@ -4,8 +4,8 @@ use super::Routes;
 use super::wire::{Body, Caller, answer, done};
 use crate::admin::problem::Problem;
 use crate::mailbox::Mail;
-use crate::recording::shelf::{Kept, Refused, Wanted};
-use crate::recording::tape::{Progress, Tape, TooLarge};
+use crate::recording::directory::{Kept, Refused, Wanted};
+use crate::recording::writer::{Progress, RecordingWriter, TooLarge};
 use axum::response::Response;
 use mast_core::conn::handshake::shard_of;
 use mast_core::ids::ShardIx;
@@ -150,11 +150,11 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
     };
     let action = if payloads == Payloads::None { "record" } else { "record with payloads" };
     if let Err(problem) = caller.note(action, object.clone()).await {
-        tapes.into_iter().for_each(Tape::discard);
+        tapes.into_iter().for_each(RecordingWriter::discard);
         return Err(problem);
     }
     tracing::info!(token = caller.who, object, ?payloads, "recording shard inputs");
-    let files: Vec<Arc<Progress>> = tapes.iter().map(Tape::progress).collect();
+    let files: Vec<Arc<Progress>> = tapes.iter().map(RecordingWriter::progress).collect();
     let mut receivers = Vec::new();
     for tape in tapes {
         let (started, receiver) = oneshot::channel();

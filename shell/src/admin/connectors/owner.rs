@@ -5,7 +5,7 @@
 
 use super::{Name, Start, task};
 use crate::admin::Admin;
-use crate::cluster::members::{Question, Whom};
+use crate::cluster::members::{Question, Recipients};
 use crate::connector::{Snapshot, Status, Target};
 use crate::nats::shared::lock;
 use std::collections::BTreeMap;
@@ -187,7 +187,7 @@ impl Connectors {
     async fn announce(&self, admin: &Admin) {
         let Some(edge) = admin.edge.get() else { return };
         let responses =
-            edge.members.ask(Whom::Edges, &Question::Connectors(self.owned()), ANNOUNCE_INTERVAL).await;
+            edge.members.ask(Recipients::Edges, &Question::Connectors(self.owned()), ANNOUNCE_INTERVAL).await;
         for reply in responses.replies.into_values() {
             self.note_announcement(
                 &edge.members.me.name,

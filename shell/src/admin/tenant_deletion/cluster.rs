@@ -11,7 +11,7 @@ use super::{POLL_INTERVAL, RETRY_PAUSE, end_sessions, is_being_deleted, remove_r
 use crate::admin::problem::Problem;
 use crate::admin::records::TenantObject;
 use crate::admin::{Admin, shard_rpc::TimedOut};
-use crate::cluster::members::{EndStep, Question, Reply, Whom};
+use crate::cluster::members::{DeletionStep, Question, Recipients, Reply};
 use crate::nats::NatsClient;
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::{NodeId, ShardIx, TenantId};
@@ -136,10 +136,12 @@ async fn lead(admin: &Arc<Admin>, name: &str, is_leader: &mut bool) -> Result<()
     if !std::mem::replace(is_leader, true) {
         tracing::info!(tenant = name, "this edge leads the deletion of a tenant");
     }
-    if complete_on_all_edges(admin, name, EndStep::End).await?.is_none() {
+    if complete_on_all_edges(admin, name, DeletionStep::End).await?.is_none() {
         return Ok(());
     }
-    let Some(confirmed) = complete_on_all_edges(admin, name, EndStep::Forget).await? else { return Ok(()) };
+    let Some(confirmed) = complete_on_all_edges(admin, name, DeletionStep::Forget).await? else {
+        return Ok(());
+    };
     let store = store(admin)?;
     store.fence_lanes(&confirmed).await.map_err(|error| {
         tracing::debug!(%error, "cannot fence the edges that did not respond");
@@ -168,12 +170,12 @@ async fn lead(admin: &Arc<Admin>, name: &str, is_leader: &mut bool) -> Result<()
 async fn complete_on_all_edges(
     admin: &Arc<Admin>,
     name: &str,
-    step: EndStep,
+    step: DeletionStep,
 ) -> Result<Option<BTreeSet<String>>, Problem> {
     let Some(edge) = admin.edge.get() else { return Ok(None) };
     let Some(own) = perform_step(admin, name, step).await? else { return Ok(None) };
     let question = Question::EndTenant { name: name.to_owned(), step };
-    let responses = edge.members.ask(Whom::Edges, &question, STEP_TIMEOUT).await;
+    let responses = edge.members.ask(Recipients::Edges, &question, STEP_TIMEOUT).await;
     let confirmed = responses
         .replies
         .iter()
@@ -189,7 +191,7 @@ async fn complete_on_all_edges(
 }
 
 /// Performs this edge's part of a step. Returns its node ID if the step is complete here, and otherwise `None`.
-async fn perform_step(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<Option<NodeId>, Problem> {
+async fn perform_step(admin: &Arc<Admin>, name: &str, step: DeletionStep) -> Result<Option<NodeId>, Problem> {
     // Catch up with the store first: the leader may have seen more records than this edge, and no message of the tenant
     // may arrive after the last step.
     store(admin)?.barrier().await.ok_or_else(Problem::slow)?;
@@ -198,8 +200,8 @@ async fn perform_step(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<O
     let completed = match (ending, step) {
         (None, _) => true,
         (Some(false), _) => false,
-        (Some(true), EndStep::End) => admin.deletions.has_reached(name, Stage::Ended),
-        (Some(true), EndStep::Forget) => {
+        (Some(true), DeletionStep::End) => admin.deletions.has_reached(name, Stage::Ended),
+        (Some(true), DeletionStep::Forget) => {
             // Wait for a running change, which may still write data of the tenant.
             let _change_lock = admin.change_lock.lock().await;
             let ended = admin.deletions.has_reached(name, Stage::Ended);
@@ -217,7 +219,7 @@ async fn perform_step(admin: &Arc<Admin>, name: &str, step: EndStep) -> Result<O
 }
 
 /// Responds to the leader's request to complete a step.
-pub async fn reply(admin: &Arc<Admin>, name: &str, step: EndStep) -> Reply {
+pub async fn reply(admin: &Arc<Admin>, name: &str, step: DeletionStep) -> Reply {
     match perform_step(admin, name, step).await {
         Ok(Some(node)) => Reply { status: 200, body: json!({ "node": node.0 }) },
         Ok(None) => Reply { status: 202, body: json!({}) },

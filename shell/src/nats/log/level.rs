@@ -33,7 +33,7 @@ impl Log {
     /// Notes the level in the state bucket's configuration. Fails if this edge does not support it.
     pub(super) fn level_seen(&self, config: &Value) -> Result<(), ApiError> {
         let level = cluster_record::supported(config, self.settings.load().supported_level())
-            .map_err(|error| ApiError::local(error))?;
+            .map_err(ApiError::local)?;
         self.level.store(level, Ordering::Relaxed);
         Ok(())
     }

@@ -94,7 +94,7 @@ async fn create_buckets(
         None => info(&streams.state.for_stream(options.stream())).await?.filter(|_| migrated > 0),
     };
     let metadata = cluster_record::metadata(&previous.as_ref().unwrap_or_default()["config"], options, level)
-        .map_err(|error| ApiError::local(error))?;
+        .map_err(ApiError::local)?;
     let replicas = json!(
         previous.and_then(|info| info["config"]["num_replicas"].as_u64()).max(Some(options.replicas.into()))
     );
