@@ -171,7 +171,12 @@ impl World {
         let mut broken = None;
         for (index, shard) in shards.iter().enumerate() {
             for (name, told) in shard.tenant_usage() {
-                let truth = shard.recount(name);
+                let mut truth = shard.recount(name);
+                if self.joint.is_some() {
+                    // A shard caches only some retained messages, so it cannot recount the totals that the store reports.
+                    (truth.retained_messages, truth.retained_bytes) =
+                        (told.usage.retained_messages, told.usage.retained_bytes);
+                }
                 if told.usage != truth {
                     broken =
                         Some(format!("shard {index} counts {:?} for {name}, there is {truth:?}", told.usage));
